@@ -1,11 +1,10 @@
-//! The build script of `crates/proto`, which links to this file and to `proto/`. It compiles the messages, their gRPC
-//! clients and their JSON, in pure Rust.
+//! The build script of `crates/proto`, which has symlinks to this file and to `proto/`. It generates the messages, gRPC
+//! clients and JSON codecs without `protoc`.
 //!
-//! The crate's `src/json.rs` states the rules of the JSON, and includes what is generated here. The lists below hold the
-//! exceptions.
-//! A field or a message that follows the rules needs no line in this file.
+//! The crate's `src/json.rs` documents the JSON mapping and includes the generated code. The lists below hold the
+//! exceptions to that mapping; other fields and messages need no entry here.
 //!
-//! Caveat: lists of ids, of bytes and of enums have no rule yet. The code for such a field does not compile.
+//! Caveat: repeated ids, bytes and enums are not supported yet. The code generated for such a field does not compile.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -20,16 +19,16 @@ const PROTOS: [&str; 4] =
 const PEER_PROTO: &str = "lograft/v1/raft.proto";
 const PACKAGE: &str = "lograft.v1.";
 
-/// The requests that HTTP takes as a body. Only these can be read, and the messages in them.
+/// The requests that are accepted as HTTP bodies. Only these and their nested messages get deserializers.
 const BODIES: [&str; 3] = ["TxnRequest", "ChangeAuthRequest", "MemberChangeRequest"];
 
-/// The only response that is no document. All others can be written, and the messages in them.
+/// The only response without a JSON form. All other responses and their nested messages get serializers.
 const RAW_RESPONSE: &str = "BackupChunk";
 
-/// Some fields, by their messages. The name of a text also stands for its `_bytes`.
+/// Field names, grouped by message. The name of a text field also covers its `_bytes` counterpart.
 type Fields = &'static [(&'static str, &'static [&'static str])];
 
-/// A response leaves these out if they are 0, false or empty.
+/// Fields that are omitted from a response if they are 0, false or empty.
 const OMITTED_IF_DEFAULT: Fields = &[
     ("KeyValue", &["lease"]),
     ("DeleteRangeResponse", &["prev_kvs", "more"]),
@@ -45,14 +44,14 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("Token", &["expires_in_s", "created_s", "expires_s"]),
 ];
 
-/// A response that tells only keys leaves these out.
+/// Fields that are omitted from a keys-only response.
 const STORED_VALUES: Fields = &[("KeyValue", &["value"])];
 
-/// The function `write_MESSAGE_FIELD` in `src/json.rs` writes these.
+/// Fields that are serialized by a handwritten `write_MESSAGE_FIELD` function in `src/json.rs`.
 const WRITTEN_BY_HAND: Fields =
     &[("Event", &["kv"]), ("TimeToLiveResponse", &["kvs"]), ("StatusResponse", &["latencies"])];
 
-/// A request must have these.
+/// Fields that are required in a request.
 const REQUIRED: Fields = &[
     ("MemberChangeRequest", &["changes"]),
     ("AddMember", &["name", "peer_urls"]),
@@ -64,7 +63,7 @@ const REQUIRED: Fields = &[
     ("Token", &["sha256"]),
 ];
 
-/// A request must not have these: they belong to the whole transaction, or to a response.
+/// Fields that are rejected in a request, because they belong to the enclosing transaction or to a response.
 const REFUSED: Fields = &[
     ("SetRequest", &["if_mod_revision", "if_lease", "request_id", "issued_revision"]),
     ("DeleteRequest", &["if_mod_revision", "if_lease", "request_id", "issued_revision"]),
@@ -72,7 +71,7 @@ const REFUSED: Fields = &[
     ("Token", &["created_s", "expires_s"]),
 ];
 
-/// A request may give these as `null`, which means that they are absent.
+/// Request fields for which `null` is accepted and means "absent".
 const NULLABLE: Fields = &[
     ("SetRequest", &["value"]),
     ("Compare", &["value", "version", "create_revision", "mod_revision", "lease"]),
@@ -80,7 +79,7 @@ const NULLABLE: Fields = &[
     ("Role", &["quota", "used"]),
 ];
 
-/// The function `check_MESSAGE` in `src/json.rs` checks these once they are read.
+/// Messages that a handwritten `check_MESSAGE` function in `src/json.rs` validates after parsing.
 const CHECKED_BY_HAND: [&str; 2] = ["SetRequest", "ChangeAuthRequest"];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -108,7 +107,7 @@ fn compile_peer_protocol(out: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The code that writes the responses and reads the bodies.
+/// Generates the JSON serializers for responses and the deserializers for request bodies.
 fn json(pool: &DescriptorPool) -> String {
     let message = |name: &str| pool.get_message_by_name(&format!("{PACKAGE}{name}")).expect(name);
     let lists = [OMITTED_IF_DEFAULT, STORED_VALUES, WRITTEN_BY_HAND, REQUIRED, REFUSED, NULLABLE];
@@ -124,7 +123,7 @@ fn json(pool: &DescriptorPool) -> String {
     writers.chain(readers).collect()
 }
 
-/// These messages and all that occur in them, each once.
+/// Returns the given messages and all messages nested in them, without duplicates.
 fn with_parts(mut unvisited: Vec<MessageDescriptor>) -> impl Iterator<Item = MessageDescriptor> {
     let mut all = BTreeMap::new();
     while let Some(message) = unvisited.pop() {
@@ -135,7 +134,7 @@ fn with_parts(mut unvisited: Vec<MessageDescriptor>) -> impl Iterator<Item = Mes
     all.into_values()
 }
 
-/// The code that writes a message.
+/// Generates the serializer of a message.
 fn writer(message: &MessageDescriptor) -> String {
     let path = rust_path(message.full_name());
     let fields: String = message.fields().map(|field| write_field(&field) + "\n").collect();
@@ -154,13 +153,13 @@ fn writer(message: &MessageDescriptor) -> String {
     )
 }
 
-/// The statement that writes a field.
+/// Generates the statement that serializes a field.
 fn write_field(field: &FieldDescriptor) -> String {
     let (message, name) = (field.parent_message(), field.name());
     if is_in(WRITTEN_BY_HAND, field) {
         return format!("write_{}_{name}(self, object)?;", snake_case(message.name()));
     }
-    // A text and its bytes are one field, at the place of the text.
+    // A text field and its `_bytes` counterpart form one JSON field, at the position of the text field.
     let sibling = |name: &str| message.get_field_by_name(name).filter(|_| oneof(field).is_none());
     if stem(field) != name && sibling(stem(field)).is_some() {
         return String::new();
@@ -192,7 +191,7 @@ fn write_field(field: &FieldDescriptor) -> String {
     }
 }
 
-/// The code that reads a message.
+/// Generates the deserializer of a message.
 fn reader(message: &MessageDescriptor) -> String {
     let path = rust_path(message.full_name());
     let fields = || message.fields().filter(|field| !is_in(REFUSED, field));
@@ -229,7 +228,7 @@ fn reader(message: &MessageDescriptor) -> String {
     )
 }
 
-/// The statements that read a field.
+/// Generates the statements that deserialize a field.
 fn read_field(field: &FieldDescriptor) -> String {
     let name = field.name();
     let pattern = match field.kind() {
@@ -269,13 +268,13 @@ fn is_in(list: Fields, field: &FieldDescriptor) -> bool {
     list.iter().any(|(name, fields)| *name == message && fields.contains(&stem(field)))
 }
 
-/// Whether a number only names something, and may use all of its 64 bits.
+/// Whether the field is an id, which may use all 64 bits and is therefore a string in JSON.
 fn is_id(field: &FieldDescriptor) -> bool {
     let last_word = field.name().rsplit('_').next();
     field.kind() == Kind::Uint64 && matches!(last_word, Some("id" | "lease" | "incarnation"))
 }
 
-/// The name of a field: `key` also for the bytes in `key_bytes`.
+/// The field's name, without the `_bytes` suffix of a bytes field: `key` for `key_bytes`.
 fn stem(field: &FieldDescriptor) -> &str {
     field.name().strip_suffix("_bytes").filter(|_| field.kind() == Kind::Bytes).unwrap_or(field.name())
 }
@@ -284,21 +283,21 @@ fn json_name(field: &FieldDescriptor) -> String {
     if field.kind() == Kind::Bytes { format!("{}64", stem(field)) } else { field.name().to_owned() }
 }
 
-/// The `oneof` of a field. Descriptors also put each `optional` field into one, which does not count.
+/// The `oneof` that contains the field, ignoring the synthetic `oneof` of an `optional` field.
 fn oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
     field.containing_oneof().filter(|_| !field.field_descriptor_proto().proto3_optional())
 }
 
-/// The variant that prost makes of a field in a `oneof`.
+/// The path of the enum variant that prost generates for a `oneof` field.
 fn variant(oneof: &OneofDescriptor, field: &FieldDescriptor) -> String {
     format!("{}::{}", rust_path(oneof.full_name()), camel_case(field.name()))
 }
 
-/// The type that prost makes of a message, an enum or a `oneof`.
+/// The path of the type that prost generates for a message, enum or `oneof`.
 fn rust_path(full_name: &str) -> String {
     let mut names: Vec<_> =
         full_name.strip_prefix(PACKAGE).expect("there is one package").split('.').collect();
-    let name = camel_case(names.pop().expect("a split has a part"));
+    let name = camel_case(names.pop().expect("split yields at least one item"));
     let modules: String = names.into_iter().map(|parent| snake_case(parent) + "::").collect();
     format!("v1::{modules}{name}")
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""What programs coordinate with, over gRPC: conditional writes, watches and leases.
+"""Coordination primitives over gRPC: conditional writes, watches and leases.
 
     pip install grpcio grpcio-tools
     python3 examples/coordination.py 127.0.0.1:2379
@@ -22,7 +22,7 @@ TIMEOUT_S = 5
 
 
 def write(call, request):
-    """Sends a write, again if its response is lost. With its id, it takes effect once."""
+    """Sends a write, and retries if the response is lost. The request id makes retries idempotent."""
     request.request_id = str(uuid.uuid4())
     until = time.monotonic() + TIMEOUT_S
     while True:
@@ -42,7 +42,7 @@ def main():
     limit = kv_pb2.SetRequest(key="config/limit", value="10")
     revision = write(kv.Set, limit).header.revision
 
-    # Change what you have read, unless somebody else has changed it since.
+    # Compare-and-swap: write only if no other client has modified the key since that revision.
     raised = kv_pb2.SetRequest(key="config/limit", value="20", if_mod_revision=revision)
     write(kv.Set, raised)
     try:
@@ -50,7 +50,7 @@ def main():
     except grpc.RpcError as error:
         print(error.details())
 
-    # Hear of every change from a revision on. If the stream breaks, go on at any node with the last response.position.
+    # Watch all changes since a revision. If the stream breaks, resume on any node with the last response.position.
     watch = kv.Watch(kv_pb2.WatchRequest(prefix="config/", from_revision=revision))
     received = 0
     for response in watch:
@@ -61,13 +61,13 @@ def main():
             watch.cancel()
             break
 
-    # A key that is gone when this process dies. Only one process can create it.
+    # An ephemeral key, deleted after this process dies. Only one process can create it.
     lease = leases.Grant(lease_pb2.GrantRequest(ttl_ms=10_000), timeout=TIMEOUT_S).id
     write(kv.Set, kv_pb2.SetRequest(key="owner", value="me", lease=lease, if_mod_revision=0))
-    # In a real program, this happens every three seconds.
+    # A real program would send a keep-alive every three seconds.
     alive = next(leases.KeepAlive(iter([lease_pb2.KeepAliveRequest(id=lease)]), timeout=TIMEOUT_S))
     print(f"the lease has {alive.ttl_ms} ms")
-    # Refused if the lease has ended since.
+    # A fenced write: rejected if the lease has expired.
     write(kv.Set, kv_pb2.SetRequest(key="result", value="clean", if_lease=lease))
     leases.Revoke(lease_pb2.RevokeRequest(id=lease), timeout=TIMEOUT_S)
 

@@ -1,4 +1,4 @@
-//! What programs coordinate with: conditional writes, watches, locks and elections.
+//! Coordination primitives: conditional writes, watches, locks and elections.
 //!
 //!     cargo run --example coordination -- 127.0.0.1:2379 127.0.0.1:22379
 //!
@@ -9,7 +9,7 @@ use std::time::Duration;
 use lograft_client::v1::{SetRequest, WatchRequest};
 use lograft_client::{Client, Error, Options};
 
-/// Nobody waits longer for a lock or a leader whose process has died.
+/// The lease TTL: how long a crashed process keeps its lock or leadership.
 const TTL: Duration = Duration::from_secs(10);
 
 #[tokio::main]
@@ -22,13 +22,13 @@ async fn main() -> Result<(), Error> {
     coordinate(&Client::new(&options)?).await
 }
 
-/// Clones of a client share its connections: a program needs one.
+/// Runs the examples. A program needs only one client, because clones share its connections.
 pub async fn coordinate(client: &Client) -> Result<(), Error> {
-    // If the response is lost, the client sends this again. It takes effect once.
+    // If the response is lost, the client retries the write. It is applied only once.
     let limit = SetRequest { key: "config/limit".into(), value: "10".into(), ..Default::default() };
     let revision = client.set(limit.clone()).await?.header.map_or(0, |header| header.revision);
 
-    // Change what you have read, unless somebody else has changed it since.
+    // Compare-and-swap: write only if no other client has modified the key since that revision.
     let raised = SetRequest { value: "20".into(), if_mod_revision: Some(revision), ..limit };
     client.set(raised.clone()).await?;
     match client.set(raised).await {
@@ -36,7 +36,7 @@ pub async fn coordinate(client: &Client) -> Result<(), Error> {
         other => println!("this must not happen: {other:?}"),
     }
 
-    // Hear of every change from a revision on, whichever nodes fail meanwhile.
+    // Watch all changes since a revision. The watch survives node failures.
     let changes = WatchRequest { prefix: "config/".into(), from_revision: revision, ..Default::default() };
     let mut watch = client.watch(changes);
     let mut received = 0;
@@ -48,7 +48,7 @@ pub async fn coordinate(client: &Client) -> Result<(), Error> {
         }
     }
 
-    // One process at a time. If this one is stopped for so long that another gets the lock, its late write is refused.
+    // Mutual exclusion. If this process pauses until another acquires the lock, `if_lease` rejects its late write.
     let lock = client.lock("cleanup", TTL).await?;
     let result = SetRequest {
         key: "result".into(),
@@ -59,7 +59,7 @@ pub async fn coordinate(client: &Client) -> Result<(), Error> {
     client.set(result).await?;
     lock.unlock().await?;
 
-    // One process leads, and everybody can read which one.
+    // Leader election: one process becomes the leader, and any client can look it up.
     let leadership = client.campaign("leader", "127.0.0.1:8080".into(), TTL).await?;
     let leader = client.leader("leader").await?.kv.unwrap_or_default();
     println!("{} leads", leader.value);

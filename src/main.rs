@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Under load, a node spends a third of its time allocating, and this does it faster than libc, static or not.
+/// Under load, a node spends a third of its time allocating, and mimalloc is faster than libc, static or dynamic.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

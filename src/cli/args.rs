@@ -1,4 +1,4 @@
-//! The arguments that many verbs take.
+//! Arguments shared by several subcommands.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -14,21 +14,20 @@ use super::exit::{Code, Failure};
 
 pub const EXIT_CODES: &str = "\
 Exit codes:
-  0    success (a missing key is no error: it prints nothing)
-  1    failure; stderr says why, and whether the outcome of a write is unknown
+  0    success (a missing key is not an error: nothing is printed)
+  1    failure; stderr gives the reason, and reports if the outcome of a write is unknown
   2    no endpoint accepted a connection
   3    invalid input (a key too long, a file that cannot be read, not a data directory)
-  4    `get --fail`: there is no such key
+  4    `get --fail`: key not found
   5    interrupted; or an endpoint does not respond (`status`) or is unhealthy (`health`)
-  6    `serve`: the node was removed from its cluster, or its data directory is an
-       older copy; do not start it again
-  7    `lock` or `elect`: others were first until --command-timeout was over
+  6    `serve`: the node was removed from its cluster, or its data directory is a stale copy; do not restart it
+  7    `lock` or `elect`: still held by another client when --command-timeout expired
   128  bad arguments or configuration";
 
-/// Where the client verbs connect to, and how they print.
+/// Connection and output flags of the client subcommands.
 #[derive(Clone, Debug, Args)]
 pub struct ClientArgs {
-    /// Where the nodes listen for clients; if one cannot be reached or is slow, the next is tried
+    /// Client addresses of the nodes; the next one is tried if an endpoint is unreachable or slow
     #[arg(
         long,
         value_name = "HOST:PORT,…",
@@ -37,28 +36,28 @@ pub struct ClientArgs {
         default_value = DEFAULT_ENDPOINT
     )]
     pub endpoints: Endpoints,
-    /// For https:// endpoints: the certificates of the authorities to trust, in PEM
+    /// CA certificates for verifying https:// endpoints (PEM)
     #[arg(long, value_name = "FILE", env = "LOGRAFT_CACERT", value_parser = OsStringValueParser::new())]
     pub cacert: Option<OsString>,
-    /// The certificate to show to nodes that ask for one, in PEM
+    /// Client certificate for mutual TLS (PEM)
     #[arg(long = "cert", value_name = "FILE", env = "LOGRAFT_CERT", value_parser = OsStringValueParser::new())]
     pub own_cert: Option<OsString>,
-    /// The key of that certificate, in PEM
+    /// Private key of the client certificate (PEM)
     #[arg(long = "key", value_name = "FILE", env = "LOGRAFT_KEY", value_parser = OsStringValueParser::new())]
     pub own_key: Option<OsString>,
-    /// The file with the token that names the user; absent: LOGRAFT_TOKEN, if it is set
+    /// File containing the authentication token [default: the value of LOGRAFT_TOKEN]
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Send the token over http:// to other machines, too: only if something else encrypts the connection
+    /// Allow sending the token over http:// to remote hosts; use only if the network is otherwise encrypted
     #[arg(long)]
     pub insecure_token: bool,
-    /// How to print
+    /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
     pub write_out: Format,
-    /// How long to wait for the response [default: 5s]
+    /// Request timeout [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub command_timeout: Option<Duration>,
-    /// How long each endpoint may take to accept a connection, and then to complete the handshake
+    /// Timeout per endpoint for connecting, and again for the handshake
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "2s")]
     pub dial_timeout: Duration,
 }
@@ -69,7 +68,7 @@ impl ClientArgs {
         self.command_timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
-    /// The options of a client of these endpoints.
+    /// Builds the client options for `endpoints`.
     pub fn options(&self, endpoints: Vec<String>) -> Result<Options, Failure> {
         Ok(Options {
             endpoints,
@@ -82,7 +81,7 @@ impl ClientArgs {
         })
     }
 
-    /// The token, if there is one. It is no flag, because everybody on a machine can read those.
+    /// Reads the token, if any. There is no `--token` flag, because all users of a machine can see command lines.
     fn token(&self) -> Result<Option<String>, String> {
         let text = match &self.token_file {
             Some(path) => {
@@ -94,7 +93,7 @@ impl ClientArgs {
         Ok(Some(text.trim().to_owned()).filter(|token| !token.is_empty()))
     }
 
-    /// The files for TLS. An empty variable means that nothing is set.
+    /// Returns the TLS file paths. An empty environment variable counts as unset.
     fn tls(&self) -> TlsFiles {
         let path =
             |given: &Option<OsString>| given.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from);
@@ -111,7 +110,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
-/// Where the client verbs connect to.
+/// The parsed value of `--endpoints`.
 #[derive(Clone, Debug)]
 pub struct Endpoints(Vec<HttpUrl>);
 
@@ -130,31 +129,31 @@ impl Endpoints {
     /// The endpoints, at least one: an empty variable means the default, as if it were not set.
     pub fn urls(&self) -> Vec<HttpUrl> {
         match self.0.as_slice() {
-            [] => vec![HttpUrl::parse_endpoint(DEFAULT_ENDPOINT).expect("the default is an endpoint")],
+            [] => vec![HttpUrl::parse_endpoint(DEFAULT_ENDPOINT).expect("the default endpoint is valid")],
             urls => urls.to_vec(),
         }
     }
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, String> {
-    // A day is longer than anybody waits for one command, and far below where timers overflow.
+    // The one-day maximum is longer than any useful timeout, and far below where timers overflow.
     parse_duration(text, Duration::from_millis(1)..=Duration::from_secs(86_400))
 }
 
-/// How to print.
+/// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Bare lines
+    /// Plain text lines
     Simple,
     /// One JSON document
     Json,
-    /// A table for people
+    /// Human-readable table
     Table,
 }
 
 #[derive(Debug, Args)]
 pub struct MoveLeaderArgs {
-    /// The name or id of the member that is to lead; absent: the one that is most up to date
+    /// Name or ID of the new leader [default: the most up-to-date member]
     #[arg(value_name = "MEMBER", default_value = "", hide_default_value = true)]
     pub to: String,
     #[command(flatten)]
@@ -163,7 +162,7 @@ pub struct MoveLeaderArgs {
 
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Ask an endpoint for the members of the cluster, then each of them
+    /// Query all members of the cluster, as listed by one of the endpoints
     #[arg(long)]
     pub cluster: bool,
     #[command(flatten)]

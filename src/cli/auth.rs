@@ -1,4 +1,4 @@
-//! `lograft auth`, `role`, `user` and `token`: who may do what.
+//! `lograft auth`, `role`, `user` and `token`: authentication and role-based access control.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -22,49 +22,49 @@ use lograft_types::token;
 
 pub const AUTH_NOTES: &str = "\
 Examples:
-  lograft role set all --read '' --write '' --operator     a role that may do everything
-  lograft user set admin all                               give it to the user admin
+  lograft role set all --read '' --write '' --operator     create a role with full access
+  lograft user set admin all                               create the user admin with that role
   lograft token new admin admin.token                      write a token for admin to a new file
-  lograft auth enable --token-file admin.token             check rights from now on
-  lograft role set saver --backup                          a role that may only take backups
-  lograft role set app --write app/ --max-bytes 1GiB       a role whose keys take 1 GiB at most
-  lograft token new saver saver.token --expires-in 30d     a token that is good for 30 days
-  lograft token revoke 3f2a91c4d07e                        nobody gets in with this one any more
-A client with a certificate needs no token: its common name is the user. Tokens are only taken
-over TLS, or on the same machine. While rights are checked, there is always an operator.";
+  lograft auth enable --token-file admin.token             enable authentication
+  lograft role set saver --backup                          create a role that can only take backups
+  lograft role set app --write app/ --max-bytes 1GiB       create a role with a 1 GiB quota
+  lograft token new saver saver.token --expires-in 30d     create a token that expires in 30 days
+  lograft token revoke 3f2a91c4d07e                        revoke a token by its ID
+A client with a certificate needs no token: its common name is the user name. Tokens are accepted only over
+TLS or from the same machine. While auth is enabled, at least one user must have an operator role.";
 
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
-    /// Check rights from now on
+    /// Enable authentication and permission checks
     Enable(ClientArgs),
-    /// Let everybody do everything
+    /// Disable authentication, giving every client full access
     Disable(ClientArgs),
-    /// Print all roles, users and tokens
+    /// Show whether authentication is enabled, and all roles, users and tokens
     Show(ClientArgs),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum RoleCommand {
-    /// Add a role, or replace it
+    /// Create or replace a role
     Set {
-        /// Its name
+        /// Role name
         name: String,
-        /// Its users may read the keys that begin with this; '' means all
+        /// Allow reading keys with this prefix ('' for all keys)
         #[arg(long, value_name = "PREFIX")]
         read: Vec<String>,
-        /// Its users may set and delete the keys that begin with this; '' means all
+        /// Allow setting and deleting keys with this prefix ('' for all keys)
         #[arg(long, value_name = "PREFIX")]
         write: Vec<String>,
-        /// Its users may change the members, the leader and the rights, and do what the other switches allow
+        /// Allow managing members, leadership and permissions; implies --observer, --backup and --lease
         #[arg(long)]
         operator: bool,
-        /// Its users may see the status, the metrics and the members
+        /// Allow viewing status, metrics and members
         #[arg(long)]
         observer: bool,
-        /// Its users may take backups, which hold all keys
+        /// Allow taking backups, which contain all keys
         #[arg(long)]
         backup: bool,
-        /// Its users may grant leases; whoever may write a key may do that, too
+        /// Allow granting leases (implied by any --write permission)
         #[arg(long)]
         lease: bool,
         #[command(flatten)]
@@ -72,33 +72,33 @@ pub enum RoleCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Print all roles, and how much of their quotas is used
+    /// List roles and their quota usage
     List(ClientArgs),
-    /// Remove a role, also from its users
+    /// Remove a role, and revoke it from its users
     #[command(visible_alias = "rm")]
     Remove(NameArgs),
 }
 
-/// What the users of a role may add to, until there is so much.
+/// The quota of a role, shared by all of its users.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct QuotaArgs {
-    /// Its users add no key once there are so many that they may write
+    /// Quota: maximum number of keys under the role's writable prefixes
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
     max_keys: Option<u64>,
-    /// Its users add nothing once the keys that they may write are so large with their values, such as 1GiB
+    /// Quota: maximum size of keys and values under the role's writable prefixes, such as 1GiB
     #[arg(long, value_name = "BYTES", value_parser = size)]
     max_bytes: Option<u64>,
-    /// Its users have at most so many leases together
+    /// Quota: maximum number of leases held by all of the role's users
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
     max_leases: Option<u64>,
-    /// Its users have at most so many watches together, on each node
+    /// Quota: maximum number of watches per node for all of the role's users
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
     max_watches: Option<u64>,
 }
 
 #[derive(Debug, Args)]
 pub struct NameArgs {
-    /// The name
+    /// Name of the role or user
     name: String,
     #[command(flatten)]
     client: ClientArgs,
@@ -106,63 +106,63 @@ pub struct NameArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
-    /// Add a user, or replace their roles
+    /// Create a user, or replace the user's roles
     Set {
-        /// Their name: the common name of their certificate, if they have one
+        /// User name; for certificate authentication, the certificate's common name (CN)
         name: String,
-        /// Their roles
+        /// Roles to assign
         roles: Vec<String>,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Print the users, their roles, and how much of their quotas is used
+    /// List users, their roles and their quota usage
     #[command(visible_alias = "ls")]
     List(ClientArgs),
-    /// Remove a user with their tokens
+    /// Remove a user and the user's tokens
     #[command(visible_alias = "rm")]
     Remove(NameArgs),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token for a user: nobody can print it again
+    /// Create a token for a user; the secret cannot be retrieved later
     New {
-        /// The user
+        /// User name
         user: String,
-        /// Write it to this new file, which only you can read; absent: print it
+        /// Write the token to this new file, readable only by you [default: print it]
         file: Option<PathBuf>,
-        /// It names nobody after this time, such as 30d [default: it does not expire]
+        /// Token lifetime, such as 30d [default: never expires]
         #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Print all tokens: not the secrets, but how they are known
+    /// List tokens by ID, without their secrets
     List(ClientArgs),
-    /// Revoke a token: it names nobody any more
+    /// Revoke a token
     #[command(visible_aliases = ["remove", "rm"])]
     Revoke {
-        /// How it is known, as `token list` prints it
+        /// Token ID, as printed by `token list`
         token: String,
         #[command(flatten)]
         client: ClientArgs,
     },
 }
 
-/// Reads a number of bytes.
+/// Parses a positive size in bytes.
 fn size(text: &str) -> Result<u64, String> {
     let size = parse_size(text).filter(|size| *size > 0);
-    size.ok_or_else(|| format!("{text:?} is not a number of bytes above 0: write 1000000, 64MiB or 1GiB"))
+    size.ok_or_else(|| format!("{text:?} is not a positive size: use a value such as 1000000, 64MiB or 1GiB"))
 }
 
-/// Reads for how long a token is good.
+/// Parses a token lifetime.
 fn parse_lifetime(text: &str) -> Result<Duration, String> {
-    /// A hundred years, as durations count them.
+    /// 100 years of 365.25 days, which is how `humantime` counts years.
     const LONGEST: Duration = Duration::from_secs(100 * 31_557_600);
     parse_duration(text, Duration::from_secs(1)..=LONGEST)
 }
 
-/// Runs a verb of `auth`.
+/// Runs a subcommand of `auth`.
 pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
     match subcommand {
         AuthCommand::Enable(args) => {
@@ -178,7 +178,7 @@ pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
     }
 }
 
-/// Runs a verb of `role`.
+/// Runs a subcommand of `role`.
 pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
     match subcommand {
         &RoleCommand::Set {
@@ -218,7 +218,7 @@ pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
     }
 }
 
-/// Runs a verb of `user`.
+/// Runs a subcommand of `user`.
 pub fn user(subcommand: &UserCommand) -> Result<(), Failure> {
     match subcommand {
         UserCommand::Set { name, roles, client } => {
@@ -230,12 +230,12 @@ pub fn user(subcommand: &UserCommand) -> Result<(), Failure> {
     }
 }
 
-/// Runs a verb of `token`.
+/// Runs a subcommand of `token`.
 pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
     match subcommand {
         TokenCommand::New { user, file, expires_in, client } => {
             let secret = token::new();
-            let sha256 = token::digest(&secret).expect("it was just made");
+            let sha256 = token::digest(&secret).expect("a newly generated token is well-formed");
             let (user, expires_in_s) = (user.clone(), expires_in.map_or(0, |lifetime| lifetime.as_secs()));
             let token = v1::Token { user, sha256, expires_in_s, ..Default::default() };
             let Some(path) = file else {
@@ -252,14 +252,17 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
             let unwritable = |error| {
                 Failure::new(
                     Code::InvalidInput,
-                    format!("cannot write a token to {}: {error}: a new file is needed", path.display()),
+                    format!(
+                        "cannot write a token to {}: {error}: the file must not exist yet",
+                        path.display()
+                    ),
                 )
             };
-            // Never into a file that others can read already, or over another token.
+            // Require a new file: an existing one may be readable by others, or hold another token.
             let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
             let mut created = created.map_err(unwritable)?;
             if let Err(failure) = request(client, Change::AddToken(token)) {
-                // It is empty.
+                // Remove the file, which is still empty.
                 let _ = std::fs::remove_file(path);
                 return Err(failure);
             }
@@ -278,7 +281,7 @@ fn show(args: &ClientArgs) -> Result<v1::ShowAuthResponse, Failure> {
     run(async { Ok(client.show_auth().await?) }, "interrupted")
 }
 
-/// Makes a change, and prints OK.
+/// Applies an auth change and prints OK.
 fn change(args: &ClientArgs, change: Change) -> Result<(), Failure> {
     let changed = request(args, change)?;
     output::print(&render::auth::changed(args.write_out, changed))

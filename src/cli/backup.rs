@@ -54,10 +54,11 @@ impl From<RestoreError> for Failure {
     }
 }
 
-/// Makes a node write a database file.
+/// Makes a node write a snapshot.
 pub(super) fn snapshot(args: &ClientArgs) -> Result<(), Failure> {
     let client = client(args)?;
-    let answer = run(async { Ok(client.snapshot().await?) }, "interrupted: the node goes on with the file")?;
+    let answer =
+        run(async { Ok(client.snapshot().await?) }, "interrupted: the node continues writing the snapshot")?;
     output::print(&render::snapshot(args.write_out, answer))
 }
 
@@ -66,13 +67,13 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     if args.file.as_os_str() == "-" {
         if std::io::stdout().is_terminal() {
-            let message = "a backup is too long for a terminal: name a file, or redirect stdout";
+            let message = "refusing to write a backup to a terminal: specify a file or redirect stdout";
             return Err(Failure::new(Code::InvalidInput, message));
         }
         return run(async { to_stdout(client.backup(args.serializable).await?).await }, INTERRUPTED);
     }
     check_symlinks(&args.file)?;
-    // Create our file first: if that fails, the node has not written a database file for nothing.
+    // Create the output file first, so that the node does not write a snapshot in vain if this fails.
     let incoming = IncomingBackup::create(&args.file)?;
     let file = run(async { to_file(client.backup(args.serializable).await?, incoming).await }, INTERRUPTED)?;
     output::print(&render::backup(args.client.write_out, &args.file, &FileFacts::from(&file)))
@@ -101,7 +102,7 @@ async fn to_stdout(mut chunks: Chunks) -> Result<(), Failure> {
     let mut arrived = PartSequence::default();
     let mut stdout = std::io::stdout().lock();
     let failed = |error| {
-        Failure::new(Code::Error, format!("the backup is not whole: cannot write to stdout: {error}"))
+        Failure::new(Code::Error, format!("the backup is incomplete: cannot write to stdout: {error}"))
     };
     while let Some(chunk) = chunks.next().await? {
         arrived.add(chunk.offset, chunk.data.len(), chunk.size_bytes)?;
@@ -144,8 +145,10 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     output::print(&render::findings(args.write_out, &args.path, &findings))?;
     match findings.count() {
         (_, 0) if findings.refusal.is_some() => {
-            let message =
-                format!("{}: the files are whole, but no node starts with them", args.path.display());
+            let message = format!(
+                "{}: the files are intact, but a node would refuse to start with them",
+                args.path.display()
+            );
             Err(Failure::new(Code::Error, message))
         }
         (_, 0) => Ok(()),
@@ -156,10 +159,10 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     }
 }
 
-/// Nobody types a backup.
+/// Refuses to read a backup from a terminal.
 fn refuse_terminal(file: &Path) -> Result<(), Failure> {
     if file.as_os_str() == STDIN && std::io::stdin().is_terminal() {
-        let message = "a backup does not come from a terminal: name a file, or redirect stdin";
+        let message = "refusing to read a backup from a terminal: specify a file or redirect stdin";
         return Err(Failure::new(Code::InvalidInput, message));
     }
     Ok(())
@@ -169,9 +172,9 @@ fn corruption_message(path: &Path, parts: usize, corrupt: usize, newer_parts: us
     let path = path.display();
     match (corrupt - newer_parts, newer_parts) {
         (0, newer) => format!("{path}: {newer} of {parts} parts written by a newer version"),
-        (corrupt, 0) => format!("{path}: {corrupt} of {parts} parts damaged"),
+        (corrupt, 0) => format!("{path}: {corrupt} of {parts} parts corrupt"),
         (corrupt, newer) => {
-            format!("{path}: {corrupt} of {parts} parts damaged, {newer} written by a newer version")
+            format!("{path}: {corrupt} of {parts} parts corrupt, {newer} written by a newer version")
         }
     }
 }

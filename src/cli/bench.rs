@@ -1,4 +1,4 @@
-//! `lograft bench`: puts a load on a cluster and prints what it measured.
+//! `lograft bench`: runs a workload against a cluster and prints the measurements.
 
 mod render;
 
@@ -19,10 +19,10 @@ use render::Report;
 use super::exit::{Code, Failure, cannot_start, print_stderr};
 use super::output;
 
-/// How often the progress bar moves.
+/// How often the progress bar is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs the load.
+/// Runs the benchmark.
 pub(super) fn run(args: &BenchArgs) -> Result<(), Failure> {
     let plan = args.plan()?;
     let connections = connections(args)?;
@@ -54,7 +54,7 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), Failure> {
     verdict(&report)
 }
 
-/// One client for each connection: it uses one endpoint, so it asks no other.
+/// Creates one client per connection. Each client has a single endpoint, so it never fails over.
 fn connections(args: &BenchArgs) -> Result<Vec<Client>, Failure> {
     let endpoints = args.client.endpoints.urls();
     let connect = |endpoint: &HttpUrl| {
@@ -64,14 +64,14 @@ fn connections(args: &BenchArgs) -> Result<Vec<Client>, Failure> {
     endpoints.iter().cycle().take(args.connections()).map(connect).collect()
 }
 
-/// What ends a part.
+/// The length of a benchmark phase.
 enum Length {
     Operations(u64),
     Time(Duration),
 }
 
-/// Runs a part with a progress bar, which is hidden if stderr is not a terminal. Ctrl-C stops the load; a second Ctrl-C
-/// ends the program.
+/// Runs a phase with a progress bar, which is hidden if stderr is not a terminal. Ctrl-C stops the load; a second
+/// Ctrl-C exits the program.
 async fn with_progress_bar<T: Target, R>(
     load: &Arc<Load<T>>,
     name: &'static str,
@@ -90,10 +90,10 @@ async fn with_progress_bar<T: Target, R>(
             Ok(()) = tokio::signal::ctrl_c() => {
                 if load.is_stopped() {
                     bar.finish_and_clear();
-                    return Err(Failure::new(Code::Interrupted, "interrupted twice: requests were in flight"));
+                    return Err(Failure::new(Code::Interrupted, "interrupted twice: exiting with requests in flight"));
                 }
                 load.stop();
-                bar.set_prefix("stops");
+                bar.set_prefix("stopping");
             }
             _ = ticks.tick() => {
                 let (done, seconds) = (load.done() - done_before, begun.elapsed().as_secs_f64());
@@ -122,11 +122,11 @@ fn verdict(report: &Report) -> Result<(), Failure> {
     if let Some(check) = report.check.as_ref().filter(|check| !check.is_correct()) {
         check.findings.iter().for_each(|finding| print_stderr(finding));
         let (wrong, unread) = (check.wrong, check.unread);
-        let message = format!("the check failed: {wrong} keys hold something else, {unread} cannot be read");
+        let message = format!("the check failed: {wrong} keys have wrong values, {unread} cannot be read");
         return Err(Failure::new(Code::Error, message));
     }
     if report.interrupted {
-        let message = "interrupted: the figures are those until then";
+        let message = "interrupted: the results are partial";
         return Err(Failure::new(Code::Interrupted, message));
     }
     if tallies().all(|tally| tally.succeeded() == 0) {
@@ -136,7 +136,7 @@ fn verdict(report: &Report) -> Result<(), Failure> {
 }
 
 #[cfg(any(test, fuzzing))]
-/// Arguments either make a valid plan or are refused in one line.
+/// Asserts that the arguments either yield a valid plan or are rejected with a one-line error.
 pub(super) fn check_plan(args: &BenchArgs) {
     match args.plan() {
         Ok(plan) => {

@@ -1,9 +1,9 @@
-//! A certificate authority in a directory, for those who have no other.
+//! A minimal file-based certificate authority (CA), for deployments without their own PKI.
 //!
 //! The directory holds `ca.crt` and `ca.key`, and `NAME.crt` and `NAME.key` for each certificate. Only their owner can
 //! read the keys (mode 0600).
 //!
-//! Or there is a folder for each node and client, with all that it needs and nothing else ([`Folders`]).
+//! Alternatively, each node and client gets a folder with only the files it needs ([`Folders`]).
 
 use std::fmt;
 use std::fs::{self, OpenOptions};
@@ -22,16 +22,16 @@ use rcgen::{
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// How long a certificate is valid before it was made, for clocks that are late.
+/// How far certificates are backdated, to tolerate clocks that run behind.
 const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(60 * 60);
 
-/// The authority's certificate and key.
+/// The file stem of the CA's certificate and key.
 const CA: &str = "ca";
 
-/// The folder of the authority for clients.
+/// The folder of the client CA.
 const CLIENTS: &str = "clients";
 
-/// Its certificate in the folder of a node.
+/// The file name of the client CA's certificate in a node's folder.
 const CLIENTS_FILE: &str = "clients.crt";
 
 /// The client for whom [`provide`] makes a certificate.
@@ -40,24 +40,23 @@ pub const ADMIN: &str = "admin";
 /// The hosts at which clients on the same machine reach a node.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// How long an authority is valid if nobody says otherwise, and a certificate.
+/// Default validity in days of (a CA, a node or client certificate).
 pub const VALID_DAYS: (u32, u32) = (3650, 365);
 
-/// Makes what a whole cluster needs: an authority, unless there is one, and new certificates for these nodes and for the
-/// client [`ADMIN`].
+/// Issues new certificates for `nodes` and for the client [`ADMIN`], first creating a CA if there is none.
 ///
 /// # Errors
-/// A file cannot be written or used, or a name cannot be in a certificate.
+/// Fails if a file cannot be read or written, or a name is not valid in a certificate.
 pub fn provide<'a>(
     dir: &Path,
     nodes: impl IntoIterator<Item = &'a str>,
     hosts: &[String],
 ) -> Result<(), String> {
     let (ca_validity, others) = (days(VALID_DAYS.0), days(VALID_DAYS.1));
-    // Checked first, so that a refusal leaves all files as they were.
+    // Validate first, so that an error leaves all files unchanged.
     let nodes: Vec<_> = nodes.into_iter().collect();
     if nodes.contains(&ADMIN) {
-        return Err(format!("{ADMIN:?} is the name of the client: choose another name for the node"));
+        return Err(format!("{ADMIN:?} is reserved for the admin client: choose another name for the node"));
     }
     nodes.iter().try_for_each(|node| Pair::at(dir, node).check_replaceable(Kind::Node))?;
     Pair::at(dir, ADMIN).check_replaceable(Kind::Client)?;
@@ -73,23 +72,23 @@ pub fn provide<'a>(
     ca.issue_client(ADMIN, others).map(drop)
 }
 
-/// A directory with a folder for each node and each client: all that it needs, and nothing else. The clients have an authority
-/// of their own, in the folder `clients`.
+/// A certificate directory with one folder per node and client, holding only the files that each needs. Client
+/// certificates are signed by a separate CA, in the folder `clients`.
 pub struct Folders {
     dir: PathBuf,
 }
 
 impl Folders {
-    /// The folders in this directory; `None`: its certificates are all in one place.
+    /// Returns `None` if `dir` uses the flat layout instead of folders.
     pub fn find(dir: &Path) -> Option<Self> {
-        // The key may be in a safe place.
+        // Look for the certificate, because the CA key may be stored offline.
         CertificateAuthority::files(&dir.join(CLIENTS)).cert.exists().then(|| Self { dir: dir.to_owned() })
     }
 
-    /// Makes what a whole cluster needs: for these nodes, and for the client [`ADMIN`]. Returns the folders.
+    /// Issues certificates for `nodes` and for the client [`ADMIN`], creating the CAs if needed. Returns the folders.
     ///
     /// # Errors
-    /// As for [`provide`].
+    /// Fails if a file cannot be read or written, or a name is invalid or taken.
     pub fn provide(dir: &Path, nodes: &[String], hosts: &[String]) -> Result<Vec<PathBuf>, String> {
         let (ca_validity, others) = (days(VALID_DAYS.0), days(VALID_DAYS.1));
         for dir in [dir, &dir.join(CLIENTS)] {
@@ -106,27 +105,27 @@ impl Folders {
         Ok(names.map(|name| dir.join(name)).collect())
     }
 
-    /// As [`CertificateAuthority::issue_node`].
+    /// Issues a node certificate into the node's folder. See [`CertificateAuthority::issue_node`].
     ///
     /// # Errors
-    /// The name is taken, or as there.
+    /// Fails if the name belongs to a client, or the certificate cannot be issued.
     pub fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
         let folder = self.dir.join(name);
         let is_client_folder = Pair::at(&folder, name).cert.exists() && !folder.join(CLIENTS_FILE).exists();
         if is_client_folder || [CLIENTS, ADMIN].contains(&name) {
             return Err(format!("the folder {name} is for clients: choose another name for the node"));
         }
-        // Before the folder is made, which takes the name.
+        // Open the CA before creating the folder, so that a failure does not reserve the name.
         let ca = CertificateAuthority::open(&self.dir)?;
         let clients = CertificateAuthority::files(&self.dir.join(CLIENTS)).cert;
         let folder = self.folder(name, &[(&clients, CLIENTS_FILE)])?;
         CertificateAuthority { dir: folder, ..ca }.issue_node(name, hosts, valid)
     }
 
-    /// As [`CertificateAuthority::issue_client`].
+    /// Issues a client certificate into the client's folder. See [`CertificateAuthority::issue_client`].
     ///
     /// # Errors
-    /// The name is taken, or as there.
+    /// Fails if the name belongs to a node or the client CA, or the certificate cannot be issued.
     pub fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
         if name == CLIENTS || self.dir.join(name).join(CLIENTS_FILE).exists() {
             return Err(format!("the folder {name} is taken: choose another name for the client"));
@@ -136,7 +135,7 @@ impl Folders {
             .issue_client(name, valid)
     }
 
-    /// Makes a folder, with the certificate of the nodes' authority and these.
+    /// Creates a folder, and copies the node CA's certificate and the files in `more` into it.
     fn folder(&self, name: &str, more: &[(&Path, &str)]) -> Result<PathBuf, String> {
         let folder = self.dir.join(name);
         if CertificateAuthority::files(&folder).key.exists() {
@@ -165,7 +164,7 @@ pub struct CertificateAuthority {
     dir: PathBuf,
 }
 
-/// A certificate and its key.
+/// The paths of a certificate and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
     pub cert: PathBuf,
@@ -173,52 +172,52 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Where the certificate of this name and its key are.
+    /// Returns the paths `NAME.crt` and `NAME.key` in `dir`.
     pub fn at(dir: &Path, name: &str) -> Self {
         Self { cert: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) }
     }
 }
 
 impl CertificateAuthority {
-    /// The authority's own files. The certificate is for everybody who trusts it.
+    /// Returns the paths of the CA's certificate, which is public, and its private key.
     pub fn files(dir: &Path) -> Pair {
         Pair::at(dir, CA)
     }
 
-    /// Makes a new authority, and the directory.
+    /// Creates a new CA, and `dir` if needed.
     ///
     /// # Errors
-    /// There is one already, or a file cannot be written.
+    /// Fails if `dir` already holds a CA, or a file cannot be written.
     pub fn create(dir: &Path, valid: Duration) -> Result<Self, String> {
         let pair = Pair::at(dir, CA);
         if let Some(there) = [&pair.cert, &pair.key].into_iter().find(|path| path.exists()) {
             return Err(format!(
-                "{} exists, and every certificate of that authority depends on it: give another --dir for a new one",
+                "{} already exists, and issued certificates depend on this CA: use another --dir for a new CA",
                 there.display()
             ));
         }
-        fs::create_dir_all(dir).map_err(|error| format!("cannot make {}: {error}", dir.display()))?;
-        // Two authorities with one name could not be told apart while one replaces the other.
+        fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+        // Use a random name, so that the old and the new CA can be distinguished during a rotation.
         let mut params = params(&format!("Lograft CA {:08x}", rand::random::<u32>()), valid);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = new_key();
-        let cert = params.self_signed(&key).expect("the parameters are sound");
+        let cert = params.self_signed(&key).expect("the certificate parameters are valid");
         pair.write(&cert.pem(), &key)?;
         Ok(Self { issuer: Issuer::new(params, key), dir: dir.to_owned() })
     }
 
-    /// Reads the authority of this directory.
+    /// Loads the CA in `dir`.
     ///
     /// # Errors
-    /// A sentence that names the file.
+    /// Fails if the certificate or key is missing or invalid, or they do not match. The message names the file.
     pub fn open(dir: &Path) -> Result<Self, String> {
         let Pair { cert, key } = Pair::at(dir, CA);
         let read = |path: &Path| {
             let text = fs::read_to_string(path);
             text.map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => {
-                    format!("{} is missing: make an authority with `lograft cert ca`", path.display())
+                    format!("{} is missing: create a CA with `lograft cert ca`", path.display())
                 }
                 _ => format!("cannot read {}: {error}", path.display()),
             })
@@ -228,14 +227,14 @@ impl CertificateAuthority {
         tls::check_unencrypted(&key, pem.as_bytes())?;
         let signing = KeyPair::from_pem(&pem).map_err(|error| unfit(&key, error))?;
         read(&cert)?;
-        // While an authority replaces another one, the file has the certificates of both.
+        // During a CA rotation, the file contains both the old and the new certificate.
         let own = tls::certificates(&cert)?.into_iter().find(|der| {
             let read = X509Certificate::from_der(der);
             read.is_ok_and(|(_, read)| read.public_key().raw == signing.subject_public_key_info())
         });
         let own = own.ok_or_else(|| {
             format!(
-                "{} does not belong to a certificate in {}: put both of one authority there",
+                "{} does not match any certificate in {}: use the key and certificate of the same CA",
                 key.display(),
                 cert.display()
             )
@@ -244,11 +243,12 @@ impl CertificateAuthority {
         Ok(Self { issuer, dir: dir.to_owned() })
     }
 
-    /// Makes the certificate of a node, for both of its ports and for its links. Clients may reach it at its name, on its
-    /// own machine, and at these hosts. It replaces an earlier one of the same name, and keeps the hosts of that.
+    /// Issues a node certificate, used for the client port, the peer port and outgoing peer connections. It is valid
+    /// for the node's name, loopback and `hosts`. An existing certificate of that name is replaced, and its hosts are
+    /// kept.
     ///
     /// # Errors
-    /// The name is not a node's, a host is invalid, or a file cannot be written.
+    /// Fails if the name belongs to a client or CA, a host is invalid, or a file cannot be written.
     pub fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
         Pair::at(&self.dir, name).check_replaceable(Kind::Node)?;
         let mut params = params(&format!("Lograft node {name}"), valid);
@@ -267,10 +267,10 @@ impl CertificateAuthority {
         self.issue(name, params)
     }
 
-    /// Makes the certificate of a client. It replaces an earlier one of the same name.
+    /// Issues a client certificate, replacing an existing one of the same name.
     ///
     /// # Errors
-    /// The name is not a client's, or a file cannot be written.
+    /// Fails if the name belongs to a node or CA, or a file cannot be written.
     pub fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
         Pair::at(&self.dir, name).check_replaceable(Kind::Client)?;
         let mut params = params(name, valid);
@@ -280,19 +280,19 @@ impl CertificateAuthority {
 
     pub fn issue(&self, name: &str, mut params: CertificateParams) -> Result<Pair, String> {
         if name == CA {
-            return Err(format!("{CA:?} is the name of the authority's own files: choose another name"));
+            return Err(format!("{CA:?} is reserved for the CA's files: choose another name"));
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
         let key = new_key();
-        let cert = params.signed_by(&key, &self.issuer).expect("the parameters are sound");
+        let cert = params.signed_by(&key, &self.issuer).expect("the certificate parameters are valid");
         let pair = Pair::at(&self.dir, name);
         pair.write(&cert.pem(), &key)?;
         Ok(pair)
     }
 }
 
-/// Whom a certificate is for.
+/// The type of a certificate's subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Ca,
@@ -331,7 +331,7 @@ impl Pair {
         let (cert, key) = (self.cert.display(), self.key.display());
         let why = match self.cert.exists().then(|| Kind::read(&self.cert)) {
             None if !self.key.exists() => return Ok(()),
-            None => format!("{key} exists without a certificate that shows whose key it is"),
+            None => format!("{key} exists without a certificate that identifies its owner"),
             Some(Ok(found)) if found == kind => return Ok(()),
             Some(Ok(found)) => format!("{cert} belongs to {}, not to {}", found.as_str(), kind.as_str()),
             Some(Err(why)) => why,
@@ -339,7 +339,7 @@ impl Pair {
         Err(format!("{why}; choose another name, or delete the certificate and its key first"))
     }
 
-    /// Writes both files. A node that reads them in between finds that they do not fit, and reads them again.
+    /// Writes the key and the certificate. A node that reloads between the two writes sees a mismatch and retries.
     fn write(&self, cert: &str, key: &KeyPair) -> Result<(), String> {
         for (path, text, mode) in [(&self.key, &*key.serialize_pem(), 0o600), (&self.cert, cert, 0o644)] {
             let written = replace(path, text, mode);
@@ -361,7 +361,7 @@ fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     fs::rename(&temporary, path)
 }
 
-/// The names and addresses of whoever has this certificate; none if there is no such file.
+/// Returns the certificate's subject alternative names (SANs); empty if the file does not exist.
 pub fn alternative_names(cert: &Path) -> Result<Vec<SanType>, String> {
     if !cert.exists() {
         return Ok(Vec::new());
@@ -386,7 +386,7 @@ pub fn alternative_names(cert: &Path) -> Result<Vec<SanType>, String> {
 }
 
 fn new_key() -> KeyPair {
-    KeyPair::generate().expect("the system has random numbers")
+    KeyPair::generate().expect("the system's random number generator works")
 }
 
 pub fn params(common_name: &str, valid: Duration) -> CertificateParams {

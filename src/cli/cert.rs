@@ -1,4 +1,4 @@
-//! `lograft cert`: keys and certificates for those who have no certificate authority.
+//! `lograft cert`: generates keys and certificates for deployments without their own CA.
 
 use std::path::PathBuf;
 
@@ -11,33 +11,30 @@ use lograft_types::check_name;
 
 pub(super) const CERT_NOTES: &str = "\
 Examples:
-  lograft cert ca                          make an authority: certs/ca.crt and certs/ca.key
-  lograft cert node n1 --host 10.0.0.1     make certs/n1.crt and certs/n1.key, for both ports of n1
-  lograft cert client ann                  make certs/ann.crt and certs/ann.key
-  lograft cert all n1 n2 n3                make everything for these nodes and for the client admin
-  lograft cert all n1 n2 n3 --folders      the same, in a folder for each: certs/n1 is for the machine of n1
+  lograft cert ca                          create a CA: certs/ca.crt and certs/ca.key
+  lograft cert node n1 --host 10.0.0.1     create certs/n1.crt and certs/n1.key, for both ports of n1
+  lograft cert client ann                  create certs/ann.crt and certs/ann.key
+  lograft cert all n1 n2 n3                create a CA and certificates for the nodes and the client admin
+  lograft cert all n1 n2 n3 --folders      use one folder per node and client: copy certs/n1 to n1
 
-Give each node ca.crt and its own two files. ca.key stays where it is: it can sign for anybody.
-
-The authority in --peer-trusted-ca-file should sign for the nodes of this cluster only. So clients get
-another one, or just tokens: with --folders, that is clients.crt, for --trusted-ca-file.
-
-To renew a certificate, make it again, and replace the files while the node runs. It keeps its hosts.
-The files of a node are never replaced by those of a client, nor the other way round.
-
-Clients may reach a node at its name and at localhost in any case; --host adds other places.";
+Copy ca.crt and the node's own certificate and key to each node. Keep ca.key private: it can sign any
+certificate. The CA in --peer-trusted-ca-file should sign only this cluster's nodes, so use a separate CA or
+tokens for clients. --folders creates a client CA: pass its clients.crt to --trusted-ca-file.
+To renew a certificate, issue it again and replace the files; the node needs no restart, and existing hosts
+are kept. A node certificate never overwrites a client certificate, or vice versa.
+A node certificate is always valid for the node's name and localhost; --host adds further hosts.";
 
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
-    /// Make a certificate authority
+    /// Create a certificate authority (CA)
     Ca {
-        /// How long it is valid, in days
+        /// Validity period in days
         #[arg(long, value_name = "DAYS", default_value_t = VALID_DAYS.0, value_parser = clap::value_parser!(u32).range(1..=36500))]
         days: u32,
         #[command(flatten)]
         location: CertDirArgs,
     },
-    /// Make the certificate of a node
+    /// Issue a node certificate
     Node {
         /// The node's name, as in `serve --name`
         name: String,
@@ -48,13 +45,12 @@ pub enum CertCommand {
         #[command(flatten)]
         location: CertDirArgs,
     },
-    /// Make everything for a cluster: an authority, unless there is one, and new certificates
+    /// Issue certificates for all nodes and the client admin, creating a CA if needed
     All {
-        /// The names of the nodes
+        /// Node names
         #[arg(required = true)]
         nodes: Vec<String>,
-        /// Make a folder for each node and for the client, with all that it needs and nothing else, and another authority
-        /// for clients
+        /// Write one folder per node and client with only the files it needs, and use a separate CA for clients
         #[arg(long)]
         folders: bool,
         #[command(flatten)]
@@ -62,9 +58,9 @@ pub enum CertCommand {
         #[command(flatten)]
         location: CertDirArgs,
     },
-    /// Make the certificate of a client
+    /// Issue a client certificate
     Client {
-        /// The client's name
+        /// Client name, used as the common name (CN) and user name
         name: String,
         #[command(flatten)]
         validity: Validity,
@@ -75,33 +71,33 @@ pub enum CertCommand {
 
 #[derive(Debug, Args)]
 pub struct CertDirArgs {
-    /// Where the authority's files are, and where the new ones go
+    /// Directory that holds the CA and receives the new files
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub struct Hosts {
-    /// The addresses and host names at which clients reach it
+    /// Additional IP addresses and host names that clients use to reach the node
     #[arg(long = "host", value_name = "HOST,…", value_delimiter = ',')]
     hosts: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct Validity {
-    /// How long it is valid, in days
+    /// Validity period in days
     #[arg(long, value_name = "DAYS", default_value_t = VALID_DAYS.1, value_parser = clap::value_parser!(u32).range(1..=36500))]
     days: u32,
 }
 
-/// Makes keys and certificates, and prints where they are.
+/// Generates keys and certificates, and prints their paths.
 pub fn run(subcommand: &CertCommand) -> Result<(), Failure> {
     let (CertCommand::Ca { location, .. }
     | CertCommand::Node { location, .. }
     | CertCommand::All { location, .. }
     | CertCommand::Client { location, .. }) = subcommand;
     super::args::check_symlinks(&location.dir)?;
-    // Once there are folders, the certificates belong there.
+    // A directory that already uses the folder layout keeps it, even without --folders.
     if let CertCommand::All { nodes, folders, hosts, location } = subcommand
         && (*folders || Folders::find(&location.dir).is_some())
     {

@@ -6,8 +6,8 @@
 //! # Caveats
 //! - The nodes inherit this process's environment: `LOGRAFT_…` variables apply to all of them, except for what their
 //!   command line sets (names, directories, URLs and members).
-//! - The ports are checked before the nodes start, but another process may still take one. The node then says so and
-//!   ends.
+//! - The ports are checked before the nodes start, but another process may still take one. The affected node then logs
+//!   an error and exits.
 
 mod bootstrap;
 mod child;
@@ -35,7 +35,7 @@ use lograft_client::TlsFiles;
 use lograft_server::server::systemd;
 use plan::Plan;
 
-/// How long a node that died stays down. The pause doubles while it dies again and again.
+/// The initial delay before a dead node is restarted. The delay doubles while the node keeps crashing.
 const RESTART_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs a cluster until it is interrupted.
@@ -57,14 +57,14 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
     runtime.block_on(supervise(Arc::new(plan), is_new, !args.no_restart))
 }
 
-/// Locks the cluster's directory while the result lives. Otherwise two clusters could run the same nodes in turn.
+/// Locks the cluster's directory until the file is dropped. Otherwise two supervisors could compete for the same nodes.
 fn lock(dir: &Path) -> Result<File, Failure> {
     let failure = |message| Failure::new(Code::Error, message);
     let shown = dir.display();
     let file = File::open(dir).map_err(|error| failure(format!("cannot open {shown}: {error}")))?;
     file.try_lock().map_err(|error| match error {
         TryLockError::WouldBlock => failure(format!(
-            "another `lograft cluster` uses {shown}: stop that one, or give another --data-dir; nothing was started"
+            "another `lograft cluster` uses {shown}: stop it, or use another --data-dir; nothing was started"
         )),
         TryLockError::Error(error) => failure(format!("cannot lock {shown}: {error}")),
     })?;
@@ -74,8 +74,8 @@ fn lock(dir: &Path) -> Result<File, Failure> {
 async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), Failure> {
     let mut signals = Signals::without_hangup().map_err(cannot_start)?;
     let executable = std::env::current_exe().map_err(cannot_start)?;
-    report(&format!("nodes: {}; what they say is in {}", plan.nodes.len(), plan.logs()));
-    systemd::ready(&format!("keeps {} nodes running; what they say is in {}", plan.nodes.len(), plan.logs()));
+    report(&format!("nodes: {}; logs in {}", plan.nodes.len(), plan.logs()));
+    systemd::ready(&format!("supervising {} nodes; logs in {}", plan.nodes.len(), plan.logs()));
     let (events, mut happened) = mpsc::channel(64);
     let (stop, stopping) = watch::channel(Stop::No);
     let supervisors: Vec<_> = (0..plan.nodes.len())
@@ -101,7 +101,7 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
                 ready |= matches!(event, Event::Ready);
                 if let (false, Some((node, failure))) = (ready, failed_to_start(&plan, &event)) {
                     failed.insert(node);
-                    // In a cluster that has run before, the others go on.
+                    // An existing cluster keeps running as long as a majority of its nodes can start.
                     if is_new || 2 * failed.len() >= plan.nodes.len() {
                         break Err(failure);
                     }
@@ -115,7 +115,7 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
     if result.is_ok() {
         report("stopping; interrupt again to kill");
     }
-    // Nobody reads events from here on. Close the channel, so that no task waits for room in it.
+    // Events are no longer received. Close the channel, so that no task blocks on sending.
     happened.close();
     stop.send_replace(Stop::Graceful);
     let mut ended = std::pin::pin!(future::join_all(supervisors));
@@ -131,17 +131,18 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
     result
 }
 
-/// A node that ends by itself before the cluster was ever ready would do so again: a wrong directory, a port in use.
+/// Detects a node that exited by itself during startup. A restart would fail again (wrong directory, port in use).
 fn failed_to_start(plan: &Plan, event: &Event) -> Option<(usize, Failure)> {
     let Event::Died { node, reason, by_itself: true, last_lines, .. } = event else { return None };
     let name = &plan.nodes[*node].name;
     let last_line = last_lines.last().map(|line| line.strip_prefix("lograft: ").unwrap_or(line));
     let why = last_line.map_or_else(|| reason.clone(), str::to_owned);
-    let failure = Failure::new(Code::Error, format!("{name} could not start, so nothing runs: {why}"));
+    let failure =
+        Failure::new(Code::Error, format!("{name} could not start, so the cluster is stopped: {why}"));
     Some((*node, failure))
 }
 
-/// Prints a line of news. The cluster goes on even if nobody reads it.
+/// Prints an event. The cluster keeps running even if stdout is closed.
 fn report(text: &str) {
     drop(output::print(&format!("{text}\n")));
 }
@@ -150,7 +151,7 @@ fn describe(plan: &Plan, event: &Event) -> String {
     match event {
         Event::Started { node, pid, again } => {
             let node = &plan.nodes[*node];
-            let action = if *again { "runs again" } else { "runs" };
+            let action = if *again { "restarted" } else { "started" };
             format!("{} {action}: pid {pid}, clients {}, peers {}", node.name, node.client(), node.peer())
         }
         Event::Died { node, reason, last_lines, again_in, .. } => {
@@ -161,7 +162,7 @@ fn describe(plan: &Plan, event: &Event) -> String {
             }
             match again_in {
                 Some(pause) => {
-                    text.push_str(&format!("\n{name} is started again in {}", format_duration(*pause)));
+                    text.push_str(&format!("\n{name} restarts in {}", format_duration(*pause)));
                 }
                 None => text.push_str(&format!("\nstart it again with: {}", plan.command_line(*node))),
             }
@@ -170,16 +171,16 @@ fn describe(plan: &Plan, event: &Event) -> String {
         Event::PermanentlyRemoved { node } => {
             let plan::NodePlan { name, log_file, .. } = &plan.nodes[*node];
             format!(
-                "{name} is not started again: it was removed, or its data directory is not the right one; see {}",
+                "{name} will not be restarted: it was removed, or its data directory is stale or was replaced; see {}",
                 log_file.display()
             )
         }
         Event::Missing { node } => {
             let plan::NodePlan { name, data_dir, .. } = &plan.nodes[*node];
             format!(
-                "{name} is not started: its data directory {} is gone or empty, and an empty one in its place can lose \
-                 acknowledged writes\n{name} waits until that very directory is back; the others serve meanwhile if \
-                 they are a majority",
+                "{name} is not started: its data directory {} is missing or empty, and starting empty can lose \
+                 acknowledged writes\n{name} waits for the original directory; the other nodes keep serving if they \
+                 are a majority",
                 data_dir.display()
             )
         }
@@ -196,7 +197,7 @@ fn ready_text(plan: &Plan) -> String {
         };
         let (cacert, cert, key) = (file(&cacert), file(&cert), file(&key));
         return format!(
-            "the cluster is ready: every node serves linearizable reads, to those with a certificate. Try, in another \
+            "the cluster is ready: every node serves linearizable reads, to clients with a certificate. Try, in another \
              terminal:\n    \
              export LOGRAFT_ENDPOINTS={} LOGRAFT_CACERT={cacert} \\\n        LOGRAFT_CERT={cert} LOGRAFT_KEY={key}\n    \
              lograft set greeting hello\n    \
@@ -216,15 +217,15 @@ fn ready_text(plan: &Plan) -> String {
          lograft get greeting --endpoints {last}\n    \
          lograft status --cluster -w table{endpoints}\n    \
          curl http://{first}/v1/kv/greeting\n    \
-         kill -9 PID      # any one of them: the others go on\n\
+         kill -9 PID      # kill any one node: the others keep serving\n\
          Ctrl-C stops all."
     )
 }
 
-/// For `testing/fuzz`: checks what must hold for all accepted arguments.
+/// For `testing/fuzz`: checks the invariants of the plan built from accepted arguments.
 ///
 /// # Panics
-/// If a plan is made that cannot be carried out.
+/// Panics if the plan is invalid, for example if it uses a port twice.
 #[cfg(any(test, fuzzing))]
 pub(super) fn check_plan(args: &ClusterArgs) {
     let Ok(plan) = Plan::new(args) else { return };

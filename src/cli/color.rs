@@ -5,8 +5,8 @@ use std::io::IsTerminal;
 
 use clap::{ColorChoice, ValueEnum};
 
-/// What `--color` asks for. Parsing can already print help or errors, so the flag is looked up before. An invalid value
-/// is left for the parser to refuse.
+/// Finds the value of `--color` ahead of clap, which may already print help or errors while parsing. An invalid value
+/// is left for clap to reject.
 pub fn wanted(arguments: &[OsString]) -> ColorChoice {
     let words: Vec<_> =
         arguments.iter().map(|argument| argument.to_string_lossy()).take_while(|word| word != "--").collect();

@@ -1,8 +1,10 @@
-//! The arguments of every verb.
+//! The clap definitions of the subcommands and their arguments.
 
 mod backup;
 mod bench;
 mod doctor;
+#[cfg(test)]
+mod reference_tests;
 #[cfg(test)]
 mod start_command_tests;
 
@@ -40,39 +42,39 @@ use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
 const TOP_EXAMPLES: &str = "\
 Examples:
   lograft cluster                          run three nodes on this machine; Ctrl-C stops them
-  lograft cluster --tls                    the same with TLS and certificates
+  lograft cluster --tls                    run them with mutual TLS
   lograft set greeting hello               store a value
   lograft get greeting                     print the key, then the value
   lograft list --prefix gr                 print keys in order
   lograft del greeting                     delete a key, print how many were deleted
-  lograft txn                              several changes at once, if comparisons hold
+  lograft txn                              run a transaction read from stdin
   lograft watch greeting                   print each change of a key
-  lograft lock cleanup -- ./cleanup.sh     run a command while no other machine does
-  lograft elect jobs \"$HOSTNAME\"           wait until this one leads, and tell the others
-  lograft lease grant 1m                   make a lease; the keys of `set --lease` go with it
+  lograft lock cleanup -- ./cleanup.sh     run a command under a distributed lock
+  lograft elect jobs \"$HOSTNAME\"           campaign in a leader election
+  lograft lease grant 1m                   create a lease; attach keys with `set --lease`
   lograft status --cluster -w table        print the role, term and indexes of each member
-  lograft health                           print whether each endpoint can serve
+  lograft health                           check the health of each endpoint
   lograft top                              watch the cluster in the terminal
   lograft serve --name n1 --data-dir d     run one node; see `lograft serve --help`
-  lograft move-leader n2                   make another member lead
+  lograft move-leader n2                   transfer leadership to n2
   lograft member add n4 http://h4:2380     add a member, print the command that starts it
-  lograft bench                            put a load on the cluster, and measure it
+  lograft bench                            benchmark the cluster
   lograft backup monday.db                 write a backup of the cluster to a file
-  lograft restore monday.db --data-dir d   make a new node's directory from a backup
-  lograft verify monday.db                 check every byte of a backup or a stopped node
-  lograft auth show                        print who may do what
-  lograft cert ca                          make a certificate authority for TLS
+  lograft restore monday.db --data-dir d   create a data directory from a backup
+  lograft verify monday.db                 check the integrity of a backup or data directory
+  lograft auth show                        show roles, users and tokens
+  lograft cert ca                          create a certificate authority for TLS
   lograft log d                            print the log of a stopped node, one entry per line
-  source <(lograft completions bash)       complete verbs and flags in this shell
-  lograft man serve | man -l -             read the manual page of a verb
+  source <(lograft completions bash)       enable tab completion in this shell
+  lograft man serve | man -l -             read the manual page of a subcommand
 
-Client flags may also come before the verb: lograft --endpoints n1:2379 get greeting
+Client flags may also come before the subcommand: lograft --endpoints n1:2379 get greeting
 
 Environment:
-  LOGRAFT_ENDPOINTS   where the client verbs connect to (--endpoints takes precedence)
-  LOGRAFT_TOKEN       the token that names the user (or --token-file)
+  LOGRAFT_ENDPOINTS   endpoints for client subcommands (--endpoints takes precedence)
+  LOGRAFT_TOKEN       authentication token (or --token-file)
   LOGRAFT_…           each flag of `serve`, in upper case: LOGRAFT_DATA_DIR for --data-dir
-  NO_COLOR            no colors, unless --color says otherwise";
+  NO_COLOR            disable colors (--color takes precedence)";
 
 const SERVE_EXAMPLES: &str = "\
 Examples:
@@ -84,7 +86,7 @@ Examples:
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
       run one node of three; run the same on the other two with their names and addresses
 
-Each setting is taken from the first place that has it: the flag, the environment
+Each setting is taken from the first source that defines it: the flag, the environment
 (LOGRAFT_ and the flag in upper case: LOGRAFT_DATA_DIR), the TOML file named by
 --config-file (the flags without dashes are its keys), the default. `lograft config`
 takes the same flags, and prints the result and where each value came from.
@@ -96,7 +98,7 @@ Sizes may have the unit KiB, MiB or GiB; durations are written as 100ms, 5s or 1
 #[command(subcommand_required = true, arg_required_else_help = true)]
 #[command(after_help = format!("{TOP_EXAMPLES}\n\n{EXIT_CODES}"))]
 pub struct Cli {
-    /// When to color the help and the log of `serve`: auto (on a terminal, unless NO_COLOR is set), always or never
+    /// Color the help and the `serve` log: auto (on a terminal, unless NO_COLOR is set), always or never
     #[arg(
         long,
         global = true,
@@ -111,8 +113,8 @@ pub struct Cli {
     pub subcommand: CliCommand,
 }
 
-/// The definition of the arguments. The flags of the client verbs may also stand before the verb; only the help of
-/// these verbs lists them.
+/// Builds the clap command. Client flags are also accepted before the subcommand, but only the help of client
+/// subcommands lists them.
 fn command() -> Command {
     let early = client_flags().map(|flag| flag.global(true).hide(true));
     Cli::command().args(early)
@@ -123,10 +125,10 @@ fn client_flags() -> impl Iterator<Item = Arg> {
     flags.get_arguments().cloned().collect::<Vec<_>>().into_iter()
 }
 
-/// Reads the arguments.
+/// Parses the command line.
 ///
 /// # Errors
-/// What is wrong with them, or the help.
+/// Fails if the arguments are invalid. Clap also returns `--help` and `--version` output as an error.
 pub fn parse(
     arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     color: ColorChoice,
@@ -137,11 +139,11 @@ pub fn parse(
     Cli::from_arg_matches(&matches)
 }
 
-/// Checks that the verb takes the client flags that were given before or after it.
+/// Checks that the subcommand accepts the client flags given before or after it.
 fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(), clap::Error> {
     let (mut definition, mut flags, mut subcommand) = (&*command, matches, Vec::new());
     while let Some((name, inner)) = flags.subcommand() {
-        definition = definition.find_subcommand(name).expect("clap knows the verb that it found");
+        definition = definition.find_subcommand(name).expect("the matched subcommand is defined");
         (flags, subcommand) = (inner, [subcommand, vec![name]].concat());
     }
     let subcommand = subcommand.join(" ");
@@ -153,41 +155,41 @@ fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(),
         .collect();
     if let Some(flag) = given.iter().find(|flag| !takes(flag)) {
         let flag = flag.get_long().unwrap_or_default();
-        let message = format!("--{flag} is a flag of the client verbs: {subcommand} does not take it");
+        let message = format!("--{flag} is a client flag: {subcommand} does not accept it");
         return Err(command.error(ErrorKind::UnknownArgument, message));
     }
     let no_endpoint = given.iter().any(|flag| flag.get_id() == "endpoints")
         && flags.get_one::<Endpoints>("endpoints").is_some_and(|endpoints| endpoints.is_empty());
     if no_endpoint {
-        return Err(command.error(ErrorKind::InvalidValue, "--endpoints names no endpoint: give HOST:PORT"));
+        return Err(command.error(ErrorKind::InvalidValue, "--endpoints is empty: specify HOST:PORT"));
     }
     Ok(())
 }
 
-/// The verbs.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
     /// Run a node
     #[command(after_help = SERVE_EXAMPLES)]
     Serve(ServeArgs),
-    /// Run a cluster on this machine: one process per node, events on stdout
+    /// Run a local cluster, one process per node, and print its events
     Cluster(ClusterArgs),
     #[command(flatten)]
     Key(KeyCommand),
-    /// Carry out several operations at once, if some comparisons hold
+    /// Run a transaction: apply several operations atomically if the comparisons succeed
     #[command(after_help = format!("{TXN_NOTES}\n\n{EXIT_CODES}"))]
     Txn(TxnArgs),
-    /// Print what changes, as it happens, or run a command for each change
+    /// Watch keys: print each change, or run a command for it
     #[command(after_help = format!("{WATCH_NOTES}\n\n{EXIT_CODES}"))]
     Watch(WatchArgs),
-    /// Grant leases, keep them alive, end them
+    /// Grant, renew, list or revoke leases
     #[command(subcommand, after_help = format!("{LEASE_NOTES}\n\n{EXIT_CODES}"))]
     Lease(LeaseCommand),
-    /// Run a command while nobody else has the lock
+    /// Acquire a distributed lock, and run a command while holding it
     #[command(after_help = format!("{LOCK_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
     Lock(LockArgs),
-    /// Wait until this candidate leads, or print who does
+    /// Campaign in a leader election, or observe its leader
     #[command(after_help = format!("{ELECT_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
     Elect(ElectArgs),
@@ -197,54 +199,54 @@ pub enum CliCommand {
     /// Show whether every endpoint serves linearizable reads and accepts writes
     #[command(after_help = EXIT_CODES)]
     Health(StatusArgs),
-    /// Show the members, their latencies and what happens, live in the terminal
+    /// Show members, latencies and events in a live terminal dashboard
     #[command(after_help = EXIT_CODES)]
     Top(ClientArgs),
-    /// Look at the cluster, and at a node's directory and disk, and say what is wrong and what to do
+    /// Diagnose the cluster and a node's data directory and disk, and suggest fixes
     #[command(after_help = format!("{DOCTOR_NOTES}\n\n{EXIT_CODES}"))]
     Doctor(DoctorArgs),
-    /// Make another member lead; prints which one leads now
+    /// Transfer leadership to another member; prints the new leader
     #[command(after_help = format!("{MOVE_LEADER_NOTES}\n\n{EXIT_CODES}"))]
     MoveLeader(MoveLeaderArgs),
     /// List, add, remove or replace members
     #[command(subcommand, after_help = format!("{MEMBER_NOTES}\n\n{EXIT_CODES}"))]
     Member(MemberCommand),
-    /// Put a load on the cluster, and print throughput and latencies
+    /// Benchmark the cluster; prints throughput and latencies
     #[command(after_help = format!("{BENCH_NOTES}\n\n{EXIT_CODES}"))]
     Bench(BenchArgs),
-    /// Make a node write a database file now; prints its index, keys and size
+    /// Make a node write a snapshot now; prints its index, key count and size
     #[command(after_help = format!("{SNAPSHOT_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_TIMEOUT)))]
     Snapshot(ClientArgs),
-    /// Take a backup of the whole cluster from a node
+    /// Download a backup of the cluster from a node
     #[command(after_help = format!("{BACKUP_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_TIMEOUT)))]
     Backup(BackupArgs),
-    /// Make the data directory of a node of a new cluster from a backup
+    /// Create a data directory for a new cluster from a backup
     #[command(after_help = format!("{RESTORE_NOTES}\n\n{EXIT_CODES}"))]
     Restore(RestoreArgs),
-    /// Check every byte of a stopped node's files, or of a backup
+    /// Check the integrity of a backup or a stopped node's data directory
     #[command(after_help = format!("{VERIFY_NOTES}\n\n{EXIT_CODES}"))]
     Verify(VerifyArgs),
-    /// Check rights, or stop that, and print all roles and users
+    /// Enable, disable or show authentication
     #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
     Auth(AuthCommand),
-    /// Add or remove roles, which say what their users may do
+    /// Manage roles and their permissions (RBAC)
     #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
     Role(RoleCommand),
-    /// Add or remove users
+    /// Manage users
     #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
     User(UserCommand),
-    /// Make or remove tokens, which name a user
+    /// Create, list or revoke authentication tokens
     #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
     Token(TokenCommand),
-    /// Make keys and certificates for TLS
+    /// Generate TLS keys and certificates
     #[command(subcommand, after_help = format!("{CERT_NOTES}\n\n{EXIT_CODES}"))]
     Cert(CertCommand),
     /// Print the log of a stopped node as JSON, one entry per line
     #[command(after_help = EXIT_CODES)]
     Log(LogArgs),
-    /// Print the configuration that `serve` would use, and where each value came from
+    /// Print the configuration that `serve` would use, with the source of each value
     Config(ServeArgs),
     /// Print completions for a shell
     #[command(after_help = COMPLETION_EXAMPLES)]
@@ -255,20 +257,21 @@ pub enum CliCommand {
     Version,
 }
 
-/// How long a node may take to write a database file. Only on a very slow disk does it need that long.
+/// Default timeout of `snapshot` and `backup`. Only a very slow disk needs this long to write a snapshot.
 const LONG_TIMEOUT: &str = "10m";
 
 const SNAPSHOT_NOTES: &str = "\
-The first endpoint that responds writes the file. It holds everything that this node has applied. --command-timeout
-is 10 minutes here, because a large state takes a while; a node that is asked goes on even when nobody waits any more.";
+The first endpoint that responds writes the snapshot, which contains all entries that it has applied.
+--command-timeout defaults to 10 minutes, because a large state takes time to write. The node finishes the
+snapshot even if the command times out or is interrupted.";
 
 const MOVE_LEADER_NOTES: &str = "\
 Examples:
   lograft move-leader            to the member that is most up to date
-  lograft move-leader n2         to this member
-Writes wait until the new leader takes them; none is lost. A member that does not run, is far
-behind, or cannot write is refused. If it does not take over within an election timeout, the
-leader goes on, and the exit code is 1. A leader that is stopped hands over by itself.";
+  lograft move-leader n2         to member n2
+Writes are held during the transfer; none is lost. The transfer is rejected if the target is down, far behind
+or unable to write. If the target does not take over within an election timeout, the current leader continues
+and the exit code is 1. A leader that shuts down gracefully transfers leadership automatically.";
 
 const COMPLETION_EXAMPLES: &str = "\
 Examples:
@@ -278,13 +281,13 @@ Examples:
 
 #[derive(Debug, Args)]
 pub struct CompletionArgs {
-    /// The shell
+    /// Shell to generate completions for
     pub shell: Shell,
 }
 
 #[derive(Debug, Args)]
 pub struct ManArgs {
-    /// The verb to document, such as "serve" or "member add"; absent: the program
+    /// Subcommand to document, such as "serve" or "member add" [default: lograft itself]
     pub subcommand: Vec<String>,
 }
 
@@ -292,18 +295,18 @@ pub struct ManArgs {
 pub struct LogArgs {
     /// The node's data directory
     pub dir: PathBuf,
-    /// Begin at this index
+    /// Start at this log index
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
     pub from: u64,
-    /// Print at most this many lines; 0: all
+    /// Print at most this many lines (0 for no limit)
     #[arg(long, value_name = "LINES", default_value_t = 0)]
     pub limit: u64,
-    /// Print every record in the files: also terms and votes, sync markers, and entries that were replaced
+    /// Print all log records, including terms, votes, sync markers and overwritten entries
     #[arg(long)]
     pub records: bool,
 }
 
-/// Flags for the nodes may follow after `--`.
+/// Arguments of `lograft cluster`. Flags after `--` are passed to each node.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Ports: node 1 serves clients on 2379 and peers on 2380. Node i from 2 to 6 adds i0000
@@ -311,33 +314,33 @@ Ports: node 1 serves clients on 2379 and peers on 2380. Node i from 2 to 6 adds 
 With --base-client-port P, node i serves clients on P + 2(i − 1) and peers on the next
 port.
 
-Each node logs to DIR/NAME.log. The nodes end with this process, however it ends.")]
+Each node logs to DIR/NAME.log. The nodes stop when this process exits, even if it is killed.")]
 pub struct ClusterArgs {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// The directory for the nodes' data directories: n1.lograft, n2.lograft, …
+    /// Parent directory of the nodes' data directories (n1.lograft, n2.lograft, …)
     #[arg(long, value_name = "DIR", default_value = "./lograft-data")]
     pub data_dir: PathBuf,
-    /// Speak TLS, with an authority of the cluster's own: nodes and clients need certificates, which are in DIR/certs
+    /// Enable mutual TLS, with a CA and certificates generated in DIR/certs
     #[arg(long)]
     pub tls: bool,
-    /// Do not restart a node that died
+    /// Do not restart a node that exits
     #[arg(long)]
     pub no_restart: bool,
-    /// Use the ports from this one on instead of those below
+    /// Assign consecutive ports starting at PORT instead of the default ports
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub base_client_port: Option<u16>,
-    /// Flags for each node: lograft cluster -- --log-level debug
+    /// Flags passed to each node, as in: lograft cluster -- --log-level debug
     #[arg(last = true, value_name = "SERVE-FLAGS")]
     pub serve_flags: Vec<String>,
 }
 
-/// The flags of `serve` and `config`: pairs of a setting and its value.
+/// The flags of `serve` and `config`, as (setting, value) pairs.
 #[derive(Clone, Debug, Default)]
 pub struct ServeArgs {
     pub flags: Vec<(String, String)>,
-    /// Stop when stdin ends: the process that started this node is gone.
+    /// Whether to shut down when stdin is closed, which means that the parent process has exited.
     pub exit_on_stdin_eof: bool,
 }
 
@@ -361,7 +364,7 @@ impl Args for ServeArgs {
             .long(EXIT_ON_STDIN_EOF)
             .action(ArgAction::SetTrue)
             .hide(true)
-            .help("Stop when stdin ends");
+            .help("Shut down when stdin is closed");
         SETTINGS.iter().fold(command.arg(file).arg(parent), |command, setting| command.arg(flag(setting)))
     }
 
@@ -370,7 +373,7 @@ impl Args for ServeArgs {
     }
 }
 
-/// The settings that have a flag on the command line, each with its value.
+/// Returns the settings given on the command line, as (setting, value) pairs.
 fn given_settings(matches: &ArgMatches) -> Vec<(String, String)> {
     let names = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
     names.filter_map(|name| Some((name.to_owned(), matches.get_one::<String>(name)?.clone()))).collect()
@@ -381,11 +384,11 @@ fn config_file_flag() -> Arg {
     Arg::new(CONFIG_FILE_SETTING)
         .long(CONFIG_FILE_SETTING)
         .value_name("FILE")
-        .help("A TOML file with any of these settings [env: LOGRAFT_CONFIG_FILE]")
+        .help("TOML configuration file, with the flag names as keys [env: LOGRAFT_CONFIG_FILE]")
 }
 
-/// Clap only carries the text. The configuration parses it, because the value may also come from the environment or a
-/// file.
+/// Builds the flag for a setting. The value stays a string and is parsed by `lograft_config`, because it may also come
+/// from the environment or a file.
 fn flag(setting: &Setting) -> Arg {
     let default = setting.default.map_or(String::new(), |default| format!(" [default: {default}]"));
     let flag = match setting.kind {
@@ -445,7 +448,7 @@ mod tests {
                 [[&["--endpoints", "a:1"][..], subcommand].concat(), [subcommand, &["-w", "json"]].concat()]
             {
                 let refused = read(&flags).unwrap_err().to_string();
-                assert!(refused.contains("is a flag of the client verbs"), "{flags:?}: {refused}");
+                assert!(refused.contains("is a client flag"), "{flags:?}: {refused}");
             }
         }
     }
@@ -489,7 +492,7 @@ mod tests {
         );
         for nothing in ["", ",", " "] {
             let refused = read(&["get", "k", "--endpoints", nothing]).unwrap_err().to_string();
-            assert!(refused.contains("names no endpoint"), "{refused}");
+            assert!(refused.contains("--endpoints is empty"), "{refused}");
             assert_eq!(Endpoints::parse(nothing).unwrap().urls().len(), 1, "a variable may be empty");
         }
     }
@@ -528,20 +531,6 @@ mod tests {
         let CliCommand::Key(KeyCommand::Get(args)) = cli.subcommand else { panic!("a get") };
         let shown: Vec<String> = args.client.endpoints.urls().iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["http://a:1", "http://b:2"]);
-    }
-
-    #[test]
-    fn the_guide_documents_each_limit_with_its_default() {
-        let guide = include_str!("../../docs/GUIDE.md");
-        let flags: Vec<&str> = guide.lines().filter_map(|line| line.strip_prefix("| `--")).collect();
-        let documented: Vec<(&str, Option<&str>)> =
-            flags.iter().map(|row| (row.split('`').next().unwrap_or(row), row.split(" | ").nth(1))).collect();
-        let settings = SETTINGS.iter().filter(|setting| ["Limits", "Timing"].contains(&setting.group));
-        let settings: Vec<_> = settings.map(|setting| (setting.name, setting.default)).collect();
-        for setting in &settings {
-            assert!(documented.contains(setting), "the guide has no row for {setting:?}: {documented:?}");
-        }
-        assert_eq!(documented.len(), settings.len(), "a row of the guide has no setting: {documented:?}");
     }
 
     #[test]

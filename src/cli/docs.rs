@@ -1,4 +1,4 @@
-//! Completions and manual pages, generated from the definition of the arguments. They list each flag where its help is.
+//! Shell completions and manual pages, generated from the clap definition. They list the same flags as the help.
 
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
@@ -15,7 +15,7 @@ pub fn completions(shell: Shell) -> Result<(), Failure> {
     output::print_bytes(&script)
 }
 
-/// Prints the manual page of the program, of a verb, or of a verb of a verb.
+/// Prints the manual page of the program or of a (possibly nested) subcommand.
 pub fn man(subcommand: &[String]) -> Result<(), Failure> {
     let mut command = Cli::command();
     command.build();
@@ -24,7 +24,8 @@ pub fn man(subcommand: &[String]) -> Result<(), Failure> {
     }
     let mut page = Vec::new();
     let rendered = Man::new(command).source(concat!("lograft ", env!("CARGO_PKG_VERSION"))).render(&mut page);
-    rendered.map_err(|error| Failure::new(Code::Error, format!("cannot make the manual page: {error}")))?;
+    rendered
+        .map_err(|error| Failure::new(Code::Error, format!("cannot generate the manual page: {error}")))?;
     output::print_bytes(&page)
 }
 
@@ -37,7 +38,7 @@ fn find_subcommand(program: &Command, name: &str) -> Result<Command, Failure> {
         .cloned();
     subcommand.ok_or_else(|| {
         let names: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
-        let message = format!("there is no verb {name:?}: the verbs are {}", names.join(", "));
+        let message = format!("unknown subcommand {name:?}: the subcommands are {}", names.join(", "));
         Failure::new(Code::BadArguments, message)
     })
 }

@@ -1,4 +1,4 @@
-//! `lograft doctor`: looks at a cluster, a data directory and its disk, and says what is wrong and what to do.
+//! `lograft doctor`: checks a cluster, a data directory and its disk, and reports problems with their remedies.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -29,25 +29,25 @@ use lograft_server::server::in_memory_warning;
 /// The status of the node at each address.
 type Statuses = Vec<(String, Result<v1::StatusResponse, diagnosis::Error>)>;
 
-/// A node with fewer descriptors turns clients away early.
+/// With a lower file descriptor limit than this, a node reaches its connection limit early.
 const FEW_DESCRIPTORS: u64 = 4096;
 
-/// A node needs so much disk at least, and [`STATES`] times its state: `docs/OPERATIONS.md` says so, too.
+/// A node needs at least this much disk space, and [`STATES`] times its state size. See `docs/OPERATIONS.md`.
 const MIN_DISK_BYTES: u64 = 1_000_000_000;
 const STATES: u64 = 7;
 
-/// How long to wait for the end of an election, which would look like a fault.
+/// How long to wait for an election in progress, which would otherwise be reported as a fault.
 ///
-/// 1.5 s: with the default `--election-timeout`, most take less.
+/// With the default `--election-timeout`, most elections finish within 1.5 s.
 const ELECTION: Duration = Duration::from_millis(1500);
 
-/// How often to wait for that before it counts as a fault.
+/// How many times to wait for an election before reporting a fault.
 const ELECTIONS: u32 = 2;
 
 /// How many flushes are measured.
 const FLUSHES: usize = 200;
 
-/// Looks at everything, and prints the worst first.
+/// Runs all checks and prints the findings, most severe first.
 pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
     let (given, answers, mut findings) =
         match subcommands::run(query_all_members(&args.client), "interrupted") {
@@ -80,14 +80,14 @@ pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
     })?;
     let wrong = findings.iter().filter(|finding| finding.grade == Grade::Wrong).count();
     if wrong > 0 {
-        Err(Failure::new(Code::Error, format!("{wrong} of {} findings are wrong", findings.len())))
+        Err(Failure::new(Code::Error, format!("{wrong} of {} checks failed", findings.len())))
     } else {
         Ok(())
     }
 }
 
-/// Asks the endpoints that were given, and then all members that they know. Returns how many of the answers, the first
-/// ones, are of endpoints that were given.
+/// Queries the given endpoints, and then all members that they list. Returns the number of given endpoints and the
+/// statuses, with those of the given endpoints first.
 async fn query_all_members(args: &ClientArgs) -> Result<(usize, Statuses), Failure> {
     let given: BTreeSet<String> = args.endpoints.urls().iter().map(HttpUrl::endpoint).collect();
     let mut endpoints: Vec<String> = given.iter().cloned().collect();
@@ -96,7 +96,8 @@ async fn query_all_members(args: &ClientArgs) -> Result<(usize, Statuses), Failu
     loop {
         answers = match connect_to(endpoints.clone(), args) {
             Ok(client) => subcommands::for_diagnosis(&client.statuses_with_others().await),
-            // What the members give to their clients may need files that are only here if one was named.
+            // A discovered https:// endpoint may need TLS files that the user did not provide. Keep the earlier
+            // results.
             Err(_) if !answers.is_empty() => break,
             Err(failure) => return Err(failure),
         };
@@ -124,11 +125,11 @@ fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
     let mut findings = match verify(dir) {
         Ok(found) => {
             let whole = match found.count() {
-                (parts, 0) => Finding::ok(format!("{shown} is whole: {parts} parts")),
+                (parts, 0) => Finding::ok(format!("{shown} is intact: {parts} parts verified")),
                 (parts, corrupt) => Finding::wrong(format!(
-                    "{corrupt} of {parts} parts of {shown} are damaged: `lograft verify {shown}` says where; keep the directory, \
-                     and let a new one take its place: `lograft member replace NAME` if the other members are a majority, and \
-                     otherwise `lograft restore` with a backup{}",
+                    "{corrupt} of {parts} parts of {shown} are corrupt: run `lograft verify {shown}` for details; \
+                     keep the directory, and recover into a new one with `lograft member replace NAME` if the other \
+                     members are a majority, or else with `lograft restore` from a backup{}",
                     diagnosis::see(diagnosis::LOG_CORRUPT)
                 )),
             };
@@ -141,13 +142,14 @@ fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
             [whole].into_iter().chain(refusal).chain(known).collect()
         }
         Err(VerifyError::Directory(DirectoryError::InUse { .. })) => {
-            vec![Finding::ok(format!("a node uses {shown}: its files can be checked while it is stopped"))]
+            vec![Finding::ok(format!("a running node uses {shown}: stop the node to verify its files"))]
         }
         Err(error) => vec![Finding::wrong(error.to_string())],
     };
     let mode = dir.metadata().map_or(0, |metadata| metadata.permissions().mode());
     if mode & 0o077 != 0 {
-        findings.push(Finding::warning(format!("others may read {shown}: `chmod 700 {shown}`")));
+        findings
+            .push(Finding::warning(format!("{shown} is accessible to other users: run `chmod 700 {shown}`")));
     }
     findings
 }
@@ -155,28 +157,29 @@ fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
 fn check_host(dir: &Path) -> Vec<Finding> {
     let descriptors = match raise_descriptor_limit() {
         Ok(limit) if limit < FEW_DESCRIPTORS => Finding::warning(format!(
-            "a node started here may open {limit} files: raise `ulimit -Hn` to {FEW_DESCRIPTORS} or more"
+            "the open file limit is {limit}: raise `ulimit -Hn` to {FEW_DESCRIPTORS} or more"
         )),
-        Ok(limit) => Finding::ok(format!("a node started here may open {limit} files")),
-        Err(error) => Finding::warning(format!("the limit on open files is unknown: {error}")),
+        Ok(limit) => Finding::ok(format!("the open file limit is {limit}")),
+        Err(error) => Finding::warning(format!("cannot determine the open file limit: {error}")),
     };
     let (own, state) = sizes(dir);
     let needed = MIN_DISK_BYTES.max(STATES * state);
     let space = match HostOs.free_bytes(dir) {
         Ok(free) if free + own < needed => Finding::warning(format!(
-            "the disk has {} MB left, and the node uses {} MB: give it {} MB in all, seven times its state and at least 1 GB{}",
+            "the disk has {} MB free, and the node uses {} MB: provide {} MB in total (seven times the state size, \
+             at least 1 GB){}",
             free / 1_000_000,
             own / 1_000_000,
             needed / 1_000_000,
             diagnosis::see(diagnosis::DISK_FULL)
         )),
-        Ok(free) => Finding::ok(format!("the disk has {} MB left", free / 1_000_000)),
-        Err(error) => Finding::wrong(format!("the space on the disk is unknown: {error}")),
+        Ok(free) => Finding::ok(format!("the disk has {} MB free", free / 1_000_000)),
+        Err(error) => Finding::wrong(format!("cannot determine the free disk space: {error}")),
     };
     [descriptors, space].into_iter().chain(in_memory_warning(dir).map(Finding::warning)).collect()
 }
 
-/// The size of all files of a data directory, and that of its largest database file, which holds the state.
+/// Returns the total size of a data directory, and the size of its largest snapshot as an estimate of the state size.
 fn sizes(dir: &Path) -> (u64, u64) {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let sizes = files.filter_map(|file| {
@@ -188,11 +191,11 @@ fn sizes(dir: &Path) -> (u64, u64) {
     })
 }
 
-/// How long flushes of 4 KiB take, in microseconds.
+/// Measures the flush latency of 4 KiB writes, in microseconds.
 fn flushes(dir: &Path) -> std::io::Result<Histogram<u64>> {
     let path = dir.join("doctor.tmp");
-    let mut times = Histogram::new(3).expect("three digits are possible");
-    // The node's user may have put a link there, and root may run this.
+    let mut times = Histogram::new(3).expect("three significant digits are supported");
+    // Never follow an existing path: the node's user could plant a symlink here, and doctor may run as root.
     drop(std::fs::remove_file(&path));
     let measured = File::create_new(&path).and_then(|mut file| {
         for _ in 0..FLUSHES {
@@ -200,7 +203,7 @@ fn flushes(dir: &Path) -> std::io::Result<Histogram<u64>> {
             file.write_all(&[0; 4096])?;
             file.sync_data()?;
             let us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-            times.record(us).expect("the histogram grows");
+            times.record(us).expect("the histogram resizes automatically");
         }
         Ok(())
     });
@@ -211,13 +214,13 @@ fn flushes(dir: &Path) -> std::io::Result<Histogram<u64>> {
 fn check_flushes(times: &Histogram<u64>) -> Finding {
     let p99 = Duration::from_micros(times.value_at_quantile(0.99));
     if p99 > SLOW_FLUSH {
-        Finding::warning(format!("flushes take up to {p99:?}: every write waits for them; use a faster disk"))
+        Finding::warning(format!("p99 flush latency is {p99:?}, which delays every write: use a faster disk"))
     } else {
-        Finding::ok(format!("99 of 100 flushes take at most {p99:?}"))
+        Finding::ok(format!("p99 flush latency is {p99:?}"))
     }
 }
 
-/// The distribution of the times, each row twice as long as the one before.
+/// Draws a latency histogram whose bucket bounds double from row to row.
 fn draw(times: &Histogram<u64>) -> String {
     let max_us = times.max().max(100);
     let mut rows = vec![];
@@ -228,9 +231,9 @@ fn draw(times: &Histogram<u64>) -> String {
         rows.push(format!("{:>10}  {bar} {count}\n", format!("< {:?}", Duration::from_micros(to))));
         (from, to) = (to, to * 2);
     }
-    // Rows without a flush before the first one tell nothing.
+    // Skip leading empty buckets.
     let first = rows.iter().position(|row| !row.ends_with("  0\n")).unwrap_or(0);
-    format!("\nhow long flushes take:\n{}", rows[first..].concat())
+    format!("\nflush latency:\n{}", rows[first..].concat())
 }
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
-//! What changes in a cluster from one look to the next.
+//! Derives cluster events from successive status polls.
 
 use lograft_client::v1;
 
 use super::render::leader_name;
 
-/// What a node says about itself.
+/// The relevant parts of one node's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observation {
     term: u64,
-    /// The node says that it leads.
+    /// Whether the node reports itself as leader.
     leads: bool,
-    /// The name of the leader that it knows.
+    /// The name of the leader known to the node.
     leader: Option<String>,
     disk_full: bool,
 }
@@ -52,7 +52,7 @@ impl EventReporter {
         self.leader.is_some() && !self.leaderless
     }
 
-    /// What has changed since the last time, in words.
+    /// Returns a line for each change since the previous call.
     pub fn observe(&mut self, seen: &[Option<Observation>]) -> Vec<String> {
         let mut lines = Vec::new();
         for (node, seen) in seen.iter().enumerate().take(self.names.len()) {
@@ -60,13 +60,16 @@ impl EventReporter {
             let was = std::mem::replace(&mut self.answers[node], seen.is_some());
             match (was, seen.is_some()) {
                 (false, true) => lines.push(format!("{name} is up")),
-                (true, false) => lines.push(format!("{name} is down: it does not answer")),
+                (true, false) => lines.push(format!("{name} is down: not responding")),
                 (true, true) | (false, false) => {}
             }
             let full = seen.as_ref().is_some_and(|seen| seen.disk_full);
             if full != std::mem::replace(&mut self.disk_full[node], full) {
-                let message =
-                    if full { "the disk is full: writes are refused" } else { "the disk has room again" };
+                let message = if full {
+                    "the disk is full: writes are refused"
+                } else {
+                    "the disk has free space again"
+                };
                 lines.push(format!("{name}: {message}"));
             }
         }
@@ -74,12 +77,12 @@ impl EventReporter {
         lines
     }
 
-    /// Only a leader of the latest term counts: one of an earlier term does not know yet that it has been replaced.
+    /// Reports a leader change. Only the latest term counts, because a leader of an earlier term has been deposed.
     fn observe_leader(&mut self, seen: &[Option<Observation>]) -> Option<String> {
         let answers = || seen.iter().zip(&self.names).filter_map(|(seen, name)| Some((seen.as_ref()?, name)));
         let latest = answers().map(|(seen, _)| seen.term).max().unwrap_or(0);
         let leads = answers().filter(|(seen, _)| seen.leads && seen.term == latest).map(|(_, name)| name);
-        // A node that answers slowly may still lead: its followers know.
+        // A leader that responds too slowly is still identified through its followers.
         let known =
             answers().filter(|(seen, _)| seen.term == latest).find_map(|(seen, _)| seen.leader.as_ref());
         match leads.chain(known).next() {
@@ -93,7 +96,7 @@ impl EventReporter {
                 self.leaderless = false;
                 Some(line)
             }
-            // Before the first election, a missing leader is not news.
+            // Do not report a missing leader before the first election, or twice in a row.
             None if self.leader.is_none() || self.leaderless => None,
             None => {
                 self.leaderless = true;
@@ -135,7 +138,7 @@ mod tests {
         let mut reporter = reporter();
         reporter.observe(&[leader(1, "n1"), follower(1, Some("n1")), follower(1, Some("n1"))]);
         let seen = [None, follower(1, None), follower(1, None)];
-        assert_eq!(reporter.observe(&seen), ["n1 is down: it does not answer", "no leader is known"]);
+        assert_eq!(reporter.observe(&seen), ["n1 is down: not responding", "no leader is known"]);
         assert!(!reporter.has_leader());
         assert_eq!(reporter.observe(&seen), Vec::<String>::new());
         let seen = [None, follower(2, Some("n3")), leader(2, "n3")];
@@ -157,6 +160,6 @@ mod tests {
         reporter.observe(&[full.clone(), None, None]);
         full.as_mut().unwrap().disk_full = true;
         assert_eq!(reporter.observe(&[full, None, None]), ["n1: the disk is full: writes are refused"]);
-        assert_eq!(reporter.observe(&[leader(1, "n1"), None, None]), ["n1: the disk has room again"]);
+        assert_eq!(reporter.observe(&[leader(1, "n1"), None, None]), ["n1: the disk has free space again"]);
     }
 }

@@ -1,4 +1,4 @@
-//! How the program ends.
+//! Exit codes and error reporting.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -9,11 +9,11 @@ use super::output::visible;
 
 use lograft_config::ConfigError;
 
-/// The exit codes beside 0. Scripts rely on them.
+/// The nonzero exit codes. Scripts rely on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Code {
-    /// Failure.
+    /// General failure.
     Error = 1,
     /// No connection could be made.
     BadConnection = 2,
@@ -23,26 +23,26 @@ pub enum Code {
     NoSuchKey = 4,
     /// The program was interrupted, or an endpoint is not healthy.
     Interrupted = 5,
-    /// `serve`: no start with this data directory helps. Its node was removed, it is an older copy, or it has taken the place
-    /// of the original while the node ran.
+    /// `serve`: the node must not be restarted with this data directory. The node was removed, or the directory is a
+    /// stale copy, or it replaced the original directory while the node was running.
     PermanentlyRemoved = 6,
-    /// `lock` or `elect`: others were first for as long as it was to wait.
+    /// `lock` or `elect`: another client still held the lock or leadership when the timeout expired.
     NotAcquired = 7,
     /// The command line, the environment or the configuration file is wrong.
     BadArguments = 128,
 }
 
-/// Why the program fails.
+/// An error that makes the program exit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The exit code.
     pub code: Code,
-    /// One line for stderr; empty if everything has been said.
+    /// One line for stderr; empty if the error was already printed.
     pub message: String,
 }
 
 impl Failure {
-    /// A failure with its line.
+    /// Creates a failure from an exit code and a one-line message.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
@@ -87,12 +87,12 @@ impl std::fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// The process lacks what it needs to do anything: a runtime, or handlers for signals.
+/// The failure for when the async runtime or the signal handlers cannot be set up.
 pub fn cannot_start(error: std::io::Error) -> Failure {
     Failure::new(Code::Error, format!("cannot start: {error}"))
 }
 
-/// The error and its causes, without repeating any: some errors have their cause in the middle of a sentence.
+/// Formats an error with its causes, skipping any cause that the message already includes.
 fn with_causes(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
@@ -104,7 +104,7 @@ fn with_causes(error: &anyhow::Error) -> String {
     text
 }
 
-/// Prints one line on stderr. If that fails there is nobody to tell.
+/// Prints one line on stderr, ignoring write errors.
 pub fn print_stderr(message: &str) {
     // A server's message may contain stored keys, so escape control characters.
     let line = visible(&message.replace(['\n', '\r'], " "), "");
@@ -126,7 +126,7 @@ pub fn bad_arguments(error: &clap::Error) -> ExitCode {
     }
 }
 
-/// Clap writes a paragraph, tips, usage and a pointer to the help; this keeps the first two in one line.
+/// Condenses a clap error to one line, keeping the message and tips but not the usage and the pointer to the help.
 pub fn one_line(rendered: &str) -> String {
     let mut text = Vec::new();
     for line in rendered.lines().map(str::trim) {

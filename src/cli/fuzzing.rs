@@ -12,9 +12,9 @@ use crate::cli::args::ClientArgs;
 use crate::cli::command_line::{self, CliCommand, ClusterArgs, ServeArgs};
 use lograft_config::{HttpUrl, Layers, ServerConfig};
 
-/// Any arguments, each ended by a zero byte, as `/proc` shows those of a process.
+/// Fuzz target for the command line. Arguments are NUL-terminated, as in `/proc/PID/cmdline`.
 ///
-/// They are accepted, or refused in one line. Accepted values are within the bounds that the help states.
+/// Arguments must be accepted or rejected with a one-line error. Accepted values must be within the documented bounds.
 pub fn arguments(bytes: &[u8]) -> &'static str {
     let bytes = bytes.strip_suffix(&[0]).unwrap_or(bytes);
     let arguments = bytes.split(|byte| *byte == 0).map(|argument| OsStr::from_bytes(argument).to_owned());
@@ -55,7 +55,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
     }
 }
 
-/// Flags mean the same whether they are checked here or in `lograft config`; no file is opened.
+/// Validates the flags as `lograft config` does, but without opening any file.
 fn serve(args: &ServeArgs) -> &'static str {
     settings(&args.flags)
 }

@@ -1,4 +1,4 @@
-//! The verbs that read and write keys.
+//! The subcommands that read and write keys.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -15,25 +15,25 @@ use super::{output, render};
 use lograft_client::v1::list_request::Sort;
 use lograft_client::{Error, v1};
 
-/// The verbs for keys. On the command line they stand among the others.
+/// The key-value subcommands, flattened into the top level of the command line.
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
     /// Read a key: prints the key, then the value; nothing if the key does not exist
     #[command(after_help = EXIT_CODES)]
     Get(GetArgs),
-    /// Store a value; prints OK once a majority has it on disk
+    /// Set a key; prints OK once the write is durable on a majority
     #[command(after_help = SET_NOTES, visible_alias = "put")]
     Set(SetArgs),
-    /// Delete a key, or all with a prefix; prints how many were deleted
+    /// Delete a key or all keys with a prefix; prints the number deleted
     #[command(after_help = EXIT_CODES, visible_alias = "rm")]
     Del(DelArgs),
-    /// Read keys, in bytewise order unless another one is requested
+    /// List keys, in bytewise order by default
     #[command(after_help = format!("{LIST_NOTES}\n\n{EXIT_CODES}"))]
     List(ListArgs),
 }
 
 impl KeyCommand {
-    /// Runs the verb.
+    /// Runs the subcommand.
     pub fn run(&self) -> Result<(), Failure> {
         match self {
             Self::Get(args) => get(args),
@@ -43,7 +43,7 @@ impl KeyCommand {
         }
     }
 
-    /// The flags that all client verbs have.
+    /// The flags common to all client subcommands.
     #[cfg(any(test, fuzzing))]
     pub fn client(&self) -> &ClientArgs {
         match self {
@@ -62,32 +62,32 @@ Examples:
   printf hello | lograft set greeting            store the value from stdin, byte for byte
   lograft set logo --value-file logo.png         store a file
   lograft set lock mine --if-mod-revision 0      store it only if the key does not exist
-  lograft set empty ''                           store an empty value; nothing on stdin is taken for a mistake
+  lograft set empty ''                           store an empty value; empty stdin is rejected
 
-If the response is lost, the write is sent again, and stored once. If no response comes in time, the exit code is 1
-and stderr says \"outcome unknown\". With --request-id, you can then send it again yourself.";
+If the response is lost, the write is retried and applied only once. If no response arrives in time, the exit code is 1
+and stderr says \"outcome unknown\". With --request-id, you can safely rerun the command.";
 
 const LIST_NOTES: &str = "\
 Examples:
   lograft list --prefix job/ --keys-only                 the keys that begin with job/
-  lograft list --start 2026-01 --end 2026-04             the keys in between
+  lograft list --start 2026-01 --end 2026-04             the keys in this range
   lograft list --sort mod-revision --reverse --limit 3   the three keys that changed last
   lograft list --min-mod-revision 1000                   the keys that changed at revision 1000 or later
   lograft list --count-only                              how many keys there are
 
-In any order but that of the keys, a list ends with what fits into one response.";
+Unless sorted by key, a list is limited to the keys that fit into one response.";
 
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// The key
+    /// Key to read
     pub key: OsString,
-    /// Read the endpoint's own map at once; it may be behind
+    /// Read the endpoint's local state without consulting the leader; may be stale
     #[arg(long)]
     pub serializable: bool,
     /// Print only the value
     #[arg(long)]
     pub print_value_only: bool,
-    /// Write the value into this file, byte for byte; "-" is stdout
+    /// Write the raw value to this file ("-" for stdout)
     #[arg(long, value_name = "FILE", conflicts_with = "print_value_only")]
     pub value_file: Option<PathBuf>,
     /// Fail with exit code 4 if the key does not exist
@@ -99,29 +99,29 @@ pub struct GetArgs {
 
 #[derive(Debug, Args)]
 pub struct SetArgs {
-    /// The key
+    /// Key to set
     pub key: OsString,
-    /// The value; absent or "-": read it from stdin. Only with "-" stdin may be empty
+    /// Value; read from stdin if omitted or "-". Empty stdin is accepted only with "-"
     pub value: Option<OsString>,
-    /// Store what this file contains, byte for byte
+    /// Read the raw value from this file
     #[arg(long, value_name = "FILE", conflicts_with = "value")]
     pub value_file: Option<PathBuf>,
-    /// Write only if the key's mod_revision is this; 0: only if the key does not exist
+    /// Write only if the key's mod_revision equals REVISION (0: only if the key does not exist)
     #[arg(long, value_name = "REVISION")]
     pub if_mod_revision: Option<u64>,
-    /// Write only while this lease exists: nobody whose lock is gone can write late
+    /// Write only if this lease exists; fences off a lock holder whose lease has expired
     #[arg(long, value_name = "LEASE")]
     pub if_lease: Option<u64>,
-    /// Attach the key to this lease: it is deleted when the lease ends
+    /// Attach the key to this lease; the key is deleted when the lease expires or is revoked
     #[arg(long, value_name = "LEASE", default_value_t = 0, hide_default_value = true)]
     pub lease: u64,
-    /// Keep the lease that the key has
+    /// Keep the key's current lease
     #[arg(long, conflicts_with = "lease")]
     pub keep_lease: bool,
-    /// Keep the value that the key has
+    /// Keep the key's current value
     #[arg(long, conflicts_with_all = ["value", "value_file"])]
     pub keep_value: bool,
-    /// What identifies this write if you send it again; absent: a random id
+    /// Idempotency key: a retry with the same ID is applied at most once [default: random]
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     pub request_id: Option<String>,
     /// Also print the previous value
@@ -133,13 +133,13 @@ pub struct SetArgs {
 
 #[derive(Debug, Args)]
 pub struct DelArgs {
-    /// The key
+    /// Key to delete
     #[arg(required_unless_present = "prefix")]
     pub key: Option<OsString>,
-    /// Delete all keys that begin with this: up to 50,000 at once, and more in parts
+    /// Delete all keys with this prefix, in atomic batches of up to 50,000
     #[arg(long, conflicts_with_all = ["key", "if_mod_revision"])]
     pub prefix: Option<OsString>,
-    /// Delete only if the key's mod_revision is this
+    /// Delete only if the key's mod_revision equals REVISION
     #[arg(long, value_name = "REVISION")]
     pub if_mod_revision: Option<u64>,
     /// Also print the previous value
@@ -151,53 +151,53 @@ pub struct DelArgs {
 
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Print only keys that begin with this
+    /// List only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     pub prefix: OsString,
-    /// Print only keys from this one on
+    /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY", value_parser = not_empty())]
     pub start: Option<OsString>,
-    /// Print only keys before this one
+    /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY", value_parser = not_empty())]
     pub end: Option<OsString>,
-    /// Print only keys that come after this one in the list
+    /// Resume the listing after this key
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     pub start_after: OsString,
-    /// What to sort by
+    /// Sort field
     #[arg(long, value_name = "WHAT", value_enum, default_value_t = SortBy::Key)]
     pub sort: SortBy,
-    /// Print the last key first
+    /// Reverse the sort order
     #[arg(long)]
     pub reverse: bool,
-    /// Print at most this many keys; 0: all
+    /// Print at most this many keys (0 for no limit)
     #[arg(long, value_name = "KEYS", default_value_t = 0)]
     pub limit: u64,
     /// Print only the keys
     #[arg(long)]
     pub keys_only: bool,
-    /// Print only how many keys there are
+    /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["limit", "keys_only", "start_after"])]
     pub count_only: bool,
-    /// Print only keys whose last Set was at this revision or later
+    /// List only keys last modified at or after this revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     pub min_mod_revision: u64,
-    /// Print only keys whose last Set was at this revision or earlier
+    /// List only keys last modified at or before this revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     pub max_mod_revision: u64,
-    /// Print only keys that were created at this revision or later
+    /// List only keys created at or after this revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     pub min_create_revision: u64,
-    /// Print only keys that were created at this revision or earlier
+    /// List only keys created at or before this revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     pub max_create_revision: u64,
-    /// Read the endpoint's own map at once; it may be behind
+    /// Read the endpoint's local state without consulting the leader; may be stale
     #[arg(long)]
     pub serializable: bool,
     #[command(flatten)]
     pub client: ClientArgs,
 }
 
-/// What keys are sorted by.
+/// The values of `--sort`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SortBy {
     Key,
@@ -217,7 +217,7 @@ impl From<SortBy> for Sort {
     }
 }
 
-/// How many keys to delete at a time. A server deletes twice as many, and others may add some meanwhile.
+/// Keys deleted per request. This is half the server's limit, because other clients may add keys concurrently.
 const DELETE_BATCH_KEYS: u32 = 50_000;
 
 /// A page size that every server allows: its limit is far higher.
@@ -236,9 +236,9 @@ fn get(args: &GetArgs) -> Result<(), Failure> {
         let format = args.client.write_out;
         output::print_stored(format, &render::get(format, answer, args.print_value_only))?;
     }
-    // Without a value there is no file, and a script must not go on with an older one.
+    // A missing key writes no --value-file, so fail: otherwise a script could continue with a stale file.
     if is_missing && (args.fail || args.value_file.is_some()) {
-        return Err(Failure::new(Code::NoSuchKey, "there is no such key"));
+        return Err(Failure::new(Code::NoSuchKey, "key not found"));
     }
     Ok(())
 }
@@ -254,7 +254,7 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
         (None, None) => match input(None)? {
             // An empty value is most likely a mistake: a script without a terminal, a command that printed nothing.
             value if value.is_empty() => {
-                let message = "no value was given, and stdin is empty: write '' to store an empty value";
+                let message = "no value was given, and stdin is empty: pass '' to store an empty value";
                 return Err(Failure::new(Code::InvalidInput, message));
             }
             value => value,
@@ -282,7 +282,7 @@ fn del(args: &DelArgs) -> Result<(), Failure> {
     let Some(key) = &args.key else {
         let prefix_bytes = args.prefix.as_deref().map(bytes).unwrap_or_default();
         if prefix_bytes.is_empty() {
-            let why = "the prefix is empty, and would mean every key: delete them by their prefixes, or over HTTP with \
+            let why = "an empty prefix would delete every key: use non-empty prefixes, or the HTTP request \
                        DELETE /v1/kv?start=%00";
             return Err(Failure::new(Code::InvalidInput, why));
         }
@@ -298,13 +298,13 @@ fn del(args: &DelArgs) -> Result<(), Failure> {
                 let mut is_unsure = false;
                 while whole.more {
                     if whole.deleted > 0 {
-                        print_stderr(&format!("deleted {} keys; there are more", whole.deleted));
+                        print_stderr(&format!("deleted {} keys so far; continuing", whole.deleted));
                     }
                     let part = match client.delete_range(request.clone()).await {
-                        // What is gone cannot be deleted again.
+                        // Deleting a prefix is idempotent, so a retry is safe.
                         Err(Error::UnknownOutcome(why)) if !is_unsure => {
                             print_stderr(&format!(
-                                "{why}; deleting what is left: more keys may be gone than are counted"
+                                "{why}; deleting the remaining keys: the reported count may be too low"
                             ));
                             is_unsure = true;
                             continue;
@@ -356,14 +356,14 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
                     page.kvs.truncate(remaining);
                     left -= page.kvs.len() as u64;
                 }
-                // What has changed since the first page may be missing: a watch from its revision on tells it.
+                // Later pages may miss concurrent changes. A watch from the first page's revision delivers them.
                 let revision = |header: &Option<v1::Header>| header.map(|header| header.revision);
                 changed |= whole.header.is_some() && revision(&whole.header) != revision(&page.header);
                 whole.header = whole.header.or(page.header);
                 whole.more = page.more;
                 whole.count = page.count;
                 match args.client.write_out {
-                    // Lines are printed at once: a long list needs no memory.
+                    // Print each page immediately, so that a long list is not buffered in memory.
                     Format::Simple if page.count.is_none() => {
                         output::print_stored(Format::Simple, &render::list_lines(&page.kvs, args.keys_only))?;
                     }
@@ -391,11 +391,12 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
             if changed {
                 let revision = whole_revision.map_or(0, |header| header.revision);
                 print_stderr(&format!(
-                    "keys changed meanwhile: the list is whole as of revision {revision}, and may have later changes"
+                    "keys changed during the listing: it is complete as of revision {revision}, and may include \
+                     later changes"
                 ));
             }
             if incomplete {
-                let message = "there are more keys than the server sorts into one response: ask for fewer, with a longer \
+                let message = "too many keys to sort in one response: narrow the range with a longer \
                                --prefix, --start and --end, or --min-mod-revision";
                 return Err(Failure::new(Code::Error, message));
             }
@@ -424,13 +425,15 @@ fn first_page(args: &ListArgs) -> v1::ListRequest {
     }
 }
 
-/// An argument that cannot be empty: on the wire, that would mean that it is absent.
+/// A parser that rejects an empty argument, which the wire format cannot distinguish from an absent one.
 pub fn not_empty() -> impl TypedValueParser<Value = OsString> {
-    let check = |text: OsString| if text.is_empty() { Err("it is empty: leave it out") } else { Ok(text) };
+    let check = |text: OsString| {
+        if text.is_empty() { Err("must not be empty; omit the flag instead") } else { Ok(text) }
+    };
     OsStringValueParser::new().try_map(check)
 }
 
-/// An argument, byte for byte.
+/// Returns the raw bytes of an argument.
 pub fn bytes(argument: &OsStr) -> Bytes {
     Bytes::copy_from_slice(argument.as_bytes())
 }

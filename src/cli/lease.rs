@@ -16,61 +16,61 @@ use lograft_config::parse_duration;
 
 pub const LEASE_NOTES: &str = "\
 Examples:
-  id=$(lograft lease grant 10s)             make a lease that ends after 10 seconds
-  lograft set worker/1 here --lease \"$id\"   store a key that ends with it
+  id=$(lograft lease grant 10s)             create a lease that expires after 10 seconds
+  lograft set worker/1 here --lease \"$id\"   store a key that expires with the lease
   lograft lease keep-alive \"$id\"            keep it alive until Ctrl-C
-  lograft lease ttl \"$id\" --keys            print what is left of it, and its keys
-  lograft lease revoke \"$id\"                end it now
+  lograft lease ttl \"$id\" --keys            print its remaining TTL and its keys
+  lograft lease revoke \"$id\"                revoke it and delete its keys
 
-A lease lives on while the cluster changes its leader. Who keeps it alive is told in time if it ends.";
+Leases survive leader changes. `keep-alive` fails as soon as the lease may have expired.";
 
-/// How long to wait after a keep-alive that has failed.
+/// The delay before retrying a failed keep-alive.
 const RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
 pub enum LeaseCommand {
-    /// Make a lease; prints its id
+    /// Create a lease; prints its ID
     Grant {
-        /// How long it lives without a keep-alive, such as 10s
+        /// Time to live (TTL) without a keep-alive, such as 10s
         #[arg(value_parser = ttl)]
         ttl: Duration,
-        /// The id that it gets; absent: a random one
+        /// Lease ID [default: random]
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         id: u64,
-        /// What it is for, and who holds it: `lease list` tells it
+        /// Description of the lease's purpose or holder, shown by `lease list`
         #[arg(long, default_value = "", hide_default_value = true)]
         name: String,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// End a lease; prints how many keys were deleted with it
+    /// Revoke a lease and delete its keys; prints the number deleted
     Revoke {
-        /// Its id
+        /// Lease ID
         id: u64,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Keep a lease alive until Ctrl-C or until stdout is closed; prints its time to live each time
+    /// Renew a lease until Ctrl-C or until stdout is closed; prints the TTL after each renewal
     KeepAlive {
-        /// Its id
+        /// Lease ID
         id: u64,
-        /// Only once
+        /// Renew once and exit
         #[arg(long)]
         once: bool,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Print how much time is left of a lease
+    /// Print the remaining TTL of a lease
     Ttl {
-        /// Its id
+        /// Lease ID
         id: u64,
-        /// Also print the keys that are attached to it
+        /// Also print the keys attached to the lease
         #[arg(long)]
         keys: bool,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Print all leases: the id, what each is for, who holds it, and since when
+    /// List leases with their ID, owner, name and grant time
     List {
         #[command(flatten)]
         client: ClientArgs,
@@ -117,7 +117,7 @@ pub fn run_subcommand(subcommand: &LeaseCommand) -> Result<(), Failure> {
     }
 }
 
-/// The time of a lease, with all pages of its keys if they are wanted.
+/// Fetches a lease's remaining TTL and, if `keys` is set, all pages of its attached keys.
 async fn time_to_live(client: &Client, id: u64, keys: bool) -> Result<v1::TimeToLiveResponse, Failure> {
     let page = |start_after| client.time_to_live(v1::TimeToLiveRequest { id, keys, start_after });
     let mut whole = page(Bytes::new()).await?;
@@ -138,7 +138,7 @@ fn keep_alive(client: &Client, id: u64, once: bool, format: Format) -> Result<()
                 let kept = tokio::select! {
                     biased;
                     () = sleep_or_pend(until.map(|until| until.saturating_duration_since(sent))) => {
-                        let why = format!("lease {id} was not kept alive in time: it may have ended");
+                        let why = format!("lease {id} was not renewed in time and may have expired");
                         return Err(Failure::new(Code::Error, why));
                     }
                     kept = client.keep_alive(id) => kept,
@@ -156,7 +156,13 @@ fn keep_alive(client: &Client, id: u64, once: bool, format: Format) -> Result<()
                 };
                 until = Some(sent + Duration::from_millis(kept.ttl_ms));
                 if kept.ttl_ms == 0 {
-                    return Err(Failure::new(Code::Error, format!("lease {id} has ended, or never was")));
+                    return Err(Failure::new(
+                        Code::Error,
+                        format!(
+                            "lease {id} not found: it has expired, was revoked \
+                    or never existed"
+                        ),
+                    ));
                 }
                 let pause = Duration::from_millis(kept.ttl_ms / 3).saturating_sub(sent.elapsed());
                 output::print(&render::lease::kept(format, kept))?;

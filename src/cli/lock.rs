@@ -26,66 +26,67 @@ use lograft_client::v1;
 
 pub const LOCK_NOTES: &str = "\
 Examples:
-  lograft lock cleanup -- ./cleanup.sh     run a command while nobody else does
-  lograft lock cleanup                     have the lock until Ctrl-C
+  lograft lock cleanup -- ./cleanup.sh     run a command while holding the lock
+  lograft lock cleanup                     hold the lock until Ctrl-C
   lograft lock cleanup --command-timeout 1m -- ./cleanup.sh
-                                           give up after a minute, with exit code 7 if others were first
+                                           give up after a minute, with exit code 7 if the lock is still held
 
-The command gets LOGRAFT_LOCK_KEY, LOGRAFT_LOCK_LEASE and LOGRAFT_LOCK_REVISION in its environment. If the lock is lost,
-because no majority of the cluster was reached for the time to live or because somebody has deleted or set its key, the
-command gets SIGTERM, and SIGKILL after 5 seconds; without a terminal, so does its process group. That has all that a
-script starts, but for what makes a group of its own: write `timeout --foreground`. The group gets SIGTERM, too, if
-`lograft lock` or the command is killed.
+The command gets LOGRAFT_LOCK_KEY, LOGRAFT_LOCK_LEASE and LOGRAFT_LOCK_REVISION in its environment. The lock is
+lost if no quorum is reachable for the TTL, or if its key is deleted or overwritten. The command then gets
+SIGTERM, and SIGKILL after 5 seconds. Without a terminal, its whole process group is signaled. This covers
+child processes, unless they start their own process group (so use `timeout --foreground`). The group also
+gets SIGTERM if `lograft lock` or the command is killed.
 
-A command may still be late: `lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"` is refused once the lease has ended. So
-take a lock away with `lograft lease revoke`: if only its key is deleted, the lease lasts until its holder has noticed.
-The exit code is that of the command, or 128 and the signal's number.
+A command may keep running briefly after losing the lock. To fence its writes, use
+`lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"`, which fails once the lease has expired or been revoked.
+To break a lock, use `lograft lease revoke`: deleting only the key leaves the lease valid until the holder
+notices. Each waiter also has a key, and fails if that key is deleted.
 
-Whoever waits has a key, too, and fails if somebody deletes it.";
+The exit code is that of the command, or 128 plus the signal number.";
 
 pub const ELECT_NOTES: &str = "\
 Examples:
-  lograft elect jobs \"$HOSTNAME\"     wait until this candidate leads; print its key and value; lead until Ctrl-C
-  lograft elect jobs                 print who leads, each time that it changes
+  lograft elect jobs \"$HOSTNAME\"     campaign; once elected, print the key and value, and lead until Ctrl-C
+  lograft elect jobs                 print the leader whenever it changes
 
-The leader is the oldest candidate. If it ends or is cut off, the next one leads after the time to live. A candidate whose
-key is deleted is out: to have another leader, delete the key of this one.";
+The leader is the oldest candidate. If it dies or is partitioned, the next candidate takes over after the TTL.
+Deleting a candidate's key removes it from the election; delete the leader's key to force a new leader.";
 
-/// What `--command-timeout` means for both, and for each request on the way.
-pub const GIVE_UP: &str = "Give up waiting after this time; absent: wait for as long as it takes";
+/// The help of `--command-timeout` for `lock` and `elect`, where it limits the total wait as well as each request.
+pub const GIVE_UP: &str = "Maximum time to wait [default: no limit]";
 
-/// How long to wait for a request that is on its way when the program is to end.
+/// How long to wait for an in-flight request before exiting.
 const LAST_REQUEST: Duration = Duration::from_secs(1);
 
-/// The pause before it gets in line again.
+/// The delay before retrying, for example before rejoining the lock queue.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How long a command whose lock is lost has to end by itself.
+/// How long the command has to exit after SIGTERM before it gets SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub struct LockArgs {
-    /// The name of the lock
+    /// Lock name
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: String,
-    /// How long others wait if this machine dies
+    /// Lease TTL: how long the lock stays held if this process dies
     #[arg(long, value_name = "DURATION", value_parser = lease::ttl, default_value = "10s")]
     ttl: Duration,
     #[command(flatten)]
     pub client: ClientArgs,
-    /// Run this while the lock is held; absent: print its key
+    /// Command to run while holding the lock; if omitted, print the lock key and hold the lock until Ctrl-C
     #[arg(last = true)]
     command: Vec<OsString>,
 }
 
 #[derive(Debug, Args)]
 pub struct ElectArgs {
-    /// The name of the election
+    /// Election name
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: String,
-    /// What everybody can read about the leader; absent: print who leads
+    /// Value to publish as leader; if omitted, observe the election instead of campaigning
     value: Option<OsString>,
-    /// How long others wait if this machine dies
+    /// Lease TTL: how long leadership is kept if this process dies
     #[arg(long, value_name = "DURATION", value_parser = lease::ttl, default_value = "10s")]
     ttl: Duration,
     #[command(flatten)]
@@ -94,7 +95,8 @@ pub struct ElectArgs {
 
 /// Listens for Ctrl-C, SIGTERM and SIGHUP.
 fn signals() -> Result<Signals, Failure> {
-    Signals::install().map_err(|error| Failure::new(Code::Error, format!("cannot wait for signals: {error}")))
+    Signals::install()
+        .map_err(|error| Failure::new(Code::Error, format!("cannot install signal handlers: {error}")))
 }
 
 /// Waits for a lock, and runs a command while it is held.
@@ -116,8 +118,8 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
             .env("LOGRAFT_LOCK_LEASE", lock.lease().id().to_string())
             .env("LOGRAFT_LOCK_REVISION", lock.revision().to_string());
         terminate_on_parent_exit(command.as_std_mut());
-        // What a script has started ends with it. At a terminal, the command belongs to the group in front: only that may read
-        // from it, and Ctrl-Z has to stop both.
+        // Use a new process group, so that the command's children are terminated with it. On a terminal, the command
+        // must stay in the foreground group instead, so that it can read input and Ctrl-Z stops both processes.
         let is_alone = !has_terminal();
         if is_alone {
             command.process_group(0);
@@ -141,8 +143,8 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
     }
 }
 
-/// Gets in line, and waits for its turn: for ever if there is no `max_wait`. Whoever loses their place because no majority was
-/// reached for a while gets in line again.
+/// Joins the lock queue and waits for the lock, forever if `max_wait` is `None`. Rejoins the queue if the lease expires
+/// while waiting, for example during a loss of quorum.
 async fn take<Q: Future<Output = Result<Lock, Error>>>(
     queue: impl Fn() -> Q,
     max_wait: Option<Duration>,
@@ -161,7 +163,7 @@ async fn take<Q: Future<Output = Result<Lock, Error>>>(
                 lock => lock?,
             },
             why = &mut given_up => {
-                // It may be in line already, and does not know it yet.
+                // The in-flight request may already have joined the queue, so wait for it and leave again.
                 return Err(match timeout(LAST_REQUEST, queue).await {
                     Ok(Ok(lock)) => leave(lock, why).await,
                     _ => unanswered(why),
@@ -181,11 +183,11 @@ async fn take<Q: Future<Output = Result<Lock, Error>>>(
         if !is_expired {
             return Err(error.into());
         }
-        print_stderr(&format!("{error}; getting in line again"));
+        print_stderr(&format!("{error}; rejoining the queue"));
     }
 }
 
-/// Leaves the line. Returns why: others were first only if the cluster still answers.
+/// Leaves the lock queue and returns the failure to report. Contention is reported only if the cluster still responds.
 async fn leave(lock: Lock, why: Failure) -> Failure {
     match timeout(LAST_REQUEST, lock.unlock()).await {
         Ok(Ok(())) => why,
@@ -193,29 +195,29 @@ async fn leave(lock: Lock, why: Failure) -> Failure {
     }
 }
 
-/// Why nobody waits any longer, if the cluster has not answered.
+/// Replaces a "not acquired" failure with one that reports an unresponsive cluster.
 fn unanswered(why: Failure) -> Failure {
     if why.code != Code::NotAcquired {
         return why;
     }
     Failure::new(
         Code::Error,
-        "given up: the cluster did not answer: `lograft doctor` says why, and who is missing",
+        "timed out: the cluster did not respond: run `lograft doctor` to find the cause",
     )
 }
 
-/// Returns why nobody waits any longer.
+/// Waits for the timeout or a signal, and returns the corresponding failure.
 async fn give_up(max_wait: Option<Duration>, stop: &mut Signals) -> Failure {
     tokio::select! {
         () = sleep_or_pend(max_wait) => {
             let waited = max_wait.unwrap_or_default();
-            Failure::new(Code::NotAcquired, format!("given up after {waited:?}: others were first"))
+            Failure::new(Code::NotAcquired, format!("timed out after {waited:?}: held by another client"))
         }
         _ = stop.any() => Failure::new(Code::Interrupted, ""),
     }
 }
 
-/// Waits for the command. It is told to end if the lock is lost, or if this program is.
+/// Waits for the command to exit. Terminates the command if the lock is lost or this process receives a signal.
 async fn run_locked(
     mut child: Child,
     is_alone: bool,
@@ -223,23 +225,23 @@ async fn run_locked(
     stop: &mut Signals,
 ) -> Result<ExitStatus, Failure> {
     let cannot = |error| Failure::new(Code::Error, format!("cannot wait for the command: {error}"));
-    let pid = child.id().expect("nobody has waited for it");
+    let pid = child.id().expect("the child has not been reaped yet");
     tokio::select! {
         ended = child.wait() => {
             let ended = ended.map_err(cannot)?;
-            // A script that is killed leaves behind what it was waiting for.
+            // A script killed by a signal leaves its children running, so its process group is terminated below.
             if !is_alone || ended.signal().is_none() {
                 return Ok(ended);
             }
         }
-        () = lock.lost() => print_stderr(&format!("the lock is lost: {}: the command is told to end", why_lost(lock))),
+        () = lock.lost() => print_stderr(&format!("the lock is lost: {}: terminating the command", why_lost(lock))),
         _ = stop.any() => {}
     }
-    // If it has just ended, there is nobody to tell.
+    // Signaling fails harmlessly if the command has just exited.
     let _ = if is_alone { terminate_group(pid) } else { terminate(pid) };
     let all_end = async {
         let ended = child.wait().await;
-        // The next one gets the lock only when nothing of this one is at work any more.
+        // Keep the lock until every process in the command's group has exited.
         while is_alone && has_group(pid) {
             sleep(RETRY).await;
         }
@@ -251,17 +253,18 @@ async fn run_locked(
     if is_alone {
         let _ = kill_group(pid);
     }
-    // It may have ended already.
+    // The command may have exited already.
     let _ = child.start_kill();
     child.wait().await.map_err(cannot)
 }
 
-/// A process that tells a group to end if this program is killed, which closes its pipe. The kernel tells only the command
-/// itself, and a script does not pass that on. A sentinel that is dropped tells nobody.
+/// A helper process that sends SIGTERM to the command's process group when this process is killed, which it detects by
+/// its pipe closing. The kernel's parent-death signal reaches only the command, not its children. A dropped sentinel
+/// sends no signal.
 struct Sentinel(Child);
 
 impl Sentinel {
-    /// `None`: there is no shell, and so no script either.
+    /// Returns `None` if `/bin/sh` cannot be started, in which case the command cannot be a shell script either.
     fn start() -> Option<Self> {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", r#"read -r group && { read -r _; kill -TERM "-$group"; }"#]);
@@ -270,18 +273,18 @@ impl Sentinel {
     }
 
     async fn guard(&mut self, group: u32) {
-        let pipe = self.0.stdin.as_mut().expect("it is piped");
-        // If it is gone, the kernel still tells the command.
+        let pipe = self.0.stdin.as_mut().expect("stdin is piped");
+        // If the sentinel has exited, the command itself still gets the parent-death signal.
         let _ = pipe.write_all(format!("{group}\n").as_bytes()).await;
     }
 }
 
-/// Keeps a lock until it is lost or somebody ends the program.
+/// Holds a lock until it is lost or this process receives a signal.
 async fn hold(lock: Lock, stop: &mut Signals) -> Result<(), Failure> {
     tokio::select! {
         () = lock.lost() => {
-            let why = format!("it is lost: {}", why_lost(&lock));
-            // The next one may lead already, and only the end of this program says that this one does not.
+            let why = format!("the lock or leadership is lost: {}", why_lost(&lock));
+            // Exit promptly: another candidate may already lead, and the caller learns of the loss only from the exit.
             let _ = timeout(LAST_REQUEST, release(lock)).await;
             Err(Failure::new(Code::Error, why))
         }
@@ -294,9 +297,9 @@ async fn hold(lock: Lock, stop: &mut Signals) -> Result<(), Failure> {
 
 fn why_lost(lock: &Lock) -> &'static str {
     if lock.lease().is_held() {
-        "its key was deleted, or set without its lease, or may not be read any more"
+        "its key was deleted, was overwritten without its lease, or is no longer readable"
     } else {
-        "its lease has ended, or was not kept alive in time: no majority was reached, or the token is no longer good"
+        "its lease was revoked or not renewed in time: no quorum was reachable, or the token is no longer valid"
     }
 }
 
@@ -304,16 +307,16 @@ async fn release(lock: Lock) {
     if !lock.lease().is_held() {
         return;
     }
-    // Without its key, the lock is lost, but its lease would still let late writes pass.
+    // Revoke the lease even if the lock key was deleted, because the lease would still let stale writes pass.
     let is_held = lock.is_held();
     if let Err(error) = lock.unlock().await
         && is_held
     {
-        print_stderr(&format!("not released: {error}: others wait until its time is over"));
+        print_stderr(&format!("lock not released: {error}: other clients must wait until its lease expires"));
     }
 }
 
-/// Leads, or prints who does.
+/// Campaigns in an election or, without a value, observes it.
 pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let Some(value) = &args.value else { return observe(&client, args) };
@@ -334,7 +337,7 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
     })
 }
 
-/// Prints each leader, until Ctrl-C or for as long as the user said.
+/// Prints each new leader until Ctrl-C or `--command-timeout`.
 fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
     run(
         async {
@@ -348,7 +351,7 @@ fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
                     next = watch.next() => next,
                     () = output::reader_gone(), if max_wait.is_none() && printed.is_some() => return Ok(()),
                     () = &mut timed_out => {
-                        let why = format!("given up after {:?}: nobody leads", max_wait.unwrap_or_default());
+                        let why = format!("timed out after {:?}: the election has no leader", max_wait.unwrap_or_default());
                         let is_led = matches!(printed, Some(Some(_)));
                         return if is_led { Ok(()) } else { Err(Failure::new(Code::NotAcquired, why)) };
                     }

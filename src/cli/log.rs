@@ -1,8 +1,8 @@
-//! `lograft log`: the log of a stopped node, as JSON, one line each.
+//! `lograft log`: prints the log of a stopped node as JSON lines.
 //!
-//! The files still hold entries that a later leader has replaced. By default, only the entries that the node itself
-//! would use are printed. That takes two passes: the first finds out which entries count. `--records` prints all of
-//! them. Database files cover what came before the log: stderr lists them, and says where the log begins.
+//! Segment files still contain entries that a later leader has overwritten. By default only live entries are printed,
+//! which takes two passes: the first finds the live entries. `--records` prints every record. Snapshots cover the
+//! history before the log; stderr lists them, along with the log's first index.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use crate::cli::command_line::LogArgs;
 #[cfg(test)]
 mod tests;
 
-/// Lines are printed in pieces of about this size.
+/// Output is written in chunks of about this size.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Prints the log of the node whose data directory this is.
@@ -69,8 +69,7 @@ fn refused(error: DirectoryError) -> Failure {
         DirectoryError::InUse { path } => Failure::new(
             Code::Error,
             format!(
-                "{} is in use: a running node's log changes while it is read; stop the node first (its `lograft \
-                 status` works while it runs)",
+                "{} is in use: the log of a running node cannot be read; stop the node first, or use `lograft status`",
                 path.display()
             ),
         ),
@@ -79,7 +78,7 @@ fn refused(error: DirectoryError) -> Failure {
     }
 }
 
-/// Tells the reader which part of the history is missing: where the log begins, and which database files there are.
+/// Describes the compacted history: the log's first index and the available snapshots. `None` if the log is complete.
 fn beginning(files: &[SnapshotInfo], live: &Live) -> Option<String> {
     let first = live.first_key_value().map(|(index, _)| *index);
     if files.is_empty() && first.is_none_or(|first| first == 1) {
@@ -90,10 +89,10 @@ fn beginning(files: &[SnapshotInfo], live: &Live) -> Option<String> {
     let each: Vec<String> =
         files.iter().map(|file| format!("{} ({} bytes)", file.last.index, file.size_bytes)).collect();
     let files = if each.is_empty() { "none".to_owned() } else { each.join(", ") };
-    Some(format!("{log}; database files up to index: {files}"))
+    Some(format!("{log}; snapshots at index: {files}"))
 }
 
-/// The index of each entry that counts, and the number of its record.
+/// Maps the index of each live (not overwritten) entry to its record number.
 type Live = BTreeMap<u64, usize>;
 
 fn live_entries(records: impl Iterator<Item = Result<InspectedRecord, Problem>>) -> Live {
@@ -155,7 +154,7 @@ fn print_records(
             Ok(record) => record,
             Err(problem) => return Ok(Some(problem)),
         };
-        // Begin with the first entry at or past this index. Other records have no place in the order of indexes.
+        // Start at the first entry at or after `--from`. Records other than entries are not ordered by index.
         begun |= matches!(record.kind, RecordKind::Entry(_)) && record.index.get() >= args.from;
         if !begun {
             continue;
@@ -230,7 +229,7 @@ fn payload64(payload: &[u8]) -> String {
     format!(r#""payload64":"{}""#, BASE64.encode(payload))
 }
 
-/// Collects lines and prints them in pieces.
+/// Buffers lines and prints them in chunks.
 #[derive(Default)]
 struct Printer {
     waiting: String,

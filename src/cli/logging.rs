@@ -1,8 +1,8 @@
-//! The program's own log: to stderr, through a queue, so that a reader who stops reading never stops a node.
+//! Diagnostic logging to stderr, through a queue, so that a stalled reader never blocks a node.
 //!
-//! The thread that logs formats the event and puts it into a bounded queue; a thread that does nothing else writes it.
-//! If the queue is full the line is dropped and counted; the count is logged once there is room again. Why no library
-//! does this: `docs/decisions/libraries.md`.
+//! The calling thread formats each event and pushes it onto a bounded queue, and a dedicated thread writes it. If the
+//! queue is full, the line is dropped and counted; the count is logged when the queue drains. See
+//! `docs/decisions/libraries.md` for why no library is used.
 //!
 //! Fields may hold text from peers and clients. Each is escaped and truncated here, so that no call site has to remember it.
 //!
@@ -31,20 +31,20 @@ use tracing_subscriber::util::SubscriberInitExt;
 use lograft_actor::sanitize::sanitize;
 use lograft_config::{LogFormat, LogLevel};
 
-/// Lines that may wait to be written.
+/// The maximum number of queued log lines.
 const MAX_QUEUED_LINES: usize = 4096;
-/// Bytes that may wait to be written.
+/// The maximum total size of queued log lines.
 const MAX_QUEUED_BYTES: usize = 4 << 20;
-/// Longer fields are truncated. The longest advice of the program has about half of this.
+/// Longer fields are truncated. The program's longest message is about half this size.
 const MAX_FIELD_BYTES: usize = 1024;
 /// The only field that may be long and have several lines.
 const BACKTRACE: &str = "backtrace";
-/// How long the program waits for its last lines to be written before it ends.
+/// How long to wait for queued lines to be written before the process exits.
 const LAST_LINES: Duration = Duration::from_millis(500);
 
 static QUEUE: OnceLock<LogQueue> = OnceLock::new();
 
-/// When dropped, writes what is still in the queue, if somebody reads it.
+/// Flushes the log queue when dropped, waiting only briefly if stderr is blocked.
 #[derive(Debug)]
 #[must_use]
 pub struct LogGuard(());
@@ -68,7 +68,7 @@ pub fn start(level: LogLevel, format: LogFormat, colored: bool) -> LogGuard {
     let filter = Targets::new().with_default(others).with_target("lograft", own);
     let started = tracing_subscriber::registry().with(filter).with(layer(queue, format, colored)).try_init();
     if started.is_ok() {
-        // The default hook would write to stderr itself, and wait there if nobody reads.
+        // The default panic hook writes directly to stderr, and would block if the reader has stalled.
         std::panic::set_hook(Box::new(|panic| {
             let backtrace = std::backtrace::Backtrace::capture();
             tracing::error!(%backtrace, "{panic}");
@@ -124,7 +124,7 @@ enum Message {
     Flush(SyncSender<()>),
 }
 
-/// The end of the queue that lines enter.
+/// The sending side of the log queue.
 #[derive(Clone)]
 struct LogQueue {
     sender: SyncSender<Message>,
@@ -158,7 +158,7 @@ impl LogQueue {
         }
     }
 
-    /// Waits at most about twice `timeout`: for room in the queue, then for the writer to catch up.
+    /// Waits up to `timeout` for space in the queue, then up to `timeout` again for the writer to catch up.
     fn flush(&self, timeout: Duration) {
         const PAUSE: Duration = Duration::from_millis(1);
         let (done, wait) = sync_channel(1);
@@ -185,7 +185,7 @@ fn write_lines(
 ) {
     while let Ok(message) = receiver.recv() {
         match message {
-            // Nobody can be told that stderr is gone.
+            // A failure to write to stderr cannot be reported anywhere.
             Message::Line(line) => {
                 drop(sink.write_all(&line));
                 shared.queued_bytes.fetch_sub(line.len(), Ordering::Relaxed);
@@ -197,7 +197,7 @@ fn write_lines(
         }
         let dropped = shared.dropped_lines.swap(0, Ordering::Relaxed);
         if dropped > 0 {
-            let text = format!("{dropped} lines of the log were dropped: stderr is not read fast enough");
+            let text = format!("{dropped} log lines were dropped: stderr is not read fast enough");
             let line = match format {
                 LogFormat::Console => format!("WARN {text}\n"),
                 LogFormat::Json => format!("{{\"level\":\"WARN\",\"message\":\"{text}\"}}\n"),
@@ -215,7 +215,7 @@ impl<'a> MakeWriter<'a> for LogQueue {
     }
 }
 
-/// Takes one event, which comes in one write.
+/// A writer that queues one log event. The formatter passes each event in a single `write` call.
 struct Line<'a>(&'a LogQueue);
 
 impl Write for Line<'_> {
@@ -237,7 +237,7 @@ mod tests {
 
     use super::*;
 
-    /// A pipe that nobody reads while its gate is locked.
+    /// A fake pipe whose writes block while `gate` is locked.
     #[derive(Clone, Default)]
     struct Pipe {
         gate: Arc<Mutex<()>>,

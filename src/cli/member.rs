@@ -1,4 +1,4 @@
-//! `lograft member`: who the members are, and how they change.
+//! `lograft member`: lists and changes the cluster's membership.
 //!
 //! A new member also has to be started, with the right flags. So `add` and `replace` print the whole command. Two of
 //! its values are guesses that the user may edit: the data directory, and the port for clients.
@@ -21,34 +21,35 @@ Examples:
   lograft member list -w table
   lograft member add n4 http://10.0.0.4:2380     prints the command that starts n4
   lograft member remove n4
-  lograft member replace n3                      n3 lost its disk: a new data directory takes its place
+  lograft member replace n3                      n3 lost its disk: replace it with an empty node
   lograft member update n3 http://10.0.0.9:2380  n3 has moved, with its data directory
 docs/OPERATIONS.md says how to grow, shrink and repair a cluster.";
 
 const ADD_NOTES: &str = "\
-The member comes as a learner: it receives the log, and has no vote. Start it with the command that is printed; edit
-its data directory and its port for clients as you like, and add the flags that the other members have. As soon as it
-has caught up, it gets its vote by itself. The same name and URL again change nothing, and print the command again.";
+The member joins as a learner, which receives the log but does not vote. Start it with the printed command;
+adjust the data directory and client port if needed, and add the flags that the other members use. It is
+promoted to a voter automatically once it has caught up. Repeating the command with the same name and URL
+changes nothing and prints the start command again.";
 
 const REMOVE_NOTES: &str = "\
-It returns when nothing depends on the member any more. The member's process ends with exit code 6, and its data
-directory cannot be used again. A leader hands over first. It is refused if the members that remain and run are no
-majority, and for the last one that has a vote.";
+The command returns once the cluster no longer depends on the member. The member exits with code 6, and its
+data directory cannot be reused. A leader transfers leadership first. Removal is rejected for the last voter,
+or if the remaining running members would not be a majority.";
 
 const REPLACE_NOTES: &str = "\
-For a member whose data directory is lost, damaged or to be given up. The old one goes, and a new one of the same name
-comes, in one change: there is no moment at which only half of that is done. If the old one still runs, its process ends
-with exit code 6. Start the new one with the command that is printed, or with the flags that it always had; its data
-directory must be new, so the command names another one. It is refused if the other members that run are no majority.";
+Use this when a member's data directory is lost, corrupt or to be discarded. One atomic membership change
+removes the old member and adds a new one with the same name. If the old member is still running, it exits
+with code 6. Start the replacement with the printed command, or with the old flags and a new data directory.
+The change is rejected if the other running members are not a majority.";
 
 const UPDATE_NOTES: &str = "\
-The URLs take the place of those that the member had. Move its data directory along, and start it there with the same
---name. An empty directory at the new place does not become this member: that is what `member replace` is for.";
+The URLs replace the member's current peer URLs. Move its data directory to the new host, and start it there
+with the same --name. A node with an empty data directory cannot take over the member: use `member replace`.";
 
 const PROMOTE_NOTES: &str = "\
-For a member that was added with --no-auto-promote. It is refused while the member has not caught up.";
+Promotes a learner that was added with --no-auto-promote. Fails if the learner has not caught up.";
 
-/// The verbs of `member`.
+/// The subcommands of `member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
     /// List the members
@@ -57,23 +58,23 @@ pub enum MemberCommand {
     /// Add a member; prints the command that starts it
     #[command(after_help = format!("{ADD_NOTES}\n\n{EXIT_CODES}"))]
     Add(AddArgs),
-    /// Give a learner a vote
+    /// Promote a learner to a voter
     #[command(after_help = format!("{PROMOTE_NOTES}\n\n{EXIT_CODES}"))]
     Promote(OneMemberArgs),
     /// Remove a member
     #[command(after_help = format!("{REMOVE_NOTES}\n\n{EXIT_CODES}"), visible_alias = "rm")]
     Remove(OneMemberArgs),
-    /// Change how the other members reach a member
+    /// Update a member's peer URLs
     #[command(after_help = format!("{UPDATE_NOTES}\n\n{EXIT_CODES}"))]
     Update(UpdateArgs),
-    /// Give up a member's data directory for a new one; prints the command that starts it
+    /// Replace a member whose data directory is lost; prints the command that starts the replacement
     #[command(after_help = format!("{REPLACE_NOTES}\n\n{EXIT_CODES}"))]
     Replace(ReplaceArgs),
 }
 
 #[cfg(any(test, fuzzing))]
 impl MemberCommand {
-    /// The flags of the client verbs.
+    /// The flags common to all client subcommands.
     pub fn client(&self) -> &ClientArgs {
         match self {
             Self::List(args) => &args.client,
@@ -87,7 +88,7 @@ impl MemberCommand {
 
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// List what the endpoint knows at once; it may be behind
+    /// Read the endpoint's local member list without consulting the leader; may be stale
     #[arg(long)]
     serializable: bool,
     #[command(flatten)]
@@ -96,11 +97,11 @@ pub struct ListArgs {
 
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// The name of the new member
+    /// Name of the new member
     name: String,
-    /// Where the other members reach it: http://HOST:PORT
+    /// Peer URL of the new member: http://HOST:PORT
     url: String,
-    /// Give it a vote only by `member promote`
+    /// Keep the member a learner until `member promote` is run
     #[arg(long)]
     no_auto_promote: bool,
     #[command(flatten)]
@@ -109,7 +110,7 @@ pub struct AddArgs {
 
 #[derive(Debug, Args)]
 pub struct OneMemberArgs {
-    /// The name or id of the member
+    /// Member name or ID
     member: String,
     #[command(flatten)]
     client: ClientArgs,
@@ -117,9 +118,9 @@ pub struct OneMemberArgs {
 
 #[derive(Debug, Args)]
 pub struct UpdateArgs {
-    /// The name or id of the member
+    /// Member name or ID
     member: String,
-    /// Where the other members reach it from now on: http://HOST:PORT
+    /// New peer URLs: http://HOST:PORT
     #[arg(required = true, value_name = "URL")]
     urls: Vec<String>,
     #[command(flatten)]
@@ -128,18 +129,18 @@ pub struct UpdateArgs {
 
 #[derive(Debug, Args)]
 pub struct ReplaceArgs {
-    /// The name or id of the member
+    /// Member name or ID
     member: String,
-    /// Where the other members reach the new one; absent: where they reached the old one
+    /// Peer URL of the replacement [default: the old member's peer URLs]
     url: Option<String>,
-    /// Give the new one a vote only by `member promote`, as was said of the old one if it was added with this flag
+    /// Keep the replacement a learner until `member promote` is run; inherited if the old member had this flag
     #[arg(long)]
     no_auto_promote: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// Runs a verb of `member`.
+/// Runs a subcommand of `member`.
 pub fn member(subcommand: &MemberCommand) -> Result<(), Failure> {
     match subcommand {
         MemberCommand::List(args) => list(args),
@@ -167,7 +168,7 @@ pub fn member(subcommand: &MemberCommand) -> Result<(), Failure> {
 }
 
 const INTERRUPTED: &str =
-    "interrupted: outcome unknown: the members may or may not change: `lograft member list` shows them";
+    "interrupted: outcome unknown: the membership may or may not change: check with `lograft member list`";
 
 fn add(name: String, peer_urls: Vec<String>, no_auto_promote: bool) -> v1::MemberChange {
     let add = v1::AddMember { name, peer_urls, no_auto_promote };
@@ -194,8 +195,7 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
     output::print(&render::members(args.client.write_out, list))
 }
 
-/// Adds how far each member's log has got, which only the leader knows. If the leader does not answer, the list omits
-/// it.
+/// Adds each member's replication progress, which only the leader tracks. Omitted if the leader does not respond.
 async fn add_leader_progress(list: &mut v1::MemberListResponse, args: &ClientArgs) {
     let asked = list.header.as_ref().map_or(0, |header| header.node_id);
     if asked == list.leader_id {
@@ -224,7 +224,7 @@ fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
     let replaced = async {
         let old = find(&client, &args.member).await?;
         let urls = args.url.clone().map_or(old.peer_urls, |url| vec![url]);
-        // By id, because somebody else may replace the member meanwhile.
+        // Remove by ID, because another client may replace the member concurrently.
         let remove = v1::RemoveMember { member: old.id.to_string() };
         let remove = v1::MemberChange { change: Some(Change::Remove(remove)) };
         let no_auto_promote = args.no_auto_promote || old.no_auto_promote;
@@ -243,7 +243,7 @@ async fn find(client: &Client, named: &str) -> Result<v1::Member, Failure> {
     let found = found.or_else(|| stays().find(|member| member.id.to_string() == named));
     found.cloned().ok_or_else(|| {
         let names: Vec<&str> = stays().map(|member| member.name.as_str()).collect();
-        let message = format!("{named} is no member: the members are {}", names.join(", "));
+        let message = format!("{named} is not a member: the members are {}", names.join(", "));
         Failure::new(Code::Error, message)
     })
 }
@@ -259,22 +259,26 @@ fn print_with_command(
     output::print(&render::members_changed(args.write_out, changed, Some(command.join(" "))))
 }
 
-/// What may be in the usual data directory of a new member.
+/// Whether a member is new or a replacement, which determines the suggested data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddKind {
-    /// Nothing.
+    /// The default data directory is unused.
     New,
-    /// What is left of a member that had the same name.
+    /// The default data directory may still hold the files of the old member of the same name.
     Replacement,
 }
 
-/// The command that starts this member of an existing cluster, as words.
+/// Builds the `serve` arguments that start member `name` of an existing cluster.
 pub fn start_command(members: &[v1::Member], name: &str, kind: AddKind) -> Result<Vec<String>, Failure> {
     let unusable = |message: String| Failure::new(Code::Error, message);
     let stays = || members.iter().filter(|member| !member.leaving);
     let new = stays().find(|member| member.name == name);
-    let new =
-        new.ok_or_else(|| unusable(format!("{name} was added, and is not in the list: is it gone again?")))?;
+    let new = new.ok_or_else(|| {
+        unusable(format!(
+            "{name} was added, but is not in the member list: it may have been \
+        removed concurrently"
+        ))
+    })?;
     let peer = HttpUrl::parse(new.peer_urls.first().map_or("", String::as_str)).map_err(unusable)?;
     let client = client_url(members, &peer);
     let listen = |url: &HttpUrl| match url.socket_addr() {
@@ -303,8 +307,8 @@ pub fn start_command(members: &[v1::Member], name: &str, kind: AddKind) -> Resul
     Ok(words)
 }
 
-/// Guesses where clients reach a member: at the port before its peer port, as everywhere in the documentation, or at
-/// the next port after it that no member uses on that machine.
+/// Guesses a member's client URL: the port just below its peer port, as in the documentation, or else the first higher
+/// port that no member uses on that host.
 fn client_url(members: &[v1::Member], peer: &HttpUrl) -> HttpUrl {
     let client_urls = members.iter().flat_map(|member| &member.client_urls);
     let with_tls = client_urls.filter_map(|url| HttpUrl::parse(url).ok()).map(|url| url.is_tls()).next();

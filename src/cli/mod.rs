@@ -1,11 +1,11 @@
-//! The command line: `lograft serve`, `lograft cluster`, the client verbs, and those that work on
-//! the files of a stopped node or on a backup: `log`, `verify`, `restore`. `cert` makes certificates.
+//! The command line: `lograft serve`, `lograft cluster`, the client subcommands, the offline tools (`log`, `verify`,
+//! `restore`), and `cert`, which generates certificates.
 //!
 //! What scripts may rely on: the exit codes ([`Code`]), one line on stderr for each failure, and the output of
 //! `-w simple` and `-w json`.
 //!
-//! A write whose response is lost is sent again, and takes effect once. If no response comes in time, the outcome is
-//! unknown: the program says so and leaves the decision to the user.
+//! A write whose response is lost is retried, and takes effect once. If no response arrives in time, the program
+//! reports that the outcome is unknown and leaves the decision to the user.
 //!
 //! # Caveats
 //! - A List of many keys is read page by page: each page is a linearizable read of its own; the whole is not a snapshot.

@@ -1,4 +1,4 @@
-//! Where the command line ends and the node begins.
+//! Runs the server for `lograft serve`, and maps the way it stops to an exit code.
 
 use std::time::Duration;
 
@@ -17,24 +17,23 @@ use super::{logging, signals};
 /// How long to wait for the last log lines to be written before the process aborts.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a node in the foreground until a signal stops it ([`signals`]); returns when it has stopped in order.
+/// Runs a node in the foreground until a signal stops it ([`signals`]); returns after a graceful shutdown.
 ///
-/// One thread runs everything but the log: for a node of this size that is faster than several, which would only hand
-/// its few tasks back and forth.
+/// The node uses a single-threaded runtime. With so few tasks, that is faster than handing them between threads.
 ///
 /// # Errors
-/// Why the node could not start, or had to stop.
+/// Fails if the node cannot start, or halts on an error.
 pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let stop = signals::wait()?;
     if let Err(error) = raise_descriptor_limit() {
-        warn!(%error, "the limit of file descriptors cannot be raised");
+        warn!(%error, "cannot raise the file descriptor limit");
     }
     let end = runtime.block_on(async {
         let mut stop = std::pin::pin!(stop);
         let server = tokio::select! {
             biased;
-            // A node with a new directory may wait for others until it is told to stop.
+            // A node with a new data directory may wait for its peers indefinitely, so startup must be interruptible.
             () = &mut stop => return Ok(ActorEnd::ShutDown),
             server = Server::start(config) => server.map_err(start_failure)?,
         };
@@ -48,7 +47,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     })?;
     match end {
         ActorEnd::ShutDown => Ok(()),
-        // It is no longer certain what the disk holds, so nothing on the way out may touch it.
+        // The on-disk state is unknown after a log failure, so abort without running cleanup that could write to it.
         ActorEnd::Halted(reason @ HaltReason::LogFailed(_)) => {
             error!("{reason}");
             logging::flush(LOG_FLUSH_TIMEOUT);
@@ -77,7 +76,7 @@ fn start_failure(error: StartError) -> anyhow::Error {
     }
 }
 
-/// Whoever supervises the process must not start it again.
+/// A failure whose exit code means that the service manager must not restart the node.
 fn permanently_removed(why: &impl ToString) -> Failure {
     Failure::new(Code::PermanentlyRemoved, why.to_string())
 }

@@ -1,4 +1,4 @@
-//! What goes to stdout, and progress bars.
+//! Output to stdout, and progress bars.
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -42,7 +42,7 @@ pub fn is_closed() -> bool {
     IS_CLOSED.load(Ordering::Relaxed)
 }
 
-/// Writes bytes to a file, or to stdout if it is "-": exactly these.
+/// Writes `bytes` unchanged to a file, or to stdout if the path is "-".
 pub fn write_file(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if file == Path::new("-") {
         return print_bytes(bytes);
@@ -63,7 +63,7 @@ pub fn print_stored(format: Format, text: &[u8]) -> Result<(), Failure> {
 fn for_terminal(format: Format, text: &str) -> String {
     match format {
         Format::Simple | Format::Table => visible(text, "\n\t"),
-        // JSON escapes those below U+0020 itself.
+        // The JSON serializer already escapes control characters below U+0020.
         Format::Json => {
             let escape = |c: char| {
                 if c.is_control() && c != '\n' { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() }
@@ -84,7 +84,7 @@ pub fn visible(text: &str, except: &str) -> String {
 /// A progress bar on stderr, hidden if that is not a terminal.
 pub fn progress_bar(name: &'static str, length: u64, template: &str) -> ProgressBar {
     let bar = if std::io::stderr().is_terminal() { ProgressBar::new(length) } else { ProgressBar::hidden() };
-    let style = ProgressStyle::with_template(template).expect("the template is sound");
+    let style = ProgressStyle::with_template(template).expect("the progress bar template is valid");
     bar.set_style(style.progress_chars("=> "));
     bar.set_prefix(name);
     bar
@@ -99,10 +99,10 @@ pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// Waits until nobody reads stdout any more; for ever, if it is a file.
+/// Waits until the reader of stdout closes the pipe. Never completes if stdout is a file.
 pub async fn reader_gone() {
-    // Unchecked: nothing is written through this, so stdout need not become non-blocking, which others would notice who share
-    // it.
+    // Use the unchecked constructor: nothing is written through this handle, so stdout can stay blocking. Making it
+    // non-blocking would affect other processes that share it.
     let stdout =
         std::io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
     let Ok(stdout) = stdout else { return std::future::pending().await };

@@ -1,17 +1,17 @@
-//! A child that ends with its parent, however the parent ends.
+//! Shuts a child node down when its parent process exits for any reason.
 //!
-//! The parent holds the writing end of a pipe that is the child's stdin. When the parent is gone the kernel closes that
-//! end, even after kill -9, and the child reads the end of its input. (`PR_SET_PDEATHSIG` would do it too, but setting
-//! it between fork and exec takes unsafe code, and it follows the parent's thread instead of its process.)
+//! The parent holds the write end of the child's stdin pipe. When the parent exits, even by `kill -9`, the kernel
+//! closes that end and the child reads EOF. (`PR_SET_PDEATHSIG` would also work, but setting it between fork and exec
+//! takes unsafe code, and it tracks the parent's thread instead of its process.)
 
 use std::io;
 
 use super::signals::PARENT_GONE;
 
-/// Makes this process stop in order when its stdin ends.
+/// Triggers a graceful shutdown when stdin reaches EOF.
 pub(super) fn stop_on_stdin_eof() {
     let watch = || {
-        // An error ends the input, too.
+        // Treat a read error as EOF.
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
         PARENT_GONE.notify_one();
     };

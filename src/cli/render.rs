@@ -1,5 +1,5 @@
-//! Answers as bare lines, JSON and tables. Bare lines have keys and values byte for byte. The JSON documents have the
-//! fields of the HTTP interface.
+//! Renders responses as plain lines, JSON or tables. Plain lines contain keys and values byte for byte. JSON documents
+//! have the same fields as the HTTP API.
 
 use comfy_table::{Row, Table, presets};
 use serde::Serialize;
@@ -18,7 +18,7 @@ pub mod lease;
 #[cfg(test)]
 mod tests;
 
-/// The answer to a Get.
+/// Renders a Get response.
 pub fn get(format: Format, answer: v1::GetResponse, value_only: bool) -> Vec<u8> {
     match format {
         Format::Simple => match answer.kv {
@@ -30,7 +30,7 @@ pub fn get(format: Format, answer: v1::GetResponse, value_only: bool) -> Vec<u8>
     }
 }
 
-/// The answer to a Set.
+/// Renders a Set response.
 pub fn set(format: Format, answer: v1::SetResponse) -> Vec<u8> {
     match format {
         Format::Simple => [b"OK\n", &*pair(answer.prev_kv.as_ref())].concat(),
@@ -43,7 +43,7 @@ pub fn set(format: Format, answer: v1::SetResponse) -> Vec<u8> {
     }
 }
 
-/// The answer to a Delete.
+/// Renders a Delete response.
 pub fn del(format: Format, answer: v1::DeleteResponse) -> Vec<u8> {
     match format {
         Format::Simple => [number(answer.deleted), pair(answer.prev_kv.as_ref())].concat(),
@@ -54,7 +54,7 @@ pub fn del(format: Format, answer: v1::DeleteResponse) -> Vec<u8> {
     }
 }
 
-/// The answer to a DeleteRange.
+/// Renders a DeleteRange response.
 pub fn del_range(format: Format, answer: v1::DeleteRangeResponse) -> Vec<u8> {
     match format {
         Format::Simple => [number(answer.deleted), list_lines(&answer.prev_kvs, false)].concat(),
@@ -63,7 +63,7 @@ pub fn del_range(format: Format, answer: v1::DeleteRangeResponse) -> Vec<u8> {
     }
 }
 
-/// The answer to a Txn. As lines: whether it succeeded, then the answer of each operation, as its own verb prints it.
+/// Renders a Txn response. Text output is SUCCESS or FAILURE, then each result as its own subcommand would print it.
 pub fn txn(format: Format, answer: v1::TxnResponse) -> Vec<u8> {
     use v1::op_result::Result;
     if format == Format::Json {
@@ -83,7 +83,7 @@ pub fn txn(format: Format, answer: v1::TxnResponse) -> Vec<u8> {
     text
 }
 
-/// A response of a Watch; nothing if it tells no change. As JSON, also the end of a difference.
+/// Renders a Watch response; empty if it has no events. JSON output also includes restarts and the end of a diff.
 pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
     use v1::event::Type;
     let is_notable = response.restart || response.coalesced && format == Format::Json;
@@ -112,7 +112,7 @@ pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
     }
 }
 
-/// The answer to a TransferLeadership.
+/// Renders a TransferLeadership response.
 pub fn moved(format: Format, answer: v1::TransferLeadershipResponse) -> String {
     match format {
         Format::Simple => format!("{}\n", answer.leader),
@@ -124,7 +124,7 @@ pub fn moved(format: Format, answer: v1::TransferLeadershipResponse) -> String {
     }
 }
 
-/// The answer to a MemberList.
+/// Renders a MemberList response.
 pub fn members(format: Format, list: v1::MemberListResponse) -> String {
     match format {
         Format::Simple => list.members.iter().map(|member| member_line(&list, member)).collect(),
@@ -142,8 +142,8 @@ struct MemberChangeDoc {
     command: Option<String>,
 }
 
-/// The answer to a MemberChange; `command` starts the member that was added. As bare lines: only the command, if there
-/// is one, so that a shell can run it.
+/// Renders a MemberChange response. `command`, if any, starts the added member; the simple format then prints only that
+/// command, so that a shell can run it.
 pub fn members_changed(format: Format, changed: v1::MemberChangeResponse, command: Option<String>) -> String {
     if format == Format::Json {
         return line(&MemberChangeDoc { changed, command });
@@ -229,7 +229,7 @@ fn member_role(member: &v1::Member) -> &'static str {
     }
 }
 
-/// Keys as bare lines: key and value, or only the key.
+/// Renders keys as plain lines, each followed by its value unless `keys_only` is set.
 pub fn list_lines(kvs: &[v1::KeyValue], keys_only: bool) -> Vec<u8> {
     let mut lines = Vec::new();
     for kv in kvs {
@@ -241,7 +241,7 @@ pub fn list_lines(kvs: &[v1::KeyValue], keys_only: bool) -> Vec<u8> {
     lines
 }
 
-/// The answer to a List.
+/// Renders a List response.
 pub fn list(format: Format, answer: v1::ListResponse, keys_only: bool) -> Vec<u8> {
     match (format, answer.count) {
         (Format::Json, _) if keys_only => line(&json::keys_only(&answer)).into(),
@@ -253,7 +253,7 @@ pub fn list(format: Format, answer: v1::ListResponse, keys_only: bool) -> Vec<u8
     }
 }
 
-/// The answers to Status. Bare lines show only the endpoints that answered.
+/// Renders Status responses. The simple format omits endpoints that failed.
 pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Error>)]) -> String {
     let good = || answers.iter().filter_map(|(endpoint, answer)| Some((endpoint, answer.as_ref().ok()?)));
     match format {
@@ -277,8 +277,8 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
                 "APPLIED",
                 "KEYS",
                 "LOG BYTES",
-                "DATABASE",
-                "DATABASE BYTES",
+                "SNAPSHOT",
+                "SNAPSHOT BYTES",
                 "DISK",
                 "VERSION",
             ];
@@ -309,7 +309,7 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
     }
 }
 
-/// The state of a node's disk: as the node reports it, and as other nodes have found it while they led.
+/// The DISK column: data loss as detected by any current or former leader, or else the node's own disk-full flag.
 fn disk<'a>(
     answer: &v1::StatusResponse,
     mut others: impl Iterator<Item = &'a v1::StatusResponse>,
@@ -325,14 +325,14 @@ fn disk<'a>(
     }
 }
 
-/// The name of the member that clients reach at this endpoint, as another node knows it.
+/// Looks up the name of the member at `endpoint` in another node's member list.
 fn name_of(endpoint: &str, answer: &v1::StatusResponse) -> Option<String> {
     let url = HttpUrl::parse_endpoint(endpoint).ok()?.to_string();
     let member = answer.members.iter().find(|member| member.client_urls.contains(&url));
     member.map(|member| member.name.clone())
 }
 
-/// What was found about a cluster, or about a node.
+/// Renders diagnostic findings.
 pub fn findings(format: Format, findings: &[Finding]) -> String {
     let grade = |finding: &Finding| match finding.grade {
         Grade::Ok => "ok",
@@ -353,7 +353,7 @@ pub fn findings(format: Format, findings: &[Finding]) -> String {
     }
 }
 
-/// Whether each endpoint served a read.
+/// Renders the health check result of each endpoint.
 pub fn health(format: Format, answers: &[(String, Result<v1::HealthResponse, Error>)]) -> String {
     let describe = |answer: &Result<v1::HealthResponse, Error>| match answer {
         Ok(_) => ("healthy", String::new()),
@@ -407,7 +407,7 @@ fn losses(answer: &v1::StatusResponse) -> String {
     with_data_loss.map(|member| format!(", {} HAS LOST DATA", member.name)).collect()
 }
 
-/// The leader for people: its name, or its id if the members are unknown; "none" without a leader.
+/// The leader's name, or its ID if it is not in the member list; "none" if there is no leader.
 pub fn leader_name(answer: &v1::StatusResponse) -> String {
     if answer.leader_id == 0 {
         return "none".to_owned();
@@ -459,7 +459,7 @@ fn kv_table(kvs: &[v1::KeyValue], keys_only: bool) -> String {
     table(&head, rows)
 }
 
-/// Stored bytes in a table.
+/// Formats stored bytes for a table cell, escaping control characters.
 fn cell(bytes: &[u8]) -> String {
     visible(&String::from_utf8_lossy(bytes), "")
 }
@@ -474,8 +474,8 @@ pub fn table(head: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> S
     format!("{table}\n")
 }
 
-/// A document in one line.
+/// Serializes a document as one line of JSON.
 pub fn line(document: &impl Serialize) -> String {
-    let json = serde_json::to_string(document).expect("documents have text for keys and no failing parts");
+    let json = serde_json::to_string(document).expect("documents have string keys and always serialize");
     json + "\n"
 }

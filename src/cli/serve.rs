@@ -6,7 +6,7 @@ use super::exit::Failure;
 use super::{logging, node, output, parent};
 use crate::cli::command_line::ServeArgs;
 
-/// Runs a node until it is told to stop.
+/// Runs a node until it is shut down.
 pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {
     let config = ServerConfig::from_layers(&layers(&args.flags)?)?;
     let _log = logging::start(config.log_level, config.log_format, colored);
@@ -18,7 +18,7 @@ pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {
         let failure = Failure::from(error);
         match format {
             LogFormat::Console => failure,
-            // A reader of a JSON log gets its last line as JSON, too.
+            // With JSON logging, the final error must be JSON too.
             LogFormat::Json => {
                 tracing::error!("{failure}");
                 Failure::new(failure.code, "")
@@ -35,7 +35,7 @@ pub(super) fn print_config(args: &ServeArgs) -> Result<(), Failure> {
     config.map(drop).map_err(Failure::from)
 }
 
-/// These flags, the environment and the configuration file.
+/// Merges `flags` with the environment and the configuration file.
 pub(super) fn layers(flags: &[(String, String)]) -> Result<Layers, Failure> {
     Ok(Layers::load(flags, &|name| std::env::var_os(name))?)
 }

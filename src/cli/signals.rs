@@ -1,12 +1,12 @@
-//! What tells a node to stop: SIGTERM, Ctrl-C, or the end of the terminal or of the process that started it.
+//! Shutdown triggers of a node: SIGTERM, Ctrl-C, a closed terminal, or the exit of the parent process.
 //!
-//! SIGHUP stops it only when its terminal ends. Otherwise it takes its files again, as other servers do ([`reload`]), also
-//! if it has outlived its terminal.
+//! SIGHUP stops the node only when its terminal has just closed. Otherwise SIGHUP reloads the TLS files ([`reload`]),
+//! including in a node that has outlived its terminal.
 //!
-//! The first of them stops the node in order. After that, another SIGTERM or Ctrl-C ends the process at once. A thread
-//! of its own waits for them, because the node's thread may be waiting for a disk that does not respond.
+//! The first trigger starts a graceful shutdown. A further SIGTERM or Ctrl-C exits immediately. Signals are handled on
+//! a dedicated thread, because the node's thread may be blocked on an unresponsive disk.
 //!
-//! Caveat: while a thread waits for a frozen disk inside the kernel, the process cannot end.
+//! Caveat: the process cannot exit while a thread is blocked in the kernel on a frozen disk.
 
 use std::fs::File;
 use std::future::Future;
@@ -23,13 +23,13 @@ use tracing::{info, warn};
 use super::logging;
 use lograft_server::reload;
 
-/// Notified when the process that started this one is gone.
+/// Notified when the parent process has exited.
 pub(super) static PARENT_GONE: Notify = Notify::const_new();
 
 /// How long to wait for the last log line to be written.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How often to look whether the terminal is still there. SIGHUP comes at once when it ends, or not at all.
+/// How often to check whether the terminal still exists. A closing terminal sends SIGHUP immediately or not at all.
 const TERMINAL_CHECK: Duration = Duration::from_secs(1);
 
 /// If a signal ends the process, its exit code is this plus the signal's number, as in a shell.
@@ -39,7 +39,7 @@ const BY_SIGNAL: i32 = 128;
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
-    /// `None` if nobody listens for it.
+    /// `None` if SIGHUP is not handled.
     hangup: Option<Signal>,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }
 
-/// Returns a while after the end of the terminal.
+/// Completes shortly after the controlling terminal has closed.
 async fn outlived_terminal() {
     loop {
         sleep(TERMINAL_CHECK).await;
@@ -58,10 +58,10 @@ async fn outlived_terminal() {
     }
 }
 
-/// Begins to wait. The future completes with the first signal that stops the node.
+/// Installs the signal handlers. The returned future completes on the first shutdown trigger.
 ///
 /// # Errors
-/// The handlers cannot be installed.
+/// Fails if the handlers cannot be installed.
 pub(super) fn wait() -> io::Result<impl Future<Output = ()>> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let signals = {
@@ -73,7 +73,7 @@ pub(super) fn wait() -> io::Result<impl Future<Output = ()>> {
     let waiting = move || run(&runtime, signals, had_terminal, stop);
     std::thread::Builder::new().name("lograft-signals".to_owned()).spawn(waiting)?;
     Ok(async {
-        // The thread ends with the process.
+        // The signal thread runs until the process exits.
         let _ = stopped.await;
     })
 }
@@ -82,24 +82,24 @@ fn run(runtime: &Runtime, mut signals: Signals, had_terminal: bool, stop: onesho
     let second = runtime.block_on(async {
         let by_hand = tokio::select! {
             kind = signals.stopping(had_terminal) => {
-                info!(signal = name(kind), "told to stop");
+                info!(signal = name(kind), "received signal; shutting down");
                 kind != SignalKind::hangup()
             }
             () = PARENT_GONE.notified() => {
-                info!("stdin has ended: whoever started this node is gone, so it stops");
+                info!("stdin closed: the parent process has exited; shutting down");
                 false
             }
         };
-        // A node that did not start needs no signal.
+        // The receiver has been dropped if the node failed to start.
         let _ = stop.send(());
         if !by_hand {
-            // Service managers send SIGHUP and SIGTERM together, so the first SIGTERM after a SIGHUP does not mean "at
-            // once".
+            // Service managers send SIGHUP and SIGTERM together, so the first SIGTERM after a SIGHUP must not force an
+            // exit.
             signals.by_hand().await;
         }
         signals.by_hand().await
     });
-    warn!(signal = name(second), "told to stop again: ending at once");
+    warn!(signal = name(second), "received a second signal; exiting immediately");
     logging::flush(LOG_FLUSH_TIMEOUT);
     std::process::exit(BY_SIGNAL + second.as_raw_value());
 }
@@ -111,13 +111,13 @@ impl Signals {
         Ok(Self { terminate, interrupt, hangup: None })
     }
 
-    /// Also listens for SIGHUP, unless the process was told to ignore it, as below `nohup`.
+    /// Listens for SIGTERM, Ctrl-C and SIGHUP. An ignored SIGHUP, as under `nohup`, stays ignored.
     pub(super) fn install() -> io::Result<Self> {
         let hangup = if ignores_hangup() { None } else { Some(signal(SignalKind::hangup())?) };
         Ok(Self { hangup, ..Self::without_hangup()? })
     }
 
-    /// The first signal that stops the node.
+    /// Waits for the first shutdown signal, reloading the TLS files on any other SIGHUP.
     async fn stopping(&mut self, mut had_terminal: bool) -> SignalKind {
         loop {
             let kind = tokio::select! {
@@ -131,7 +131,7 @@ impl Signals {
             if kind != SignalKind::hangup() || had_terminal && !has_terminal() {
                 return kind;
             }
-            info!("told to read the files for TLS again");
+            info!("received SIGHUP; reloading TLS files");
             reload::trigger();
         }
     }

@@ -1,4 +1,4 @@
-//! The client verbs about the cluster, and what all client verbs share.
+//! The `status`, `health` and `move-leader` subcommands, and helpers shared by all client subcommands.
 
 use std::fs::File;
 use std::future::Future;
@@ -33,7 +33,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Waits for as long as the user said; for ever if they said nothing.
+/// Sleeps for `max_wait`, or forever if it is `None`.
 pub async fn sleep_or_pend(max_wait: Option<Duration>) {
     match max_wait {
         Some(max_wait) => tokio::time::sleep(max_wait).await,
@@ -41,7 +41,7 @@ pub async fn sleep_or_pend(max_wait: Option<Duration>) {
     }
 }
 
-/// Makes another member lead.
+/// Transfers leadership to another member.
 pub fn move_leader(args: &MoveLeaderArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let moved = run(
@@ -55,7 +55,7 @@ pub fn move_leader(args: &MoveLeaderArgs) -> Result<(), Failure> {
 pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     let answers = query_each(args, async |client| client.statuses().await)?;
     output::print(&render::status(args.client.write_out, &answers))?;
-    // The document has the warnings.
+    // The JSON output already contains the warnings.
     let min_grade = if args.client.write_out == Format::Json { Grade::Wrong } else { Grade::Warning };
     let findings = diagnose(&Inquiry::named(&for_diagnosis(&answers)));
     findings
@@ -64,7 +64,7 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
         .for_each(|finding| print_stderr(&finding.text));
     verdict(&answers).map_err(|code| Failure::new(code, ""))?;
     let header = |answer: &v1::StatusResponse| answer.header.as_ref().map_or(0, |header| header.cluster_id);
-    // The findings have said it.
+    // The findings printed above already report a cluster ID mismatch.
     check_same_cluster(&answers, header).map_err(|failure| Failure::new(failure.code, ""))
 }
 
@@ -91,18 +91,20 @@ pub fn for_diagnosis<A: Clone>(answers: &Answers<A>) -> Vec<(String, Result<A, l
     answers.iter().cloned().map(|(at, answer)| (at, answer.map_err(convert))).collect()
 }
 
-/// Checks that all endpoints that answered are of the same cluster. `cluster`: 0 if an answer does not say it.
+/// Checks that all responding endpoints belong to one cluster. `cluster` returns a response's cluster ID, or 0 if
+/// absent.
 fn check_same_cluster<A>(answers: &Answers<A>, cluster: impl Fn(&A) -> u64) -> Result<(), Failure> {
     let known = answers.iter().filter_map(|(at, answer)| Some((at, cluster(answer.as_ref().ok()?))));
     let known: Vec<_> = known.filter(|(_, cluster)| *cluster != 0).collect();
     let Some((first, its)) = known.first() else { return Ok(()) };
     let Some((other, another)) = known.iter().find(|(_, cluster)| cluster != its) else { return Ok(()) };
-    let why =
-        format!("{first} is of cluster {its}, and {other} of cluster {another}: name endpoints of one only");
+    let why = format!(
+        "{first} belongs to cluster {its}, but {other} to cluster {another}: use endpoints of one cluster"
+    );
     Err(Failure::new(Code::Error, why))
 }
 
-/// Asks each endpoint that was given, or each member of their cluster.
+/// Queries each given endpoint or, with `--cluster`, each member of their cluster.
 pub fn query_each<A>(
     args: &StatusArgs,
     ask: impl AsyncFn(&Client) -> Answers<A>,
@@ -117,10 +119,7 @@ pub fn query_each<A>(
             let endpoints: Vec<String> = members.iter().filter_map(client_endpoint).collect();
             let mut answers = ask(&connect_to(endpoints, &args.client)?).await;
             for member in members.iter().filter(|member| client_endpoint(member).is_none()) {
-                let why = format!(
-                    "{}: where it listens for clients is not known to the node that was asked",
-                    member.name
-                );
+                let why = format!("{}: the queried node has no client URL for this member", member.name);
                 answers.push((member.name.clone(), Err(Error::BadConnection(why))));
             }
             Ok(answers)
@@ -129,12 +128,12 @@ pub fn query_each<A>(
     )
 }
 
-/// Where clients reach a member, if that is known.
+/// Returns the member's first client URL as an endpoint, if known.
 pub fn client_endpoint(member: &v1::Member) -> Option<String> {
     Some(HttpUrl::parse_endpoint(member.client_urls.first()?).ok()?.endpoint())
 }
 
-/// The exit code if an endpoint failed.
+/// Returns the exit code as an error if any endpoint failed.
 fn verdict<A>(answers: &[(String, Result<A, Error>)]) -> Result<(), Code> {
     let failed: Vec<&Error> = answers.iter().filter_map(|(_, answer)| answer.as_ref().err()).collect();
     let unreachable = |error: &&Error| matches!(error, Error::BadConnection(_));
@@ -146,7 +145,7 @@ fn verdict<A>(answers: &[(String, Result<A, Error>)]) -> Result<(), Code> {
 }
 
 pub const INTERRUPTED_WRITE: &str =
-    "interrupted: outcome unknown: the write may or may not have been applied, or still be";
+    "interrupted: outcome unknown: the write may have been applied, or may still be applied later";
 
 pub fn client(args: &ClientArgs) -> Result<Client, Failure> {
     connect_to(args.endpoints.urls().iter().map(HttpUrl::endpoint).collect(), args)
@@ -156,7 +155,7 @@ pub fn connect_to(endpoints: Vec<String>, args: &ClientArgs) -> Result<Client, F
     Ok(Client::new(&args.options(endpoints)?)?.with_retry_logger(print_stderr))
 }
 
-/// Runs a command until it is done or somebody presses Ctrl-C.
+/// Runs a subcommand until it completes or the user presses Ctrl-C.
 pub fn run<T>(
     work: impl Future<Output = Result<T, Failure>>,
     interrupted: &'static str,
@@ -173,10 +172,10 @@ pub fn run<T>(
 pub fn run_to_completion<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut result = None;
     block_on(pin!(async { result = Some(work.await) }))?;
-    result.expect("the work is done")
+    result.expect("block_on ran the future to completion")
 }
 
-/// Waits until the work is done.
+/// Runs `work` to completion on a new single-threaded runtime.
 fn block_on(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
     runtime.block_on(work);
@@ -185,7 +184,7 @@ fn block_on(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// All of a file, byte for byte; `None` or "-": all of stdin.
+/// Reads a whole file, or stdin if `file` is `None` or "-".
 pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     let file = file.filter(|file| file.as_os_str() != "-");
     let name = file.map_or_else(|| "stdin".to_owned(), |file| file.display().to_string());
@@ -198,10 +197,12 @@ pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     reader.take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > MAX_INPUT_BYTES {
-        return Err(invalid(format!("{name} has more than {MAX_INPUT_BYTES} bytes: no server accepts that")));
+        return Err(invalid(format!(
+            "{name} exceeds {MAX_INPUT_BYTES} bytes, the largest value any server accepts"
+        )));
     }
     Ok(bytes)
 }
 
-/// The largest value that a server can be configured to take.
+/// The largest configurable value size.
 const MAX_INPUT_BYTES: u64 = LARGEST_VALUE_BYTES as u64;

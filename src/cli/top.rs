@@ -1,4 +1,4 @@
-//! `lograft top`: the cluster in a terminal, as it is now.
+//! `lograft top`: a live terminal dashboard of the cluster.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
@@ -22,21 +22,21 @@ use lograft_client::v1;
 use lograft_client::{Client, Error};
 use lograft_diagnosis::{self as diagnosis, Finding, Grade, Inquiry};
 
-/// How often the members are asked.
+/// How often the members are polled.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How much is kept for the charts, at most: one bar a second, and no terminal is as wide.
+/// The maximum number of chart samples and events kept. At one bar per second, this exceeds any terminal's width.
 const MAX_HISTORY: usize = 1000;
 
-/// Shows the cluster until somebody presses q.
+/// Shows the dashboard until the user presses q.
 pub fn run(args: &ClientArgs) -> Result<(), Failure> {
     if !std::io::stdout().is_terminal() {
-        let why = "top needs a terminal: `lograft status --cluster -w table` prints the same once";
+        let why = "top needs a terminal: use `lograft status --cluster -w table` for a one-time report";
         return Err(Failure::new(Code::InvalidInput, why));
     }
     let mut members = Members::new(args)?;
     run_to_completion(async {
-        // Before the screen is taken: a wrong endpoint or a missing right is an error like that of any other verb.
+        // Query once before taking over the screen, so that a bad endpoint or missing permission is a normal error.
         let first = members.ask().await?;
         let mut terminal =
             ratatui::try_init().map_err(|error| Failure::new(Code::Error, error.to_string()))?;
@@ -52,7 +52,7 @@ async fn show(
     first: Vec<Answer>,
 ) -> std::io::Result<()> {
     let (pressed, mut keys) = mpsc::channel(16);
-    // Reading the keyboard blocks. The thread ends with the program.
+    // Reading the keyboard blocks, so use a thread, which runs until the process exits.
     std::thread::spawn(move || while pressed.blocking_send(event::read()).is_ok() {});
     let mut view = View::default();
     view.take(first, Duration::ZERO);
@@ -64,7 +64,7 @@ async fn show(
         tokio::select! {
             key = keys.recv() => match key.transpose()? {
                 Some(Event::Key(key)) if is_end(key.code, key.modifiers) => return Ok(()),
-                // Another size, for example: draw again.
+                // Redraw on any other event, such as a resize.
                 Some(_) => {}
                 None => return Ok(()),
             },
@@ -89,14 +89,14 @@ fn is_end(code: KeyCode, modifiers: KeyModifiers) -> bool {
     }
 }
 
-/// What a member has said, by its name.
+/// A member's name and its status response.
 type Answer = (String, Result<v1::StatusResponse, Error>);
 
-/// Asks every member of the cluster.
+/// Polls the status of every cluster member.
 struct Members {
     args: ClientArgs,
     given: Client,
-    /// Where the members were when a client for them was made.
+    /// The member endpoints that the client `each` was created for.
     endpoints: Vec<String>,
     each: Client,
 }
@@ -117,23 +117,23 @@ impl Members {
             self.endpoints = endpoints;
         }
         let answers = self.each.statuses().await.into_iter().map(|(_, answer)| answer);
-        let unknown = Error::BadConnection("where it listens for clients is not known yet".to_owned());
+        let unknown = Error::BadConnection("the member's client URL is not known yet".to_owned());
         let silent = members.iter().filter(|member| client_endpoint(member).is_none());
         let silent = silent.map(|member| (member.name.clone(), Err(unknown.clone())));
         Ok(names.into_iter().zip(answers).chain(silent).collect())
     }
 }
 
-/// What is on the screen.
+/// The state of the dashboard.
 #[derive(Default)]
 struct View {
     answers: Vec<Answer>,
     reporter: Option<EventReporter>,
     events: VecDeque<String>,
     revision: Option<u64>,
-    /// The latest first.
+    /// Revisions per second, newest sample first.
     changes: VecDeque<u64>,
-    /// How long a majority takes, in microseconds, the latest first.
+    /// The p99 latency of replication to a majority, in microseconds, newest sample first.
     majority_us: VecDeque<u64>,
     problem: Option<String>,
 }
@@ -176,9 +176,8 @@ impl View {
     fn summary(&self) -> String {
         let up = self.statuses().count();
         let leader = diagnosis::leader(&Inquiry::named(&super::subcommands::for_diagnosis(&self.answers)));
-        let leader =
-            leader.map_or_else(|| "nobody leads".to_owned(), |(leader, _)| format!("{leader} leads"));
-        format!("{leader}; {up} of {} members answer", self.answers.len())
+        let leader = leader.map_or_else(|| "no leader".to_owned(), |(leader, _)| format!("{leader} leads"));
+        format!("{leader}; {up} of {} members responding", self.answers.len())
     }
 
     fn draw(&self, frame: &mut Frame<'_>) {
@@ -199,17 +198,17 @@ impl View {
         frame.render_widget(self.members(), table);
         let [changes, majority] = Layout::horizontal([Constraint::Fill(1); 2]).areas(charts);
         let latest = |chart: &VecDeque<u64>| chart.front().copied().unwrap_or_default();
-        let title = format!(" changes a second: {} ", latest(&self.changes));
+        let title = format!(" changes per second: {} ", latest(&self.changes));
         frame.render_widget(chart(title, &self.changes), changes);
-        let title = format!(" a majority, 99 %: {} ms ", latest(&self.majority_us) as f64 / 1000.0);
+        let title = format!(" quorum latency p99: {} ms ", latest(&self.majority_us) as f64 / 1000.0);
         frame.render_widget(chart(title, &self.majority_us), majority);
         let happened = self.events.iter().map(|line| Line::from(line.as_str()));
         let lines = self.findings().into_iter().chain(happened);
-        frame.render_widget(List::new(lines).block(Block::bordered().title(" what has happened ")), events);
+        frame.render_widget(List::new(lines).block(Block::bordered().title(" events ")), events);
         frame.render_widget(Line::from("q: quit").dim(), foot);
     }
 
-    /// What is wrong, the worst first.
+    /// Returns the warnings and errors to display, most severe first.
     fn findings(&self) -> Vec<Line<'static>> {
         let findings =
             diagnosis::diagnose(&Inquiry::named(&super::subcommands::for_diagnosis(&self.answers)))
@@ -240,11 +239,11 @@ impl View {
                 ])
             }
             Err(_) => {
-                Row::new([name.clone(), "does not answer".to_owned()]).style(Style::new().fg(Color::Red))
+                Row::new([name.clone(), "not responding".to_owned()]).style(Style::new().fg(Color::Red))
             }
         });
         let widths = [12, 15, 6, 8, 10, 12, 8, 10, 5].map(Constraint::Length);
-        let titles = ["NAME", "ROLE", "TERM", "LACKS", "KEYS", "LOG", "WAITING", "FLUSH 99 %", "DISK"];
+        let titles = ["NAME", "ROLE", "TERM", "LAG", "KEYS", "LOG", "PENDING", "FLUSH P99", "DISK"];
         Table::new(rows, widths).header(Row::new(titles).bold()).block(Block::bordered())
     }
 }
@@ -297,15 +296,19 @@ mod tests {
         view.take(three(100), Duration::ZERO);
         view.take(three(400), Duration::from_secs(2));
         let shown = screen(&view);
-        for expected in
-            ["n1 leads; 2 of 2 members answer", "changes a second: 150", "n1 leads (term 3)", "follower"]
-        {
+        for expected in [
+            "n1 leads; 2 of 2 members responding",
+            "changes per second: 150",
+            "n1 leads (term 3)",
+            "follower",
+        ] {
             assert!(shown.contains(expected), "{expected:?} is missing:\n{shown}");
         }
         let silent = ("n2".to_owned(), Err(Error::BadConnection("refused".to_owned())));
         view.take(vec![status("n1", "leader", 400), silent], REFRESH_INTERVAL);
         let shown = screen(&view);
-        for expected in ["1 of 2 members answer", "does not answer", "n2 is down", "changes a second: 0"] {
+        for expected in ["1 of 2 members responding", "not responding", "n2 is down", "changes per second: 0"]
+        {
             assert!(shown.contains(expected), "{expected:?} is missing:\n{shown}");
         }
     }

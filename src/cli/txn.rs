@@ -1,4 +1,4 @@
-//! `lograft txn`: a transaction from a file or stdin, as JSON or as the lines that etcdctl takes.
+//! `lograft txn`: runs a transaction from a file or stdin, written as JSON or in etcdctl's line format.
 //!
 //! ```text
 //! mod("lock") = "0"
@@ -9,8 +9,8 @@
 //! get lock
 //! ```
 //!
-//! First come the comparisons, then the operations if all of them hold, then those if not, with an empty line between
-//! them. A line that begins with `#` is a comment, and ends nothing.
+//! The comparisons, the success operations and the failure operations are separated by empty lines. A line that begins
+//! with `#` is a comment, and does not end a section.
 
 use std::path::PathBuf;
 
@@ -33,23 +33,24 @@ Examples:
 
   get lock
   END
-      store both keys if there is no lock, or else print who has it
+      store both keys if there is no lock, or else print its holder
   echo '{\"compare\":[{\"key\":\"lock\",\"version\":0}],\"success\":[{\"set\":{\"key\":\"lock\",\"value\":\"mine\"}}]}' | lograft txn
       the same as JSON, with the fields of the gRPC message
 
-Comparisons come first, then the operations if all of them hold, then those if not; an empty line ends each part.
+The input has three sections, separated by an empty line: the comparisons, the operations to run if all
+comparisons succeed, and the operations to run otherwise.
 Comparisons: value, version, create, mod or lease of a key, then =, !=, < or >. Operations: put KEY VALUE, get KEY and del KEY;
 get and del take --prefix.";
 
 #[derive(Debug, Args)]
 pub struct TxnArgs {
-    /// The file with the transaction; absent or "-": stdin
+    /// File containing the transaction; stdin if omitted or "-"
     file: Option<PathBuf>,
     #[command(flatten)]
     pub client: ClientArgs,
 }
 
-/// Carries out a transaction.
+/// Runs a transaction.
 pub fn run(args: &TxnArgs) -> Result<(), Failure> {
     let client = subcommands::client(&args.client)?;
     let invalid = |why: String| Failure::new(Code::InvalidInput, why);
@@ -60,12 +61,12 @@ pub fn run(args: &TxnArgs) -> Result<(), Failure> {
     let txn = txn.map_err(invalid)?;
     if txn == v1::TxnRequest::default() {
         return Err(invalid(
-            "the transaction is empty: did the program end that should write it?".to_owned(),
+            "the transaction is empty: check the file or the command that feeds stdin".to_owned(),
         ));
     }
     let answer = subcommands::run(async { Ok(client.txn(txn).await?) }, INTERRUPTED_WRITE)?;
     if is_cut(&answer.results) {
-        print_stderr("a list in the response is not whole: `lograft list` gives all keys");
+        print_stderr("a list in the response was truncated: use `lograft list` to get all keys");
     }
     output::print_stored(args.client.write_out, &render::txn(args.client.write_out, answer))
 }
@@ -80,7 +81,7 @@ fn is_cut(results: &[v1::OpResult]) -> bool {
     })
 }
 
-/// Reads the lines that etcdctl takes.
+/// Parses a transaction in etcdctl's line format.
 fn parse_lines(text: &str) -> Result<v1::TxnRequest, String> {
     let mut txn = v1::TxnRequest::default();
     let mut part = 0;
@@ -92,18 +93,18 @@ fn parse_lines(text: &str) -> Result<v1::TxnRequest, String> {
         let words = shlex::split(line).ok_or_else(|| format!("line {number}: a quote is not closed"))?;
         let at = |why: String| format!("line {number}: {why}");
         match part {
-            // Only a comment.
+            // The line contains only a comment.
             _ if words.is_empty() => {}
             0 => txn.compare.push(comparison(&words).map_err(at)?),
             1 => txn.success.push(operation(&words).map_err(at)?),
             2 => txn.failure.push(operation(&words).map_err(at)?),
-            _ => return Err(at("there are only three parts".to_owned())),
+            _ => return Err(at("too many sections: expected comparisons, success and failure".to_owned())),
         }
     }
     Ok(txn)
 }
 
-/// `mod("key") = "7"`, already without its quotes.
+/// Parses a comparison such as `mod("key") = "7"`, already split into unquoted words.
 fn comparison(words: &[String]) -> Result<v1::Compare, String> {
     use v1::compare::{Operand, Result as Relation};
     let wrong =
@@ -138,7 +139,7 @@ fn comparison(words: &[String]) -> Result<v1::Compare, String> {
     })
 }
 
-/// `put key value`, `get key` or `del key`.
+/// Parses an operation: `put key value`, `get key` or `del key`.
 fn operation(words: &[String]) -> Result<v1::Op, String> {
     use v1::op::Op;
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -189,7 +190,7 @@ mod tests {
             ("mod(a) = b", "line 1: \"b\" is not a number"),
             ("\nput a", "line 2: \"put a\" is not an operation"),
             ("\nput a 'b", "line 2: a quote is not closed"),
-            ("\n\n\nget a", "line 4: there are only three parts"),
+            ("\n\n\nget a", "line 4: too many sections: expected comparisons, success and failure"),
         ] {
             let error = parse_lines(text).unwrap_err();
             assert!(error.starts_with(expected), "{error}");

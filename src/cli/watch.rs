@@ -20,38 +20,38 @@ use lograft_client::v1::event::Type;
 pub const WATCH_NOTES: &str = "\
 Examples:
   lograft watch greeting                        print each change of a key, until Ctrl-C
-  lograft watch --prefix job/ --initial         first what is there, then what changes
+  lograft watch --prefix job/ --initial         print the current keys, then each change
   lograft watch greeting --from 17              every change from revision 17 on
-  lograft watch greeting --once                 wait for the next change; with --command-timeout, only so long
+  lograft watch greeting --once                 wait for the next change; --command-timeout limits the wait
   lograft watch --prefix conf/ -- ./reload.sh   run a command for each change
 
 Each change is printed as SET, the key and the value, or as DELETE and the key. A command gets the value on
 stdin, and LOGRAFT_WATCH_EVENT (SET or DELETE), LOGRAFT_WATCH_KEY and LOGRAFT_WATCH_REVISION in its environment.
-The next change waits until it has ended.
+Commands run one at a time.
 
-If a node is lost, the watch goes on at the next endpoint, and misses nothing. After a long time without any node it
-may leave out changes that did not last, or what was deleted meanwhile. It says so on stderr.";
+If a node fails, the watch resumes at the next endpoint without missing events. After a long disconnection,
+it may skip intermediate changes or deletions, and then prints a warning on stderr.";
 
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// The key; absent: all keys, or those of the range
+    /// Key to watch; if omitted, watch the given range or all keys
     pub key: Option<OsString>,
-    /// Watch the keys that begin with this
+    /// Watch keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true, conflicts_with = "key")]
     pub prefix: OsString,
-    /// Watch the keys from this one on
+    /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY", value_parser = not_empty(), conflicts_with = "key")]
     pub start: Option<OsString>,
-    /// Watch the keys before this one
+    /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY", value_parser = not_empty(), conflicts_with = "key")]
     pub end: Option<OsString>,
-    /// Begin with the changes at this revision; 0: from now on
+    /// Start at this revision (0 for new changes only)
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     pub from: u64,
-    /// First print what is there
+    /// First print the current keys and values
     #[arg(long, conflicts_with = "from")]
     pub initial: bool,
-    /// End after the first changes; with --initial, after what is there
+    /// Exit after the first batch of changes; with --initial, after the current keys
     #[arg(long)]
     pub once: bool,
     /// Also print the previous value
@@ -59,18 +59,18 @@ pub struct WatchArgs {
     pub prev_kv: bool,
     #[command(flatten)]
     pub client: ClientArgs,
-    /// Run this for each change, instead of printing it
+    /// Command to run for each change, instead of printing it
     #[arg(last = true)]
     pub command: Vec<OsString>,
 }
 
-/// Watches until the user ends it.
+/// Watches keys until interrupted or, with `--once`, until the first change.
 pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
     if args.key.as_ref().is_some_and(|key| key.is_empty()) {
-        // On the wire, an empty key is none, and would mean all keys.
+        // On the wire, an empty key is the same as no key, which would watch all keys.
         return Err(Failure::new(
             Code::InvalidInput,
-            "key is 0 bytes, the minimum is 1: without a key, all are watched",
+            "key is 0 bytes, the minimum is 1: omit the key to watch all keys",
         ));
     }
     let client = client(&args.client)?;
@@ -96,10 +96,10 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
             loop {
                 let next = tokio::select! {
                     next = watch.next() => next,
-                    // `lograft watch | head -1` ends with its reader, not with the next change.
+                    // `lograft watch | head -1` must exit when the reader does, without waiting for another change.
                     () = &mut reader_gone, if only_prints => return Ok(()),
                     () = &mut timed_out => {
-                        let why = format!("no change was heard of within {:?}", max_wait.unwrap_or_default());
+                        let why = format!("no change received within {:?}", max_wait.unwrap_or_default());
                         return Err(Failure::new(Code::Error, why));
                     }
                 };
@@ -129,17 +129,17 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
     )
 }
 
-/// What a response leaves out that the user would expect. `wants_changes`: and not what is there. `is_diff`: the response
-/// before it was a part of one.
+/// Returns a warning if the response skips events. `wants_changes` is false while the snapshot requested by `--initial`
+/// is expected. `is_diff` is true if the previous response was part of a diff, and so already caused a warning.
 fn gap(response: &v1::WatchResponse, wants_changes: bool, is_diff: bool) -> Option<&'static str> {
     if response.restart && wants_changes {
         return Some(
-            "the watch is too far behind, or the cluster was restored or replaced: what is there now follows, and not what was deleted meanwhile",
+            "the watch is too far behind, or the cluster was restored or replaced: the current keys follow, and \
+             deletions since the last event are not reported",
         );
     }
-    (response.coalesced && !response.restart && !is_diff).then_some(
-        "the node no longer has each change: the difference follows, without the changes that did not last",
-    )
+    (response.coalesced && !response.restart && !is_diff)
+        .then_some("the node has compacted some events: a diff follows, without intermediate changes")
 }
 
 async fn handle_response(args: &WatchArgs, response: v1::WatchResponse) -> Result<(), Failure> {
@@ -155,7 +155,7 @@ async fn handle_response(args: &WatchArgs, response: v1::WatchResponse) -> Resul
     Ok(())
 }
 
-/// Runs a command for a change, and waits for its end. Its exit code is its own affair.
+/// Runs the command for one event and waits for it to exit. The command's exit code is ignored.
 async fn run_for(program: &OsStr, arguments: &[OsString], event: &v1::Event) -> std::io::Result<()> {
     let kv = event.kv.clone().unwrap_or_default();
     let mut child = Command::new(program)
@@ -166,10 +166,10 @@ async fn run_for(program: &OsStr, arguments: &[OsString], event: &v1::Event) -> 
         .stdin(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let mut stdin = child.stdin.take().expect("it is piped");
+    let mut stdin = child.stdin.take().expect("stdin is piped");
     let value = async move {
         if event.r#type() == Type::Set {
-            // The command need not read it.
+            // The command may exit without reading its stdin.
             let _ = stdin.write_all(kv.raw_value()).await;
         }
     };
@@ -185,8 +185,8 @@ mod tests {
     fn a_gap_is_reported_once_if_every_change_was_requested() {
         let diff = v1::WatchResponse { coalesced: true, ..Default::default() };
         let restart = v1::WatchResponse { restart: true, ..diff.clone() };
-        assert!(gap(&restart, true, false).is_some_and(|gap| gap.contains("what was deleted")));
-        assert!(gap(&diff, true, false).is_some_and(|gap| gap.contains("the difference")));
+        assert!(gap(&restart, true, false).is_some_and(|gap| gap.contains("deletions since the last event")));
+        assert!(gap(&diff, true, false).is_some_and(|gap| gap.contains("a diff follows")));
         assert_eq!(gap(&diff, true, true), None, "its next part");
         assert_eq!(gap(&restart, false, false), None, "--initial asks for it");
         assert_eq!(gap(&v1::WatchResponse::default(), true, false), None);

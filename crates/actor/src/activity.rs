@@ -1,4 +1,4 @@
-//! Signs of life on a peer's connection, for the failure detector.
+//! Tracks traffic on a peer's connection, for the failure detector.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct Activity(Arc<AtomicBool>);
 
 impl Activity {
-    /// Bytes have arrived.
+    /// Records that bytes have arrived on the connection.
     pub fn record(&self) {
         self.0.store(true, Ordering::Relaxed);
     }

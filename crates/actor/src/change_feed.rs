@@ -1,10 +1,11 @@
-//! The latest changes of the map, and who waits for the next ones.
+//! The change feed: recent changes to the store, and the watches waiting for more.
 //!
-//! The actor publishes what it has applied. Each watch reads at its own pace, from the window of the latest changes; one
-//! that has fallen behind asks the actor for the map instead. Nobody waits for a slow watch, and it has no queue.
+//! The actor publishes the changes that it applies. Each watch reads at its own pace from a window of recent changes; a
+//! watch that falls behind the window asks the actor for a view of the store instead. A slow watch has no queue and
+//! blocks nothing.
 //!
-//! A watch that knows everything sleeps until a key that it watches changes. So thousands of watches cost a change only
-//! as much as it takes to find those that it concerns.
+//! A caught-up watch sleeps until a key in its range changes. So even with thousands of watches, a change costs only
+//! the lookup of those it affects.
 
 mod delivery_queue;
 mod interval_tree;
@@ -28,13 +29,13 @@ use crate::tenants::{Pool, PoolPermit, Tenant};
 /// 10,000: they take about 90 MiB with their connections.
 pub const MAX_WATCHES: usize = 10_000;
 
-/// The changes, shared by the actor and all watches.
+/// The feed of applied changes, shared by the actor and all watches.
 #[derive(Debug)]
 pub struct ChangeFeed {
     state: Mutex<State>,
-    /// Whether rights are checked. Each request asks this, and must not wait for a turn that is being published.
+    /// Whether auth is enabled. Atomic because every request reads it, and must not wait for a publication in progress.
     is_auth_enabled: AtomicBool,
-    /// Tells streams that the rights have changed.
+    /// Notifies streams when the auth state changes.
     auth_changes: watch::Sender<()>,
     slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
@@ -43,33 +44,33 @@ pub struct ChangeFeed {
 
 #[derive(Debug)]
 struct State {
-    /// As of the last publication.
+    /// The node's term and revision as of the last publication.
     present: Header,
     auth_state: Option<Arc<Access>>,
     window: Window,
-    /// How many watches there are.
+    /// The number of open watches.
     watches: usize,
-    /// The watches that know everything, and have to be woken by the next change of a key in their range. Whoever is awake is
-    /// not here: a change of many keys costs each watch only once.
+    /// Caught-up watches, to be woken by the next change in their range. A watch is removed when woken, so a change of
+    /// many keys wakes it only once.
     asleep: IntervalTree<Sleepers>,
-    /// The watches that wait until the node has applied a revision that their clients have heard of, by that revision.
+    /// Watches whose client has seen a revision that this node has not applied yet, keyed by that revision.
     early: BTreeMap<(Revision, u64), Arc<Alarm>>,
     queues: BTreeMap<Tenant, Weak<DeliveryQueue>>,
     next_id: u64,
 }
 
-/// Those who sleep until something changes in the same range.
+/// The sleeping watches of one key range, by watch id.
 type Sleepers = BTreeMap<u64, Arc<Alarm>>;
 
 /// Wakes a watch.
 #[derive(Debug, Default)]
 struct Alarm {
     wake: Notify,
-    /// When it was woken, nothing had changed in its range up to this revision since it went to sleep.
+    /// The revision up to which the watch's range was unchanged while it slept.
     quiet_until: AtomicU64,
 }
 
-/// Why a watch does not begin, or ends.
+/// Why a watch was rejected or terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeedError {
     /// The node is about to stop.
@@ -78,21 +79,21 @@ pub enum FeedError {
     Full,
 }
 
-/// A place among the watches of a node.
+/// A watch's registration with the change feed. Holds one of the node's watch slots.
 #[derive(Debug)]
 pub struct Subscription {
     feed: Arc<ChangeFeed>,
     id: u64,
     alarm: Arc<Alarm>,
-    /// What the watch knows.
+    /// The watch's key range and position in the change history.
     pub watcher: Watcher,
-    /// Shared with the other watches of its tenant.
+    /// The delivery queue, shared with the tenant's other watches.
     pub queue: Arc<DeliveryQueue>,
     slot: PoolPermit,
 }
 
 impl ChangeFeed {
-    /// The feed of a node.
+    /// Creates an empty feed that starts at the revision in `present`.
     pub fn new(present: Header, limits: &Limits) -> Self {
         let state = State {
             present,
@@ -117,8 +118,8 @@ impl ChangeFeed {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes the next changes, after which the node is where `present` says, and `auth_state` says who may do what.
-    /// `replaced`: before them, the map was replaced by one at this revision.
+    /// Publishes newly applied changes, along with the resulting header and auth state. `replaced` is the revision of a
+    /// snapshot that replaced the store before these changes, if any.
     pub fn publish(
         &self,
         present: Header,
@@ -150,7 +151,7 @@ impl ChangeFeed {
         }
     }
 
-    /// The node is about to stop: every watch ends, and none begins.
+    /// Terminates all watches and rejects new ones, because the node is shutting down.
     pub fn close(&self) {
         self.closing.cancel();
         let mut state = self.state();
@@ -164,40 +165,40 @@ impl ChangeFeed {
         self.closing.clone().cancelled_owned()
     }
 
-    /// Where the node is, as of the last publication.
+    /// Returns the node's term and revision as of the last publication.
     pub fn present(&self) -> Header {
         self.state().present
     }
 
-    /// Who may do what, as of the last publication; `None`: rights are not checked.
+    /// Returns the users and roles as of the last publication; `None` if auth is disabled.
     pub fn auth_state(&self) -> Option<Arc<Access>> {
         if self.is_auth_enabled.load(Ordering::Acquire) { self.state().auth_state.clone() } else { None }
     }
 
-    /// Sees each later change of [`Self::auth_state`].
+    /// Subscribes to changes of [`Self::auth_state`].
     pub fn auth_changes(&self) -> watch::Receiver<()> {
         self.auth_changes.subscribe()
     }
 
-    /// How many watches there are.
+    /// Returns the number of open watches.
     pub fn watches(&self) -> usize {
         self.state().watches
     }
 
-    /// Every change after this revision can still be told.
+    /// Returns the revision after which all changes are still in the window.
     pub fn start(&self) -> Revision {
         self.state().window.start()
     }
 
-    /// How many watches somebody has here.
+    /// Returns the number of watches that `tenant` has open on this node.
     pub fn tenant_watches(&self, tenant: Tenant) -> usize {
         self.slots.taken_by(tenant)
     }
 
-    /// Begins a watch.
+    /// Registers a new watch.
     ///
     /// # Errors
-    /// [`FeedError`].
+    /// [`FeedError::Full`] at the watch limit, or [`FeedError::Closed`] if the node is shutting down.
     pub fn subscribe(self: &Arc<Self>, watcher: Watcher, tenant: Tenant) -> Result<Subscription, FeedError> {
         let slot = self.slots.take(tenant, 1).ok_or(FeedError::Full)?;
         let mut state = self.state();
@@ -217,20 +218,20 @@ impl ChangeFeed {
     }
 }
 
-/// Nothing has changed for them up to this revision.
+/// Wakes watches, recording that their range was unchanged up to `quiet_until`.
 fn wake(sleepers: Sleepers, quiet_until: Revision) {
     for alarm in sleepers.into_values() {
-        // The feed's lock orders this before the watch reads it.
+        // Relaxed is enough: the feed's lock orders this store before the watch's load.
         alarm.quiet_until.store(quiet_until.get(), Ordering::Relaxed);
         alarm.wake.notify_one();
     }
 }
 
 impl Subscription {
-    /// The next changes from the window: about `max_bytes`. If there is nothing, [`Self::woken`] waits for more.
+    /// Reads about `max_bytes` of changes from the window. If there are none, wait with [`Self::woken`].
     ///
     /// # Errors
-    /// [`FeedError::Closed`].
+    /// [`FeedError::Closed`] if the node is shutting down.
     pub fn read(&mut self, max_bytes: usize) -> Result<WindowRead, FeedError> {
         let mut state = self.feed.state();
         let State { window, asleep, early, .. } = &mut *state;
@@ -256,7 +257,7 @@ impl Subscription {
         Ok(reading)
     }
 
-    /// To whom the watch counts.
+    /// Returns the tenant whose quota the watch counts against.
     pub const fn tenant(&self) -> Tenant {
         self.slot.tenant()
     }

@@ -1,15 +1,15 @@
-//! Real time, as the node counts it: in ticks.
+//! Converts real time into the node's ticks.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, Interval, interval_at};
 
-/// Counts the ticks that have passed, by the monotonic clock. A timer only wakes the actor: while the actor is busy, timers
-/// are late.
+/// Counts elapsed ticks using the monotonic clock. The timer only wakes the actor, because timers fire late while the
+/// actor is busy.
 #[derive(Debug)]
 pub(super) struct Clock {
     tick: Duration,
-    /// The ticks until then were counted.
+    /// The instant up to which ticks have been counted.
     counted: Instant,
     timer: Interval,
 }
@@ -25,7 +25,7 @@ impl Clock {
         self.timer.tick().await;
     }
 
-    /// The ticks since the last call.
+    /// Returns the number of ticks since the last call.
     pub(super) fn passed(&mut self) -> u32 {
         let ticks = self.counted.elapsed().as_nanos() / self.tick.as_nanos();
         let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);

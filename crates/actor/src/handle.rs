@@ -1,4 +1,4 @@
-//! How the API reaches the actor: a cheap handle that needs a permit for each request.
+//! The handle through which the API reaches the actor. It is cheap to clone, and each request needs a permit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,15 +17,14 @@ use crate::metrics::{Metrics, Stage};
 use crate::tenants::{Pool, PoolPermit, Tenant};
 use crate::traces::Trace;
 
-/// Status requests, and reports of damage, that may be in the mailbox at a time. They have their own places there; more
-/// of them wait outside.
+/// The mailbox slots reserved for status requests and corruption reports. Further ones wait for a slot.
 const STATUS_SLOTS: usize = 64;
 
 /// A cloneable handle to the node's actor.
 ///
 /// # Invariants
-/// - The mailbox has a place for every permit and separate places for status requests, so a status request
-///   never causes another request to be refused.
+/// - The mailbox has a slot for every permit and separate slots for status requests, so a status request never causes
+///   another request to be refused.
 /// - A request in the mailbox holds a permit until it is answered. Without a free permit it is refused at
 ///   once. [Tenants](crate::tenants) share the permits.
 /// - Every request is answered, at the latest when it times out or the actor ends.
@@ -64,11 +63,11 @@ impl RequestOptions {
 pub enum ClientMessage {
     /// A request from a client of this node.
     Request(PendingRequest),
-    /// A request from a peer that takes this node for the leader. It must not be forwarded again.
+    /// A request forwarded by a peer that believes this node is the leader. It must not be forwarded again.
     Forward(PendingForward),
     /// Asks for the node's status.
     Status(StatusRequest),
-    /// A database file of this node is damaged.
+    /// Reports that one of this node's snapshots is corrupt.
     SnapshotCorrupt(CorruptionReport),
 }
 
@@ -87,22 +86,22 @@ pub struct PendingRequest {
 #[derive(Debug)]
 pub(crate) struct Responder(oneshot::Sender<Answer>);
 
-/// A response, and what took how long.
+/// A response, with its timing information.
 #[derive(Debug)]
 struct Answer {
     result: Result<ClientResponse, RequestError>,
     sent_at: Instant,
-    /// Of a write that this node has committed as the leader.
+    /// The write's batch, if this node committed it as the leader.
     batch: Option<Batch>,
 }
 
 impl Responder {
-    /// The caller may be gone; then the response is dropped.
+    /// Sends the response, or drops it if the caller has stopped waiting.
     pub(crate) fn send(self, result: Result<ClientResponse, RequestError>) {
         self.send_with(result, Instant::now(), None);
     }
 
-    /// The same with what is known about the time that it took.
+    /// Sends the response along with its timing information.
     pub(super) fn send_with(
         self,
         result: Result<ClientResponse, RequestError>,
@@ -116,11 +115,11 @@ impl Responder {
 /// An open request of a peer, and where its response goes: to the stream that carried the request.
 #[derive(Debug)]
 pub struct PendingForward {
-    /// The request.
+    /// The forwarded request.
     pub request: ForwardRequest,
-    /// How long it may wait.
+    /// How long the forwarding peer still waits for the response.
     pub timeout_ms: u64,
-    /// Where its response goes.
+    /// Sends the response back to the peer.
     pub respond: ForwardResponder,
     pub(crate) permit: Permit,
 }
@@ -143,7 +142,7 @@ pub struct StatusRequest {
     _slot: OwnedSemaphorePermit,
 }
 
-/// What was found when a database file was read for a client.
+/// A report of corruption found while reading a snapshot for a client.
 #[derive(Debug)]
 pub struct CorruptionReport {
     pub(crate) id: SnapshotId,
@@ -151,7 +150,7 @@ pub struct CorruptionReport {
     _slot: OwnedSemaphorePermit,
 }
 
-/// Held while a request waits.
+/// A request's share of the pending-request limits, held until it is answered.
 #[derive(Debug)]
 pub(crate) struct Permit {
     request: PoolPermit,
@@ -159,7 +158,7 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    /// Whose request it is.
+    /// Returns the tenant that the request is charged to.
     pub(super) const fn tenant(&self) -> Tenant {
         self.request.tenant()
     }
@@ -170,12 +169,12 @@ impl Permit {
 pub struct ForwardResult {
     /// The peer's ID for its request.
     pub id: u64,
-    /// The response.
+    /// The leader's response, or why the request failed.
     pub result: Result<ForwardResponse, RequestError>,
 }
 
 impl ForwardResponder {
-    /// The peer may be gone; then the response is dropped.
+    /// Sends the response, or drops it if the peer has disconnected.
     pub fn send(self, result: Result<ForwardResponse, RequestError>, batch: Option<&Batch>) {
         if let Some(trace) = &self.trace {
             if let Some(batch) = batch {
@@ -217,12 +216,12 @@ impl NodeHandle {
         Arc::clone(&self.leaving)
     }
 
-    /// What this node measures.
+    /// Returns the node's metrics.
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 
-    /// What has changed in the node's map.
+    /// Returns the feed of changes applied to the node's store.
     pub fn feed(&self) -> &Arc<ChangeFeed> {
         &self.feed
     }
@@ -283,7 +282,7 @@ impl NodeHandle {
         Ok(response)
     }
 
-    /// Notes how long an answer took, and returns its result.
+    /// Records a response's latency in the metrics, log and trace, and returns its result.
     fn measured(
         &self,
         answer: Answer,
@@ -310,7 +309,7 @@ impl NodeHandle {
     }
 
     /// Submits a forwarded request of this tenant. The response goes to `responses`, which must have capacity for it.
-    /// `traceparent`: the trace that it belongs to; may be empty.
+    /// `traceparent` is the request's trace context; it may be empty.
     ///
     /// # Errors
     /// [`RequestError`] if the request was refused at once; then nothing goes to `responses`.
@@ -344,7 +343,8 @@ impl NodeHandle {
         status.await.map_err(|_| RequestError::ShuttingDown)
     }
 
-    /// Reports that a database file of this node is damaged. Requests that follow find it replaced, or wait for that.
+    /// Reports that one of this node's snapshots is corrupt. Later requests get its replacement, waiting for it if
+    /// necessary.
     ///
     /// # Errors
     /// [`RequestError::ShuttingDown`] once the actor has ended.
@@ -366,8 +366,8 @@ impl NodeHandle {
     }
 
     fn permit(&self, tenant: Tenant, size_bytes: usize) -> Result<Permit, RequestError> {
-        // A node with higher limits may forward a request that exceeds this node's whole budget. Such a request waits
-        // alone.
+        // A node with higher limits may forward a request that exceeds this node's whole budget. Clamp its size, so
+        // that it is admitted once it can have the budget to itself.
         let kibibytes = size_bytes.div_ceil(KIB).clamp(1, self.limits.max_pending_bytes / KIB);
         let one = self.requests.take(tenant, 1).ok_or_else(|| self.overloaded_requests())?;
         let too_many =

@@ -4,14 +4,14 @@
 //! permits: the other lanes are bounded by construction, and a full mailbox must not delay the acknowledgements that
 //! empty it. Everything waiting goes into one turn of the node.
 //!
-//! Results from other threads, such as entries read back and database files, have a lane of their own.
+//! Results from other threads, such as log reads and snapshot writes, have their own lane.
 //!
 //! The actor never waits for a disk or a peer: the log has its own thread, and each peer has a link with an [`Outbox`].
 //! The node decides which links exist (`peer_queues`).
 //!
-//! The longest way of a write leads through a follower's disk, so that comes first. A follower hands new entries to its log
-//! before it applies older ones. A leader lets its links send them before it wakes its own log thread, which may take the
-//! processor.
+//! A write's critical path goes through a follower's disk, so that path has priority. A follower passes new entries to
+//! its log before it applies older ones. A leader lets its links send new entries before it wakes its own log thread,
+//! which may compete for the CPU.
 
 #![forbid(unsafe_code)]
 
@@ -87,37 +87,37 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 /// How many results from other threads may wait for the actor. Few such jobs run at a time.
 const JOB_QUEUE_CAPACITY: usize = 16;
 
-/// The free space of the disk is measured every this many ticks: once a second.
+/// The interval between measurements of free disk space, in ticks: one second.
 const SPACE_TICKS: u32 = 1000 / TICK_MS as u32;
 
 /// The opened contents of a node's disk.
 #[derive(Debug)]
 pub struct OpenedDisk {
-    /// Where its database files are.
+    /// The node's snapshot files.
     pub files: SnapshotFiles,
-    /// The state from the newest database file.
+    /// The state loaded from the newest snapshot.
     pub start_state: StartState,
-    /// What the log held.
+    /// The log contents recovered at startup.
     pub recovered: RecoveredLog,
     /// The thread that writes the log.
     pub log: LogThread,
-    /// Reads entries back.
+    /// Reads entries from the log on disk.
     pub reader: LogReader<HostOs>,
 }
 
-/// Why an actor ended.
+/// Why the actor exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ActorEnd {
-    /// It was asked to stop. Every open request was answered, and the log is flushed.
+    /// The actor was asked to stop. Every open request was answered, and the log is flushed.
     ShutDown,
-    /// The node was removed from its cluster, by the configuration of this entry. Every open request was answered, and the
-    /// log is flushed.
+    /// The configuration entry at this index removed the node from its cluster. Every open request was answered, and
+    /// the log is flushed.
     Removed(LogIndex),
-    /// The node must not go on. The process should end at once and touch nothing.
+    /// The node hit a fatal error. The process should exit immediately, without writing anything.
     Halted(HaltReason),
 }
 
-/// The actor. See the [crate].
+/// The task that owns the node and runs its turns. See the [crate].
 #[derive(Debug)]
 pub struct Actor {
     identity: Identity,
@@ -134,14 +134,14 @@ pub struct Actor {
     /// The ticks until the free space of the disk is measured again.
     space_due_in: u32,
     clients: mpsc::Receiver<ClientMessage>,
-    /// Shared with the handles: the node is about to stop.
+    /// Whether the node is shutting down. Shared with the handles.
     leaving: Arc<AtomicBool>,
-    /// Shared with the handles: what has changed in the map.
+    /// The feed of applied changes. Shared with the handles.
     feed: Arc<ChangeFeed>,
     peer_queues: PeerQueues,
-    /// Shared with the links.
+    /// Whether this node is the leader. Shared with the links.
     leads: watch::Sender<bool>,
-    /// Shared with the leader's stream of appends.
+    /// Whether this node has open requests or watches. Shared with the `AppendEntries` streams.
     has_clients: Arc<AtomicBool>,
     requests: Tokens<OpenRequest>,
     forwards: Tokens<OpenForward>,
@@ -150,35 +150,35 @@ pub struct Actor {
     status_requests: Vec<StatusRequest>,
     /// Events from the actor itself for the next turn of the node.
     own_events: Vec<Event>,
-    /// The node wants another turn even if nothing happens.
+    /// Whether the node has work left and needs another turn even without new input.
     unfinished: bool,
-    /// The node was removed, by the configuration of this entry.
+    /// The index of the configuration entry that removed this node, if any.
     removed: Option<LogIndex>,
     metrics: Arc<Metrics>,
     timeline: Timeline,
     slow: SlowRequests,
-    /// The number of the present turn.
+    /// The number of the current turn.
     turn: u64,
-    /// The leader that was counted last.
+    /// The last leader counted in the leader-changes metric.
     leader: Option<NodeId>,
 }
 
-/// The input of one turn.
+/// The input for one turn of the actor.
 #[derive(Debug, Default)]
 struct Turn {
     events: Vec<Event>,
-    /// The bytes of these events count as waiting until the node has taken them.
+    /// Permits that charge these events' bytes to the peer lane until the node has processed them.
     weights: Vec<OwnedSemaphorePermit>,
     /// The peers to which links have broken.
     lost_links: Vec<NodeId>,
-    /// When the requests were sent that the node takes now.
+    /// When each client request in this turn entered the mailbox.
     sent_at: Vec<Instant>,
 }
 
 impl Actor {
     /// Creates an actor for a node whose log is open, and the handles to reach it. Nothing runs yet.
     ///
-    /// The receiver yields each peer that the node names, so that it can be linked.
+    /// The returned receiver yields the queues of each peer that needs a link.
     pub fn new(
         config: NodeConfig,
         disk: OpenedDisk,
@@ -194,7 +194,7 @@ impl Actor {
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
         let feed = Arc::new(ChangeFeed::new(node.current_header(), &limits));
-        // Nobody may be served before the rights are known.
+        // Publish the auth state before any request can be served.
         feed.publish(node.current_header(), node.store().enabled_access(), None, Vec::new());
         let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
         let (job_done, job_results) = mpsc::channel(JOB_QUEUE_CAPACITY);
@@ -233,7 +233,7 @@ impl Actor {
         (actor, handle, peer_handle, begins)
     }
 
-    /// Runs until `stop` completes, or until the node must not go on.
+    /// Runs until `stop` completes, the node is removed, or a fatal error halts it.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> ActorEnd {
         let mut stop = std::pin::pin!(stop);
         let mut clock = Clock::new(self.tick);
@@ -244,9 +244,9 @@ impl Actor {
                 ended = self.next_turn(&mut clock) => if let Some(halt) = ended { return self.halt(halt) },
             }
         }
-        // Those who watch go on at another node.
+        // Terminate the watches, so that their clients resume on another node.
         self.feed.close();
-        // A node that was removed does not lead.
+        // A removed node is not the leader, so it has nothing to hand over.
         if self.removed.is_none()
             && let Some(halt) = self.hand_over(&mut clock).await
         {
@@ -290,7 +290,7 @@ impl Actor {
     /// Cancel safe: nothing is taken from anywhere before the last await.
     async fn next_turn(&mut self, clock: &mut Clock) -> Option<HaltReason> {
         if self.unfinished || self.log.holds_writes() {
-            // Lets the links and the ports run in between.
+            // Yield so that the links and listeners can run between turns.
             tokio::task::yield_now().await;
             self.log.release();
         }
@@ -300,7 +300,7 @@ impl Actor {
                 biased;
                 changed = self.reports.changed() => match changed {
                     Ok(()) => self.take_report(&mut turn),
-                    Err(_) => return Some(HaltReason::LogFailed("its thread has ended".to_owned())),
+                    Err(_) => return Some(HaltReason::LogFailed("the log thread exited".to_owned())),
                 },
                 Some(input) = self.peers.recv() => self.on_peer(input, &mut turn),
                 Some(event) = self.job_results.recv() => turn.events.push(event),
@@ -336,13 +336,14 @@ impl Actor {
         self.execute_effects(effects, now);
         self.turn += 1;
         for request in self.status_requests.drain(..) {
-            // The caller may be gone.
+            // Ignore the error: the caller may have been cancelled.
             let _ = request.respond.send(self.node.status());
         }
         None
     }
 
-    /// Notes when the writes of this node reach the next stage, if it leads. `appended`: the last entry of this turn.
+    /// Records leader changes and, on the leader, write stage timings. `appended` is the last entry appended in this
+    /// turn.
     fn measure(&mut self, appended: Option<LogIndex>, began: Instant, now: Instant) {
         let raft = self.node.raft();
         self.slow.set_leader(raft.leader(), began);
@@ -359,8 +360,8 @@ impl Actor {
         self.timeline.committed(raft.commit(), self.node.last_of_majority(), began, now);
     }
 
-    /// Takes everything that waits, in the order of the lanes. A lane that fills as fast as it is drained
-    /// must not hold up those after it, time least of all.
+    /// Collects all pending input, in lane order. A lane that fills as fast as it is drained must not starve later
+    /// lanes, especially ticks.
     fn drain(&mut self, turn: &mut Turn, clock: &mut Clock) {
         if self.reports.has_changed().unwrap_or(false) {
             self.take_report(turn);
@@ -378,9 +379,9 @@ impl Actor {
         while let Ok(message) = self.clients.try_recv() {
             self.on_client(message, turn);
         }
-        // After the peers' messages: the node must see the leader's heartbeats before it counts the time without them.
-        // Before the clients' requests: their time begins now. It is measured last, so that no holder of a lease has sent
-        // its keep-alive later than the node believes.
+        // Ticks go after peer messages, so that the node sees the leader's heartbeats before it counts time without
+        // them, and before client requests, whose timeouts start now. The clock is read last, so that the node never
+        // dates a lease keep-alive earlier than it was sent.
         let ticks = clock.passed();
         if ticks > 0 {
             let active = self.streams.values().filter(|stream| stream.activity.take());
@@ -434,7 +435,8 @@ impl Actor {
                 self.streams.insert(reply_to, stream);
             }
             PeerEvent::StreamEnded { reply_to, in_order } => {
-                // Only a stream of appends has responses. Pulses alone may fail while the leader is well.
+                // Only `AppendEntries` streams, which have responses, count. A liveness stream can fail while the
+                // leader is healthy.
                 let ended = self.streams.remove(&reply_to).filter(|stream| stream.responses.is_some());
                 if let Some(from) = ended.and_then(|stream| stream.from).filter(|_| !in_order) {
                     self.on_stream_broken(from, reply_to, turn);
@@ -462,7 +464,7 @@ impl Actor {
                     }
                     Err(_) => {}
                 }
-                // The caller may be gone.
+                // Ignore the error: the caller may have been cancelled.
                 let _ = respond.send(met);
             }
             PeerEvent::Removal { node, added_index, respond } => {
@@ -486,15 +488,15 @@ impl Actor {
     fn on_stream_broken(&self, from: NodeId, ended: ReplyTo, turn: &mut Turn) {
         let others = || self.streams.iter().filter(|(_, stream)| stream.from == Some(from));
         if !others().any(|(id, stream)| *id > ended && stream.responses.is_some()) {
-            debug!(peer = %from, "the peer's stream of appends broke");
-            // Bytes from before the break are no sign of life.
+            debug!(peer = %from, "the peer's AppendEntries stream failed");
+            // Discard activity from before the stream broke: it does not show that the peer is alive.
             others().for_each(|(_, stream)| _ = stream.activity.take());
             turn.events.push(Event::StreamLost { from });
         }
     }
 
     fn execute_effects(&mut self, mut effects: Effects, now: Instant) {
-        // First, because this turn's messages may go to a new peer.
+        // Update the peer set first, because this turn's messages may go to a new peer.
         if let Some(peers) = effects.peers.take() {
             let ids: Vec<_> = peers.iter().map(|peer| peer.id).collect();
             self.peer_queues.set(peers);
@@ -515,7 +517,7 @@ impl Actor {
         for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
             self.respond_to_peer(reply_to, result);
         }
-        // Before the responses: whoever has an answer finds its change here.
+        // Publish before responding, so that a client with a response can find its change in the feed.
         self.feed.publish(
             self.node.current_header(),
             self.node.store().enabled_access(),
@@ -527,7 +529,7 @@ impl Actor {
             let is_write = matches!(&result, Ok(ClientResponse { body: ResponseBody::Applied(_), .. }));
             let batch = if is_write { self.timeline.batch_for_turn(request.turn).cloned() } else { None };
             self.slow.finish(&request.timing, batch.as_ref(), &self.node, now);
-            // Its request is executed even if the caller is gone.
+            // The request was executed even if the caller has stopped waiting.
             request.respond.send_with(result, now, batch);
         }
         for (token, result) in take(&mut effects.forward_responses) {
@@ -555,7 +557,7 @@ impl Actor {
         self.start_background_jobs(effects, now);
     }
 
-    /// Hands what waits for the disk, or takes long, to other threads.
+    /// Starts this turn's disk I/O and other slow work on background threads.
     fn start_background_jobs(&mut self, effects: Effects, now: Instant) {
         if let Some(load) = effects.load {
             self.load(load);
@@ -572,7 +574,7 @@ impl Actor {
             spawn(async move {
                 let result = written.await;
                 metrics.snapshot_seconds.observe(now.elapsed().as_secs_f64());
-                // The actor may be gone.
+                // Ignore the error: the actor may have stopped.
                 drop(done.send(Event::SnapshotWritten(result)).await);
             });
         }
@@ -612,7 +614,7 @@ impl Actor {
         let done = self.job_done.clone();
         spawn(async move {
             if let Some(event) = blocking(work).await {
-                // The actor may be gone.
+                // Ignore the error: the actor may have stopped.
                 drop(done.send(event).await);
             }
         });
@@ -631,7 +633,7 @@ impl Actor {
         }
     }
 
-    /// Reads entries back on a thread that may block.
+    /// Reads log entries on a blocking thread.
     fn load(&self, load: Load) {
         let reader = self.reader.clone();
         let done = self.job_done.clone();
@@ -641,14 +643,14 @@ impl Actor {
         spawn(async move {
             // Always send a result: without one, the node would never apply another entry.
             let entries = reading.await.unwrap_or_else(|panic| Err(panic.to_string()));
-            // The actor may be gone.
+            // Ignore the error: the actor may have stopped.
             drop(done.send(Event::Loaded { entries }).await);
         });
     }
 
-    /// The node must not go on. Answers each open request with what is certain about it, and leaves the log as it is.
+    /// Halts the node after a fatal error. Fails all open requests, and leaves the log untouched.
     fn halt(mut self, halt: HaltReason) -> ActorEnd {
-        info!(waiting = self.requests.len() + self.forwards.len(), "the node halts");
+        info!(waiting = self.requests.len() + self.forwards.len(), "halting the node");
         let unknown = RequestError::UnknownOutcome { reason: format!("the node had to stop: {halt}") };
         for request in self.requests.into_values() {
             request.respond.send(Err(unknown.clone()));
@@ -665,9 +667,9 @@ impl Actor {
                 ClientMessage::Forward(pending) => {
                     pending.respond.send(Err(RequestError::ShuttingDown), None)
                 }
-                // Dropping it ends the caller's wait with an error.
+                // Dropping the status request fails it for the caller.
                 ClientMessage::Status(_) => {}
-                // The next start finds the damage.
+                // The next startup detects the corruption.
                 ClientMessage::SnapshotCorrupt(_) => {}
             }
         }

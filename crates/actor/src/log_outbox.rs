@@ -1,12 +1,13 @@
-//! The actor's way to the log thread, on which writes may wait a moment.
+//! Buffers the actor's log writes briefly before passing them to the log thread.
 
 use lograft_storage::LogThread;
 use lograft_types::LogWrite;
 
-/// The log thread, and the writes that it has not been given yet.
+/// The log thread, and the writes not yet submitted to it.
 ///
 /// # Invariants
-/// - Nothing overtakes a write. A commit index that did would mark the entry which that write replaces.
+/// - No other command overtakes a buffered write. A commit index that did would commit the entry that the write
+///   replaces.
 #[derive(Debug)]
 pub(super) struct LogOutbox {
     thread: LogThread,
@@ -18,7 +19,7 @@ impl LogOutbox {
         Self { thread, held: Vec::new() }
     }
 
-    /// Takes these writes, until the next [`Self::release`].
+    /// Buffers `writes` until the next [`Self::release`].
     pub(super) fn hold(&mut self, writes: &mut Vec<LogWrite>) {
         self.held.append(writes);
     }
@@ -27,13 +28,13 @@ impl LogOutbox {
         !self.held.is_empty()
     }
 
-    /// Gives the thread all writes. Returns it, for whatever else it has to hear.
+    /// Submits all buffered writes, and returns the log thread for further commands.
     pub(super) fn release(&mut self) -> &LogThread {
         self.held.drain(..).for_each(|write| self.thread.append(write));
         &self.thread
     }
 
-    /// Flushes all writes, and waits for the end of the thread.
+    /// Flushes all writes, and waits for the log thread to exit.
     pub(super) fn shutdown(mut self) {
         self.release();
         self.thread.shutdown();

@@ -1,7 +1,7 @@
-//! What a node measures: for Prometheus, and the latencies in its status.
+//! A node's Prometheus metrics, and the latencies reported in its status.
 //!
-//! Counters and histograms rise as things happen. What the node knows anyway is read when somebody asks. No name and no
-//! label ever holds anything that a client has chosen.
+//! Counters and histograms are updated as events happen. Values from the node's status are read at scrape time. Metric
+//! names and labels never contain client-controlled text.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,29 +19,29 @@ use prometheus::{
     IntGaugeVec, Opts, PullingGauge, Registry, TextEncoder,
 };
 
-/// Upper bounds from 25 µs on, each twice as large as the one before: the last is 13 s.
+/// Histogram buckets: upper bounds that double from 25 µs to 13 s.
 const BUCKETS: (f64, f64, usize) = (0.000_025, 2.0, 20);
 
-/// How long measurements count as the latest, at least.
+/// The minimum length of the sliding window for latency percentiles.
 const RECENT: Duration = Duration::from_secs(30);
 
-/// How many measurements were in each bucket or in one before it.
+/// The cumulative sample count of each histogram bucket.
 type Counts = Vec<u64>;
 
-/// What a client request goes through on the node that leads.
+/// The stages of a client request on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It waits until the actor takes it.
+    /// The request waits in the actor's mailbox.
     Mailbox,
-    /// Its entry is copied into the log.
+    /// The request's entry is copied into the log.
     Append,
     /// The log is flushed.
     Flush,
-    /// Its entry gets durable on a majority, from the moment at which it left the actor.
+    /// The entry is replicated: from leaving the actor until it is durable on a majority.
     Majority,
-    /// Its entry is applied, from the moment at which it was committed.
+    /// The entry is applied, measured from its commit.
     Apply,
-    /// The response reaches whoever waits for it.
+    /// The response travels from the actor to the request handler.
     Answer,
 }
 
@@ -63,38 +63,36 @@ impl Stage {
     }
 }
 
-/// What one number of the status is called.
+/// A gauge derived from the status: its name, help text and getter.
 type StatusMetric = (&'static str, &'static str, fn(&Status) -> u64);
 
 const STATUS_METRICS: [StatusMetric; 14] = [
-    ("lograft_has_leader", "Whether the node knows a leader.", |status| status.leader.is_some().into()),
-    ("lograft_is_leader", "Whether the node leads.", |status| {
+    ("lograft_has_leader", "Whether the node has a leader.", |status| status.leader.is_some().into()),
+    ("lograft_is_leader", "Whether the node is the leader.", |status| {
         (status.leader == Some(status.header.node)).into()
     }),
-    ("lograft_term", "The term of the node.", |status| status.header.term.get()),
-    ("lograft_revision", "The revision of the map.", |status| status.header.revision.get()),
+    ("lograft_term", "The node's current Raft term.", |status| status.header.term.get()),
+    ("lograft_revision", "The store's current revision.", |status| status.header.revision.get()),
     ("lograft_last_index", "The last index of the log.", |status| status.last_index.get()),
-    ("lograft_persisted_index", "The last index that is durable here.", |status| {
+    ("lograft_persisted_index", "The last log index persisted on this node.", |status| {
         status.persisted_index.get()
     }),
-    ("lograft_commit_index", "The last index that is committed.", |status| status.commit_index.get()),
-    ("lograft_applied_index", "The last index that was applied.", |status| status.applied_index.get()),
+    ("lograft_commit_index", "The last committed log index.", |status| status.commit_index.get()),
+    ("lograft_applied_index", "The last applied log index.", |status| status.applied_index.get()),
     ("lograft_keys", "The number of keys.", |status| status.keys),
     ("lograft_leases", "The number of leases.", |status| status.leases),
     ("lograft_log_size_bytes", "The size of the log's files.", |status| status.log_size_bytes),
-    ("lograft_snapshot_size_bytes", "The size of the newest database file.", |status| {
-        status.snapshot_size_bytes
-    }),
-    ("lograft_pending_requests", "Requests that wait for a response.", |status| status.pending_requests),
+    ("lograft_snapshot_size_bytes", "The size of the newest snapshot.", |status| status.snapshot_size_bytes),
+    ("lograft_pending_requests", "Requests awaiting a response.", |status| status.pending_requests),
     ("lograft_disk_full", "Whether writes are refused for lack of space.", |status| status.disk_full.into()),
 ];
 
-/// The measurements of one node.
+/// The metrics of one node.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
     stages: [Histogram; Stage::ALL.len()],
-    /// The counts of all stages as they were, older ones first.
+    /// The bucket counts of all stages at the last two window rotations, older first.
     recent: Mutex<[[Counts; Stage::ALL.len()]; 2]>,
     methods: BTreeMap<&'static str, Method>,
     requests: IntCounterVec,
@@ -107,7 +105,7 @@ pub struct Metrics {
     lag: IntGaugeVec,
     data_loss: IntCounterVec,
     cpu_seconds: Counter,
-    /// Requests that take longer are logged.
+    /// The threshold above which a request is logged as slow.
     slow_request: Duration,
     /// Writes have a rate limit of their own, so that slow probes and reads do not hide them.
     slow_writes: RateLimitedLog,
@@ -117,7 +115,7 @@ pub struct Metrics {
     scrape: Mutex<()>,
 }
 
-/// What is measured of one method.
+/// The metrics of one RPC method.
 #[derive(Debug)]
 struct Method {
     ok: IntCounter,
@@ -136,28 +134,28 @@ impl Collector for PullingCounter {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let counter = Counter::new(&self.desc.fq_name, &self.desc.help).expect("its name is valid");
+        let counter = Counter::new(&self.desc.fq_name, &self.desc.help).expect("the metric name is valid");
         counter.inc_by((self.value)());
         counter.collect()
     }
 }
 
 impl Default for Metrics {
-    /// No request takes long.
+    /// Creates metrics with the slow-request log disabled.
     fn default() -> Self {
         Self::new(Duration::MAX, [])
     }
 }
 
 fn registered<M: Collector + Clone + 'static>(registry: &Registry, made: prometheus::Result<M>) -> M {
-    let metric = made.expect("its name and its labels are valid");
-    registry.register(Box::new(metric.clone())).expect("each name is used once");
+    let metric = made.expect("the metric name and labels are valid");
+    registry.register(Box::new(metric.clone())).expect("metric names are unique");
     metric
 }
 
 fn histogram(name: &str, help: &str) -> HistogramOpts {
     let (first, factor, count) = BUCKETS;
-    let buckets = prometheus::exponential_buckets(first, factor, count).expect("they rise");
+    let buckets = prometheus::exponential_buckets(first, factor, count).expect("the bucket bounds increase");
     HistogramOpts::new(name, help).buckets(buckets)
 }
 
@@ -170,32 +168,33 @@ impl Metrics {
             |name, help, label| registered(&registry, HistogramVec::new(histogram(name, help), &[label]));
         let counter = |name, help| registered(&registry, IntCounter::new(name, help));
         let gauge = |(name, help, _): StatusMetric| registered(&registry, IntGauge::new(name, help));
-        let lag = Opts::new("lograft_member_lag_entries", "On the leader: the entries that a member lacks.");
+        let lag = Opts::new(
+            "lograft_member_lag_entries",
+            "On the leader: the number of entries by which a member lags.",
+        );
         let data_loss = Opts::new(
             "lograft_member_data_loss_total",
-            "On the leader: how often a member had lost durable entries.",
+            "On the leader: the number of times a member lost acknowledged entries.",
         );
         let stages = histograms(
             "lograft_stage_seconds",
-            "How long the stages of client requests take on the leader.",
+            "Latency of each stage of client requests on the leader.",
             "stage",
         );
         let seconds = histograms(
             "lograft_request_seconds",
-            "How long requests take, up to the head of the response.",
+            "Request latency, until the response headers are sent.",
             "method",
         );
-        let snapshots = histogram("lograft_snapshot_seconds", "How long database files take to write.");
-        let cpu = Counter::new("process_cpu_seconds_total", "The processor time of the process.");
-        let requests =
-            Opts::new("lograft_requests_total", "Requests by method, and by the code of the response.");
+        let snapshots = histogram("lograft_snapshot_seconds", "Time taken to write a snapshot.");
+        let cpu = Counter::new("process_cpu_seconds_total", "Total CPU time used by the process.");
+        let requests = Opts::new("lograft_requests_total", "Requests by method and status code.");
         let requests = registered(&registry, IntCounterVec::new(requests, &["method", "code"]));
         let method = |name| {
             let ok = requests.with_label_values(&[name, "OK"]);
             (name, Method { ok, seconds: seconds.with_label_values(&[name]) })
         };
-        let round_trips =
-            histograms("lograft_peer_round_trip_seconds", "From a heartbeat to its response.", "peer");
+        let round_trips = histograms("lograft_peer_round_trip_seconds", "Heartbeat round-trip time.", "peer");
         Self {
             stages: Stage::ALL.map(|stage| stages.with_label_values(&[stage.as_str()])),
             recent: Mutex::default(),
@@ -203,7 +202,7 @@ impl Metrics {
             round_trips,
             leader_changes: counter(
                 "lograft_leader_changes_total",
-                "How often the node has heard of a new leader.",
+                "The number of leader changes seen by the node.",
             ),
             snapshot_seconds: registered(&registry, Histogram::with_opts(snapshots)),
             status_gauges: STATUS_METRICS.map(gauge).into(),
@@ -225,7 +224,7 @@ impl Metrics {
         }
     }
 
-    /// Traces requests, too.
+    /// Enables request tracing, if `traces` is given.
     pub fn with_traces(self, traces: Option<Traces>) -> Self {
         Self { traces, ..self }
     }
@@ -249,18 +248,19 @@ impl Metrics {
     pub fn register_counter(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
         debug_assert!(name.ends_with("_total"), "the counter {name} must end in _total");
         let desc = Desc::new(name.to_owned(), help.to_owned(), Vec::new(), [].into());
-        let counter = PullingCounter { desc: desc.expect("its name is valid"), value: Box::new(value) };
-        self.registry.register(Box::new(counter)).expect("each name is used once");
+        let counter =
+            PullingCounter { desc: desc.expect("the metric name is valid"), value: Box::new(value) };
+        self.registry.register(Box::new(counter)).expect("metric names are unique");
     }
 
     /// Registers a gauge that is read at each scrape. `name` must be unique and must not end in `_total`.
     pub fn register_gauge(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
         debug_assert!(!name.ends_with("_total"), "the gauge {name} must not end in _total");
-        let gauge = PullingGauge::new(name, help, Box::new(value)).expect("its name is valid");
-        self.registry.register(Box::new(gauge)).expect("each name is used once");
+        let gauge = PullingGauge::new(name, help, Box::new(value)).expect("the metric name is valid");
+        self.registry.register(Box::new(gauge)).expect("metric names are unique");
     }
 
-    /// Adds a table of numbers that do not change by themselves: one for each of the labels' values.
+    /// Registers a labeled gauge whose values the caller sets.
     pub fn gauge_vec(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
         debug_assert!(!name.ends_with("_total"), "the gauge {name} must not end in _total");
         registered(&self.registry, GaugeVec::new(Opts::new(name, help), labels))
@@ -271,8 +271,8 @@ impl Metrics {
         self.stages[stage as usize].observe(time.as_secs_f64());
     }
 
-    /// A request for a method was served, or refused with this code. A method that [`Self::new`] was not given is slower to
-    /// record.
+    /// Records a completed request's status code and latency. Recording is slower for methods that were not passed to
+    /// [`Self::new`].
     pub fn record_request(&self, name: &'static str, code: &str, time: Duration) {
         let Some(method) = self.methods.get(name) else {
             self.request_seconds.with_label_values(&[name]).observe(time.as_secs_f64());
@@ -286,13 +286,13 @@ impl Metrics {
         }
     }
 
-    /// The time of round trips to a peer.
+    /// Returns the histogram of heartbeat round-trip times to `peer`.
     pub fn round_trips(&self, peer: &str) -> Histogram {
         self.round_trips.with_label_values(&[peer])
     }
 
-    /// A time within which 99 % of the latest requests went through a stage: the upper bound of a bucket. 0: there were
-    /// none for [`RECENT`], and up to twice as long.
+    /// Returns a stage's recent p99 latency, as a bucket's upper bound. The window is one to two times [`RECENT`];
+    /// returns 0 if it has no samples.
     pub fn p99(&self, stage: Stage) -> Duration {
         let was = self.recent()[0][stage as usize].clone();
         let now = self.counts(stage);
@@ -301,13 +301,14 @@ impl Metrics {
         if total == 0 {
             return Duration::ZERO;
         }
-        let bucket =
-            (0..now.len()).find(|bucket| since(*bucket) * 100 >= total * 99).expect("the last has all");
+        let bucket = (0..now.len())
+            .find(|bucket| since(*bucket) * 100 >= total * 99)
+            .expect("the last bucket counts all samples");
         let (first, factor, _) = BUCKETS;
         Duration::from_secs_f64(first * factor.powi(bucket.try_into().unwrap_or(i32::MAX)))
     }
 
-    /// How often a stage took at most as long as each bucket allows, and last how often it was gone through at all.
+    /// Returns a stage's cumulative bucket counts, followed by its total sample count.
     fn counts(&self, stage: Stage) -> Counts {
         let metric = self.stages[stage as usize].metric();
         let histogram = metric.get_histogram();
@@ -319,7 +320,7 @@ impl Metrics {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was measured up to now is not the latest any more, once this was called again.
+    /// Rotates the p99 window. Samples recorded so far drop out at the next rotation.
     fn age(&self) {
         let now = Stage::ALL.map(|stage| self.counts(stage));
         let mut recent = self.recent();
@@ -327,7 +328,7 @@ impl Metrics {
         recent[1] = now;
     }
 
-    /// Lets measurements age. Never returns.
+    /// Rotates the p99 window periodically. Never returns.
     pub async fn keep_recent(self: Arc<Self>) {
         loop {
             tokio::time::sleep(RECENT).await;
@@ -335,7 +336,7 @@ impl Metrics {
         }
     }
 
-    /// Everything, in the text format of Prometheus.
+    /// Renders all metrics in the Prometheus text format.
     pub fn text(&self, status: &Status) -> String {
         let _scrape = self.scrape.lock().unwrap_or_else(PoisonError::into_inner);
         for (gauge, (.., value)) in self.status_gauges.iter().zip(&STATUS_METRICS) {
@@ -343,7 +344,7 @@ impl Metrics {
         }
         // A concurrent scrape may have had a newer status.
         self.refused_messages.inc_by(status.refused_messages.saturating_sub(self.refused_messages.get()));
-        // Members that are gone have no lag.
+        // Reset the per-member series, so that removed members disappear.
         self.lag.reset();
         self.data_loss.reset();
         for MemberStatus { name, match_index, losses, .. } in &status.members {
@@ -355,7 +356,7 @@ impl Metrics {
         }
         let cpu_seconds = process::cpu_time().as_secs_f64();
         self.cpu_seconds.inc_by((cpu_seconds - self.cpu_seconds.get()).max(0.0));
-        TextEncoder::new().encode_to_string(&self.registry.gather()).expect("it is text")
+        TextEncoder::new().encode_to_string(&self.registry.gather()).expect("metrics encode as UTF-8")
     }
 }
 

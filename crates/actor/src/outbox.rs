@@ -1,16 +1,18 @@
-//! What waits to be delivered to one peer: filled by the actor, emptied by the peer's link.
+//! The outbound messages for one peer: queued by the actor, sent by the peer's link.
 //!
 //! # Invariants
-//! - Filling never blocks, and the contents are bounded, however slow the peer is: one heartbeat, one vote request and
+//! - Queueing never blocks, and the contents are bounded, however slow the peer is: one heartbeat, one vote request and
 //!   one handover (the newest is enough), twice the entries that the core allows in flight, and as many forwarded
 //!   requests as there are permits.
-//! - Heartbeats and vote requests never wait for entries, which may have to be read from disk, nor for
-//!   forwarded requests, which the peer may accept slowly. Each of the three kinds has its own way out.
-//! - A peer without clients gets one notice of a commit at once, and the newest of any further ones with the next tick. While
-//!   writes follow each other, their entries tell it as much, and with few clients notices are a third of all messages.
-//! - Without a link nothing piles up: entries are dropped (the core probes again), and forwarded requests are
-//!   handed back as not taken.
-//! - The actor closes an outbox once, and puts nothing more into it. The link then ends, and hands back what is left.
+//! - Heartbeats and vote requests never wait for entries, which may have to be read from disk, nor for forwarded
+//!   requests, which the peer may accept slowly. Each of the three kinds has its own queue.
+//! - A peer without clients gets one commit notice immediately; further ones are coalesced until the next tick. During
+//!   a series of writes the entries carry the commit index anyway, and with few clients notices are a third of all
+//!   messages.
+//! - Nothing accumulates while the link is down: entries are dropped (the core probes again), and forwarded requests
+//!   are returned as not sent.
+//! - The actor closes an outbox once, and queues nothing afterwards. The link then exits and returns the unsent
+//!   requests.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -31,13 +33,13 @@ pub struct Outbox {
     forwards: Notify,
     bulk: Notify,
     closed: watch::Sender<bool>,
-    /// The bounds of messages with entries.
+    /// The limits on queued `AppendEntries` messages.
     append_bounds: Weight,
-    /// The bounds of forwarded requests.
+    /// The limits on queued forwarded requests.
     forward_bounds: Weight,
 }
 
-/// A number of messages and their bytes.
+/// A message count and their total size in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Weight {
     count: usize,
@@ -49,17 +51,17 @@ struct Queue {
     linked: bool,
     watermark: DiskWatermark,
     heartbeat: Option<AppendEntries>,
-    /// As the peer has said last on this link.
+    /// Whether the peer's latest response on this link reported that it has no clients.
     has_no_clients: bool,
-    /// A notice was let through since the last tick.
+    /// Whether a commit notice was sent since the last tick.
     has_sent_notice: bool,
-    /// Waits for the next tick. Any later append or heartbeat tells as much, and replaces it.
+    /// A commit notice deferred to the next tick. Any later append or heartbeat supersedes it.
     held_notice: Option<AppendEntries>,
     vote: Option<RequestVote>,
     timeout_now: Option<TimeoutNow>,
     appends: VecDeque<(AppendEntries, Payloads)>,
     appends_weight: Weight,
-    /// Each with its time of arrival.
+    /// Forwarded requests, each with the time at which it was queued.
     forwards: VecDeque<(Instant, Forward)>,
     forwards_weight: Weight,
 }
@@ -67,7 +69,7 @@ struct Queue {
 /// A message that must not wait for entries.
 #[derive(Debug)]
 pub enum OutboundMessage {
-    /// A heartbeat.
+    /// An `AppendEntries` request without entries: a heartbeat or a commit notice.
     Heartbeat(AppendEntries),
     /// A vote request, or a pre-vote request.
     Vote(RequestVote),
@@ -97,8 +99,8 @@ impl Outbox {
 
     /// Adds a message. Without a link, entries and heartbeats are dropped.
     ///
-    /// If the outbox holds more entries than the core allows in flight, the core has given up the older ones
-    /// as lost, so they are dropped.
+    /// If the outbox holds more entries than the core allows in flight, the core already treats the older ones as lost,
+    /// so they are dropped.
     pub fn push(&self, message: PeerMessage) {
         let mut queue = self.lock();
         let notify = match message {
@@ -140,14 +142,14 @@ impl Outbox {
         notify.notify_one();
     }
 
-    /// A tick has passed.
+    /// Advances by one tick, releasing any deferred commit notice.
     pub fn tick(&self) {
         let mut queue = self.lock();
         queue.has_sent_notice = false;
         self.release_notice(&mut queue);
     }
 
-    /// The peer has said whether anybody waits there for what is committed.
+    /// Records whether the peer has clients waiting for commits. If so, commit notices are not deferred.
     pub fn peer_has_clients(&self, has_clients: bool) {
         let mut queue = self.lock();
         queue.has_no_clients = !has_clients;
@@ -163,10 +165,10 @@ impl Outbox {
         }
     }
 
-    /// Adds a request for the leader.
+    /// Queues a request to be forwarded to the leader.
     ///
     /// # Errors
-    /// Hands it back if there is no link or no capacity: it was not taken.
+    /// Returns the request, unsent, if the link is down or the queue is full.
     pub fn push_forward(&self, forward: Forward) -> Result<(), Forward> {
         let mut queue = self.lock();
         let weight = Weight::for_forward(&forward);
@@ -186,16 +188,16 @@ impl Outbox {
 
     /// Waits until the outbox is closed. Cancel safe.
     pub async fn closed(&self) {
-        // The sender lives as long as `self`.
+        // Cannot fail: the watch sender lives as long as `self`.
         let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
     }
 
-    /// The link is up. Deliveries begin with an empty outbox, except for a vote request that is still wanted.
+    /// Marks the link as up. The outbox starts empty, except for a pending vote request.
     pub fn link_up(&self) {
         self.lock().linked = true;
     }
 
-    /// The link is down. Empties the outbox and returns the forwarded requests, which were not taken.
+    /// Marks the link as down. Empties the outbox and returns the unsent forwarded requests.
     pub fn link_down(&self) -> Vec<Forward> {
         let mut queue = self.lock();
         let forwards = queue.forwards.drain(..).map(|(_, forward)| forward).collect();
@@ -203,12 +205,12 @@ impl Outbox {
         forwards
     }
 
-    /// Keeps what is known of the peer's disk, for the next handshake.
+    /// Stores the peer's known durable state, for the next handshake.
     pub fn set_watermark(&self, watermark: DiskWatermark) {
         self.lock().watermark = watermark;
     }
 
-    /// What was known of the peer's disk when the last link to it broke, or its directory became known.
+    /// Returns the peer's known durable state, as of the last link failure or change of the peer set.
     pub fn watermark(&self) -> DiskWatermark {
         self.lock().watermark
     }
@@ -218,16 +220,16 @@ impl Outbox {
         self.next(&self.urgent, Queue::pop_urgent).await
     }
 
-    /// Waits for the next entries. Cancel safe; one caller at a time.
+    /// Waits for the next `AppendEntries` message with entries. Cancel safe; one caller at a time.
     pub async fn next_append(&self) -> (AppendEntries, Payloads) {
         self.next(&self.bulk, Queue::pop_append).await
     }
 
-    /// Waits for the next request for the leader, and sets the time it has left. Cancel safe; one caller at a
-    /// time.
+    /// Waits for the next forwarded request, and deducts its time in the queue from its timeout. Cancel safe; one
+    /// caller at a time.
     ///
     /// # Errors
-    /// The ID of a request that timed out before it could leave: it was not taken.
+    /// Returns the ID of a request that timed out in the queue and was never sent.
     pub async fn next_forward(&self) -> Result<Forward, ForwardId> {
         self.next(&self.forwards, Queue::pop_forward).await
     }
@@ -243,14 +245,14 @@ impl Outbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        // The queue is consistent between any two statements, so a panic elsewhere has not damaged it.
+        // Ignore lock poisoning: the queue is consistent between any two statements.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Queue {
     fn put_heartbeat(&mut self, mut heartbeat: AppendEntries) {
-        // The leader may wait for the response to the one that this replaces.
+        // If this replaces a regular heartbeat, it must get a response, because the leader may be waiting for one.
         heartbeat.is_notice &= self.heartbeat.as_ref().is_none_or(|replaced| replaced.is_notice);
         self.has_sent_notice |= heartbeat.is_notice;
         (self.heartbeat, self.held_notice) = (Some(heartbeat), None);
@@ -277,7 +279,8 @@ impl Queue {
         self.forwards_weight.remove(Weight::for_forward(&forward));
         match Duration::from_millis(forward.timeout_ms).checked_sub(came.elapsed()) {
             Some(left) => {
-                // At least 1: on the wire 0 means nothing, and the response would be "too late" in any case.
+                // At least 1, because a timeout of 0 is not meaningful on the wire. The request will time out either
+                // way.
                 forward.timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
                 Some(Ok(forward))
             }
@@ -295,7 +298,7 @@ impl Weight {
         Self { count: 1, bytes: forward.request.size_bytes() }
     }
 
-    /// A message larger than the bounds fits into an empty outbox.
+    /// Whether `more` fits within `bounds`. An empty queue accepts even an oversized message.
     fn fits(self, more: Self, bounds: Self) -> bool {
         let fits = self.count + more.count <= bounds.count && self.bytes + more.bytes <= bounds.bytes;
         fits || self.count == 0

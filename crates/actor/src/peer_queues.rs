@@ -1,15 +1,15 @@
-//! The peers with which this node is linked, and what goes out to each.
+//! The outbound queues of each peer that this node is linked to.
 //!
-//! The node says which peers it needs. For each of them the actor keeps an outbox, and the transfer that is wanted. A
-//! link and a courier empty them in tasks of their own. When the actor closes the outlets of a peer, both end in order:
-//! they report everything that was not delivered, as they do when a connection breaks.
+//! The node decides which peers it needs. For each, the actor keeps an outbox and the requested snapshot transfer,
+//! which a link task and a snapshot sender task consume. When the actor closes a peer's queues, both tasks exit
+//! gracefully and report everything undelivered, as they do when a connection breaks.
 //!
 //! # Invariants
-//! - A peer keeps its outlets, and its link, while it is looked for where the link has found it. If its name changes, its
-//!   link keeps the old name.
-//! - Nothing goes into closed outlets. A peer that comes back gets new ones.
-//! - Outlets always get a link and a courier, even if they are closed before those begin: the courier must report a
-//!   transfer that was requested meanwhile as failed.
+//! - A peer keeps its queues while the node needs it, and its connection while the connected URL is among its URLs. If
+//!   the peer is renamed, its link keeps the old name.
+//! - Nothing is added to closed queues. A peer that is needed again gets new ones.
+//! - Queues always get a link and a snapshot sender, even if they are closed before those start: the sender must report
+//!   a transfer requested in the meantime as failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,20 +22,20 @@ use tokio::sync::{mpsc, watch};
 use super::outbox::Outbox;
 use super::peers::KnownPeers;
 
-/// What goes out to one peer, for its link and its courier.
+/// The consuming end of one peer's queues, for its link and snapshot sender.
 #[derive(Debug)]
 pub struct PeerQueueHandle {
-    /// The peer.
+    /// The member that the queues belong to.
     pub peer: Member,
-    /// Where to look for it now, the likeliest URL first.
+    /// The peer's current URLs, most likely first.
     pub urls: watch::Receiver<Vec<String>>,
-    /// Messages and forwarded requests.
+    /// Raft messages and forwarded requests for the peer.
     pub outbox: Arc<Outbox>,
-    /// The transfer of a database file that is wanted now. A new one replaces it. Closed with the outbox.
+    /// The currently requested snapshot transfer; a new one supersedes it. Closed along with the outbox.
     pub transfers: watch::Receiver<Option<Transfer>>,
 }
 
-/// The outlets of all peers. See the [module](self).
+/// The outbound queues of all peers. See the [module](self).
 #[derive(Debug)]
 pub(super) struct PeerQueues {
     limits: Limits,
@@ -46,7 +46,7 @@ pub(super) struct PeerQueues {
     known: KnownPeers,
 }
 
-/// The actor's end.
+/// The actor's end of one peer's queues.
 #[derive(Debug)]
 struct PeerQueue {
     urls: watch::Sender<Vec<String>>,
@@ -55,8 +55,8 @@ struct PeerQueue {
 }
 
 impl PeerQueues {
-    /// Creates outlets without peers. The receiver yields each peer that is added, so that it can be linked. `known` is
-    /// told all of them.
+    /// Creates an empty set of queues. The receiver yields each added peer, so that it can be linked. The full peer
+    /// list is published to `known`.
     pub(super) fn new(limits: Limits, known: KnownPeers) -> (Self, mpsc::UnboundedReceiver<PeerQueueHandle>) {
         let (begun, begins) = mpsc::unbounded_channel();
         (Self { limits, peers: BTreeMap::new(), begun, known }, begins)
@@ -86,7 +86,7 @@ impl PeerQueues {
         let (snapshot_sender, transfers) = watch::channel(None);
         let (sender, urls) = watch::channel(peer.peer_urls.clone());
         self.peers.insert(peer.id, PeerQueue { urls: sender, outbox: Arc::clone(&outbox), snapshot_sender });
-        // Without a receiver, nothing is linked.
+        // Ignore the error: without a supervisor, no links are started.
         let _ = self.begun.send(PeerQueueHandle { peer, urls, outbox, transfers });
     }
 
@@ -97,22 +97,22 @@ impl PeerQueues {
         }
     }
 
-    /// A tick has passed.
+    /// Advances every outbox by one tick.
     pub(super) fn tick(&self) {
         self.peers.values().for_each(|queue| queue.outbox.tick());
     }
 
-    /// Keeps what is known of a peer's disk. The next handshake tells the peer.
+    /// Stores a peer's known durable state, which the next handshake sends to that peer.
     pub(super) fn set_watermark(&self, peer: NodeId, watermark: DiskWatermark) {
         if let Some(queue) = self.peers.get(&peer) {
             queue.outbox.set_watermark(watermark);
         }
     }
 
-    /// Delivers a request for the leader.
+    /// Queues a request to be forwarded to the leader.
     ///
     /// # Errors
-    /// Hands it back if it was not taken.
+    /// Returns the request, unsent, if there is no link to the leader or its queue is full.
     pub(super) fn push_forward(&self, forward: Forward) -> Result<(), Forward> {
         match self.peers.get(&forward.to) {
             Some(queue) => queue.outbox.push_forward(forward),
@@ -120,10 +120,10 @@ impl PeerQueues {
         }
     }
 
-    /// Sends a database file. This replaces a transfer to the same peer that is still running.
+    /// Requests a snapshot transfer, superseding any running transfer to the same peer.
     ///
     /// # Errors
-    /// Hands the transfer back if it does not go to a peer.
+    /// Returns the transfer if its recipient is not a peer.
     pub(super) fn send_file(&self, transfer: Transfer) -> Result<(), Transfer> {
         let queue = self.peers.get(&transfer.to).ok_or(transfer)?;
         queue.snapshot_sender.send_replace(Some(transfer));
@@ -149,7 +149,11 @@ mod tests {
 
     fn is_closed(peer_queues: &PeerQueueHandle) -> bool {
         let is_closed = peer_queues.outbox.closed().now_or_never().is_some();
-        assert_eq!(peer_queues.transfers.has_changed().is_err(), is_closed, "both end together");
+        assert_eq!(
+            peer_queues.transfers.has_changed().is_err(),
+            is_closed,
+            "the outbox and the transfer channel close together"
+        );
         is_closed
     }
 
@@ -164,7 +168,7 @@ mod tests {
         assert_eq!(second.iter().map(|handle| handle.peer.id.get()).collect::<Vec<_>>(), [4]);
         assert_eq!(first.iter().map(is_closed).collect::<Vec<_>>(), [false, true]);
 
-        // One peer has a new URL: its link decides whether it has to move.
+        // One peer has a new URL. It keeps its queues, and its link decides whether to reconnect.
         peer_queues.set(vec![peer(2, "d"), peer(4, "c")]);
         assert!(begun(&mut begins).is_empty());
         assert!(!is_closed(&first[0]) && !is_closed(&second[0]));
@@ -189,7 +193,7 @@ mod tests {
         assert_eq!(peer_queues.push_forward(forward(2)), Err(forward(2)));
         assert_eq!(peer_queues.send_file(transfer), Err(transfer));
         let left = handle.outbox.link_down();
-        assert_eq!(left, [forward(1)], "the link hands back what it had");
-        assert_eq!(*handle.transfers.borrow(), Some(transfer), "and so does the courier");
+        assert_eq!(left, [forward(1)], "the link can return the unsent request");
+        assert_eq!(*handle.transfers.borrow(), Some(transfer), "the sender can report the pending transfer");
     }
 }

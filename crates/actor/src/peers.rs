@@ -1,9 +1,9 @@
-//! How links and peers' streams reach the actor.
+//! The interface through which links and inbound peer streams reach the actor.
 //!
 //! # Invariants
 //! - Messages from peers need no client permit: acknowledgements must never wait for the requests that
 //!   they complete. They have their own bounds: messages, bytes of entries, and unanswered vote requests.
-//! - A full lane refuses nothing: the streams that fill it wait.
+//! - A full lane rejects nothing: it applies backpressure to the streams that fill it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,64 +19,64 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::Activity;
 
-/// Messages from peers that may wait for the actor. A full lane holds up the streams that fill it, one by
-/// one. Each link keeps two places reserved.
+/// The capacity of the actor's peer lane, in messages. A full lane blocks the streams that fill it. Each link keeps two
+/// slots reserved.
 pub(super) const PEER_LANE: usize = 1024;
 
-/// Bytes of entries that may wait in the lane.
+/// The maximum bytes of entries queued in the peer lane.
 const PEER_LANE_BYTES: usize = 64 * MIB;
 
-/// Calls that may be unanswered at a time, over all peers: a response may wait for the disk.
+/// The maximum number of unanswered unary calls across all peers. A response may wait for the disk.
 const PEER_CALLS: usize = 64;
 
-/// What reaches the actor from peers and links.
+/// An input to the actor from a peer or a link.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "outside of this crate, only tests look at the fields")]
 pub enum PeerEvent {
-    /// A stream of appends or pulses was opened.
+    /// An `AppendEntries` or liveness stream was opened.
     StreamOpened { reply_to: ReplyTo, stream: PeerStream },
-    /// Such a stream has ended.
+    /// An `AppendEntries` or liveness stream has ended; `in_order` means gracefully.
     StreamEnded { reply_to: ReplyTo, in_order: bool },
     /// A request on an open stream.
     Append { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, weight: OwnedSemaphorePermit },
-    /// A single call: a request for a vote, or a database file that has arrived.
+    /// A unary request, such as a vote request or a snapshot install.
     Call { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, waiting: PendingCall },
-    /// A node introduces itself. Unless this node refuses it, a handshake event follows.
+    /// An inbound handshake. If it is accepted, the node receives a handshake event.
     Handshake {
         from: NodeId,
         handshake_info: HandshakeInfo,
         watermark: DiskWatermark,
         respond: oneshot::Sender<Result<DiskWatermark, Refusal>>,
     },
-    /// Somebody whose certificate is no member's may have been one.
+    /// Asks whether a caller whose certificate matches no member is a removed member.
     Removal { node: NodeId, added_index: Option<LogIndex>, respond: oneshot::Sender<Option<Refusal>> },
     /// An event that goes to the node unchanged.
     Event(Event),
 }
 
-/// A peer's stream of appends or pulses.
+/// An inbound `AppendEntries` or liveness stream.
 #[derive(Debug)]
 pub struct PeerStream {
-    /// For appends: has capacity for every request that may be open. Weak: when the stream's reader is gone, the responses
-    /// end too, and the peer notices.
+    /// The response channel of an `AppendEntries` stream, with capacity for every request in flight. Weak, so that the
+    /// response stream ends when the request reader exits, and the peer notices.
     pub responses: Option<mpsc::WeakSender<PeerResult>>,
-    /// The sending peer, once a message has named it.
+    /// The sending peer, once a message has identified it.
     pub(super) from: Option<NodeId>,
     pub(super) activity: Activity,
 }
 
-/// Where the response to a call goes.
+/// A peer's unary call that awaits its response.
 #[derive(Debug)]
 pub struct PendingCall {
-    /// Takes the response.
+    /// The channel for the response.
     pub respond: oneshot::Sender<PeerResult>,
     _slot: OwnedSemaphorePermit,
 }
 
-/// The peers that the node knows; `None` before its first turn.
+/// The peers in the node's configuration; `None` before its first turn.
 pub(super) type KnownPeers = watch::Sender<Option<Arc<[Member]>>>;
 
-/// How streams and links reach the actor. Its methods wait while the actor lags.
+/// The handle through which peer streams and links reach the actor. Its methods wait while the actor's lane is full.
 #[derive(Clone, Debug)]
 pub struct PeerHandle {
     lane: mpsc::Sender<PeerEvent>,
@@ -86,17 +86,17 @@ pub struct PeerHandle {
     identity: Identity,
     incarnation: u64,
     known: KnownPeers,
-    /// Whether the node leads.
+    /// Whether this node is the leader.
     leads: watch::Sender<bool>,
     has_clients: Arc<AtomicBool>,
 }
 
-/// The actor has ended and receives nothing more.
+/// The actor has stopped and accepts no more input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node is shutting down")]
 pub struct ActorGone;
 
-/// A place in the lane of a [`PeerHandle`].
+/// A reserved slot in the lane of a [`PeerHandle`].
 #[derive(Debug)]
 pub struct ReservedSlot<'a>(mpsc::Permit<'a, PeerEvent>);
 
@@ -125,28 +125,28 @@ impl PeerHandle {
         (handle, peers)
     }
 
-    /// Where the actor says which peers the node knows.
+    /// Returns the channel on which the actor publishes the node's peers.
     pub(super) fn known(&self) -> KnownPeers {
         self.known.clone()
     }
 
-    /// Where the actor says whether the node leads.
+    /// Returns the channel on which the actor publishes whether this node is the leader.
     pub const fn leads(&self) -> &watch::Sender<bool> {
         &self.leads
     }
 
-    /// Where the actor says whether a request or a watch is open at this node.
+    /// Returns the flag that the actor sets while this node has an open request or watch.
     pub const fn has_clients(&self) -> &Arc<AtomicBool> {
         &self.has_clients
     }
 
-    /// From now on, the node knows these.
+    /// Sets the known peers, in place of the actor.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_members(&self, members: Vec<Member>) {
         self.known.send_replace(Some(members.into()));
     }
 
-    /// The other members that the node knows.
+    /// Returns the other known members. Waits until the actor has published them.
     pub async fn members(&self) -> Arc<[Member]> {
         let mut known = self.known.subscribe();
         known
@@ -161,7 +161,7 @@ impl PeerHandle {
         self.identity
     }
 
-    /// The envelope of a message from this node.
+    /// Returns the envelope for a message from this node to `to`.
     pub fn envelope_to(&self, to: NodeId) -> Envelope {
         Envelope::between(self.identity, self.incarnation, to)
     }
@@ -169,7 +169,7 @@ impl PeerHandle {
     /// Reports a new stream of appends. `responses` must have capacity for all requests that may be open on it.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn stream_opened(
         &self,
         responses: &mpsc::Sender<PeerResult>,
@@ -178,7 +178,7 @@ impl PeerHandle {
         self.open(PeerStream { responses: Some(responses.downgrade()), from: None, activity }).await
     }
 
-    /// Reports a new stream of pulses.
+    /// Reports a new stream of liveness heartbeats.
     pub async fn liveness_stream_opened(
         &self,
         from: NodeId,
@@ -193,10 +193,10 @@ impl PeerHandle {
         Ok(reply_to)
     }
 
-    /// Reports the end of a stream of appends or pulses, in order or not.
+    /// Reports the end of an `AppendEntries` or liveness stream. `in_order` means that it was closed gracefully.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn stream_ended(&self, reply_to: ReplyTo, in_order: bool) -> Result<(), ActorGone> {
         self.send(PeerEvent::StreamEnded { reply_to, in_order }).await
     }
@@ -204,7 +204,7 @@ impl PeerHandle {
     /// Passes on a peer's request from an open stream.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn append(
         &self,
         envelope: Envelope,
@@ -212,16 +212,16 @@ impl PeerHandle {
         request: PeerRequest,
     ) -> Result<(), ActorGone> {
         let kibibytes = request.size_bytes().div_ceil(KIB).clamp(1, PEER_LANE_BYTES / KIB);
-        let kibibytes = u32::try_from(kibibytes).expect("the lane's bytes are few");
+        let kibibytes = u32::try_from(kibibytes).expect("the lane's size in KiB fits in a u32");
         let weight =
             Arc::clone(&self.kibibytes).acquire_many_owned(kibibytes).await.map_err(|_| ActorGone)?;
         self.send(PeerEvent::Append { envelope, reply_to, request, weight }).await
     }
 
-    /// Passes on a peer's single call, such as a vote request, and waits for the response.
+    /// Passes a peer's unary call, such as a vote request, to the node and waits for the response.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn call(&self, envelope: Envelope, request: PeerRequest) -> Result<PeerResult, ActorGone> {
         let slot = Arc::clone(&self.calls).acquire_owned().await.map_err(|_| ActorGone)?;
         let (respond, response) = oneshot::channel();
@@ -231,11 +231,11 @@ impl PeerHandle {
         response.await.map_err(|_| ActorGone)
     }
 
-    /// Passes on how a peer introduced itself to which this node has a link now, and what it has heard of this node's disk.
-    /// [`Event::LinkLost`] must follow.
+    /// Reports an established outbound link, with the peer's handshake and its watermark for this node's disk.
+    /// [`Event::LinkLost`] must follow when the link ends.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn handshake(
         &self,
         from: NodeId,
@@ -247,11 +247,11 @@ impl PeerHandle {
         self.report(Event::Linked { to: from, process }).await
     }
 
-    /// Like [`Self::handshake`], for a node that expects a response: what this node has heard of its disk, or why it is
-    /// refused.
+    /// Submits an inbound handshake. Returns this node's watermark for the peer's disk, or the reason for refusing the
+    /// peer.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn accept_handshake(
         &self,
         from: NodeId,
@@ -263,10 +263,11 @@ impl PeerHandle {
         response.await.map_err(|_| ActorGone)
     }
 
-    /// What a node has to hear if it was removed. `added_index`: the entry that added it; `None`: as it has said before.
+    /// Returns the refusal to send to `node` if it was removed. `added_index` is the entry that added it; `None` uses
+    /// the index from its earlier handshake.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn check_removed(
         &self,
         node: NodeId,
@@ -280,7 +281,7 @@ impl PeerHandle {
     /// Passes an event on to the node.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn report(&self, event: Event) -> Result<(), ActorGone> {
         self.send(PeerEvent::Event(event)).await
     }
@@ -288,15 +289,15 @@ impl PeerHandle {
     /// Reports a peer's message that was refused before it reached the node, so that the node counts it.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn refused(&self) -> Result<(), ActorGone> {
         self.report(Event::Refused).await
     }
 
-    /// Waits for a place in the lane, so that a report can be sent later without waiting.
+    /// Reserves a slot in the lane, so that a report can be sent later without waiting.
     ///
     /// # Errors
-    /// [`ActorGone`]
+    /// [`ActorGone`] if the actor has stopped.
     pub async fn reserve(&self) -> Result<ReservedSlot<'_>, ActorGone> {
         self.lane.reserve().await.map(ReservedSlot).map_err(|_| ActorGone)
     }

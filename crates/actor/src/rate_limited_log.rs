@@ -1,4 +1,4 @@
-//! Events that may come in floods: all are counted, and some are logged. And lines that would say the same again and again.
+//! Log rate limiting: counts frequent events while logging only some, and suppresses repeated lines.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// One line in this time, however many events there are.
+/// The minimum interval between two log lines for the same kind of event.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A kind of event. See the [module](self).
+/// Counts one kind of event and rate-limits its log lines. See the [module](self).
 #[derive(Debug, Default)]
 pub struct RateLimitedLog(Mutex<Events>);
 
@@ -21,7 +21,7 @@ struct Events {
 }
 
 impl RateLimitedLog {
-    /// Counts an event. Calls `log` if it is time for another line, with how many others there were since the last one.
+    /// Counts an event. If the rate limit allows, calls `log` with the number of events suppressed since the last line.
     pub fn record(&self, log: impl FnOnce(u64)) {
         let mut events = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         events.total += 1;
@@ -31,24 +31,24 @@ impl RateLimitedLog {
         }
     }
 
-    /// How many there were.
+    /// Returns the total number of events, logged or not.
     pub fn total(&self) -> u64 {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).total
     }
 }
 
-/// The same line is news again after this time.
+/// An identical line may be logged again after this interval.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// More lines than this are not told apart: whoever sends ever new ones gets one in [`MIN_INTERVAL`].
+/// The maximum number of distinct lines tracked. Beyond it, one new line is allowed per [`MIN_INTERVAL`].
 const MAX_LINES: usize = 64;
 
-/// What was logged lately, by its text.
+/// Recently logged lines, for suppressing duplicates.
 #[derive(Debug, Default)]
 pub struct RecentLines(Mutex<BTreeMap<String, Instant>>);
 
 impl RecentLines {
-    /// Whether nobody has said this lately.
+    /// Whether to log `line`: false if it was logged recently, or during a flood of distinct lines.
     pub fn should_log(&self, line: String) -> bool {
         self.should_log_at(line, Instant::now())
     }
@@ -95,6 +95,6 @@ mod tests {
         let flood = (0..1000).filter(|line| logged(&line.to_string(), later)).count();
         assert!(flood < MAX_LINES, "{flood}");
         let next = (1000..2000).filter(|line| logged(&line.to_string(), later + MIN_INTERVAL)).count();
-        assert_eq!(next, 1, "whoever sends ever new lines gets one in a second");
+        assert_eq!(next, 1, "a flood of distinct lines is limited to one per second");
     }
 }

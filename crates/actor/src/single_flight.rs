@@ -1,4 +1,4 @@
-//! An answer that many wait for, and for which only one asks.
+//! Request coalescing: concurrent callers share the result of one query.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::tasks::{done, spawn};
 
-/// The last answer, and when it was asked for.
+/// Caches the latest result of a query, and the time at which that query started.
 #[derive(Clone, Debug)]
 pub struct SingleFlight<T>(Arc<Mutex<Option<(Instant, T)>>>);
 
@@ -18,10 +18,11 @@ impl<T> Default for SingleFlight<T> {
 }
 
 impl<T: Clone + Send + 'static> SingleFlight<T> {
-    /// An answer that was asked for at `since` or later. If there is none, and nobody asks just now, this one asks.
+    /// Returns the result of a query started at or after `since`. Runs `ask` if there is no such result and none is in
+    /// flight.
     ///
-    /// All that is in a task of its own: whoever waits may give up, or never go on because a client takes no more of a stream,
-    /// and others must not wait for that.
+    /// The query runs in its own task, so that a caller that is cancelled, or stalled by a client that stops reading a
+    /// stream, does not block other callers.
     pub async fn since(&self, since: Instant, ask: impl Future<Output = T> + Send + 'static) -> T {
         let last = Arc::clone(&self.0);
         let (sender, answer) = oneshot::channel();
@@ -31,11 +32,11 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
                 Some(known) => last.insert(known),
                 None => last.insert((Instant::now(), ask.await)),
             };
-            // Whoever asked may have given up.
+            // Ignore the error: the caller may have been cancelled.
             drop(sender.send(answer.clone()));
         }))
         .await;
-        answer.await.expect("a panic there has ended the caller")
+        answer.await.expect("the task sends a result unless it panics, which propagates")
     }
 }
 

@@ -17,14 +17,14 @@ use tracing::warn;
 use super::timeline::Batch;
 use crate::metrics::Metrics;
 
-/// What a request asks for.
+/// A request's method, classified by the stages that it goes through.
 #[derive(Debug)]
 enum Method {
     /// A write from a client of this node.
     Write(&'static str),
     /// A write from a follower. It is decoded only if it is logged.
     ForwardedWrite(Bytes),
-    /// Another request that needs the leader and a quorum.
+    /// A request other than a write that needs the leader and a quorum.
     Quorum(&'static str),
     /// A request that this node serves alone.
     Local(&'static str),
@@ -80,11 +80,12 @@ pub(super) fn method_name(request: &ClientRequest) -> &'static str {
     Method::new(request).name()
 }
 
-/// Writes one line. `stage`: the slowest stage, its duration and its members. `others`: the number of suppressed lines.
+/// Logs a slow request. `stage` is the slowest stage, its duration and the members it waited for. `others` is the
+/// number of suppressed lines.
 pub(super) fn log(method: &str, total: Duration, stage: (&str, Duration, Option<String>), others: u64) {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (stage, took, member) = stage;
-    warn!(method, total_ms = ms(total), stage, stage_ms = ms(took), member, others, "a request took long");
+    warn!(method, total_ms = ms(total), stage, stage_ms = ms(took), member, others, "slow request");
 }
 
 impl Timing {
@@ -146,7 +147,7 @@ impl SlowRequests {
         }
     }
 
-    /// Logs a request that is answered `now`, if it was slow. `batch`: the batch that has committed it, on a leader.
+    /// Logs a request that completes `now`, if it was slow. On a leader, `batch` is the batch that committed it.
     pub(super) fn finish(&self, timing: &Timing, batch: Option<&Batch>, node: &Node, now: Instant) {
         let total = now.saturating_duration_since(timing.sent_at);
         self.metrics.if_slow(total, timing.method.is_write(), |others| {

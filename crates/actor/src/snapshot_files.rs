@@ -1,7 +1,7 @@
-//! The database files of this node. Slow work on them runs here, on threads that serve nothing else.
+//! This node's snapshot files. Slow snapshot I/O runs here, on dedicated threads.
 //!
 //! The node decides what to do (`crates/node/src/snapshots.rs`), and `crates/storage/src/snapshot` implements the
-//! steps. This module drives them. It paces its writes, so that the log's flushes do not wait for them.
+//! steps. This module drives them. It throttles snapshot writes, so that they do not delay log flushes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,31 +20,30 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-/// A file is read back this many times faster than it is written, because reading syncs nothing that a flush of the log
-/// would wait for.
+/// A snapshot is read back this many times faster than it is written, because reads do not delay log flushes.
 const READ_BACK_SPEEDUP: u64 = 3;
-/// The most threads that read a file, so that the other cores keep serving.
+/// The maximum number of threads that load a snapshot, so that the other cores keep serving.
 const MAX_LOAD_THREADS: usize = 4;
 
-/// The database files in a data directory. Clones refer to the same files.
+/// The snapshots in a data directory. Clones refer to the same files.
 #[derive(Clone, Debug)]
 pub struct SnapshotFiles {
     dir: Arc<Path>,
     cluster: ClusterId,
-    /// Once all clones of this are dropped, a file that is being written is given up.
+    /// Dropping the last clone aborts any snapshot write in progress.
     alive: Arc<()>,
 }
 
 impl SnapshotFiles {
-    /// The files of this cluster in this directory, which is locked for this process.
+    /// Creates a handle to the snapshots of `cluster` in `dir`, which this process must have locked.
     pub fn new(dir: &Path, cluster: ClusterId) -> Self {
         Self { dir: dir.into(), cluster, alive: Arc::new(()) }
     }
 
-    /// Loads the state from the newest file that passes all checks. Removes the leftovers of interrupted work.
+    /// Loads the state from the newest valid snapshot. Removes temporary files left by interrupted work.
     ///
     /// # Errors
-    /// If the directory cannot be read, or a newer version of the program wrote a file.
+    /// Fails if the directory is unreadable, or a snapshot was written by a newer version of Lograft.
     pub fn open(&self, members: &[Member]) -> Result<StartState, SnapshotError> {
         snapshot::remove_leftovers(&HostOs, &self.dir)?;
         let begun = Instant::now();
@@ -53,23 +52,23 @@ impl SnapshotFiles {
         })?;
         let Newest { found, refused } = newest;
         for error in refused {
-            // A start must not ignore the file of a newer version by taking an older one.
+            // Startup must not fall back to an older snapshot when a newer version wrote this one.
             if matches!(error, SnapshotError::Newer { .. }) {
                 return Err(error);
             }
-            warn!(%error, "a database file cannot be used: taking the one before it, and the log from there on");
+            warn!(%error, "skipping an unusable snapshot; recovering from the previous snapshot and the log");
         }
         let Some((file, store)) = found else { return Ok(StartState::empty(members)) };
         let header = file.header();
         let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-        info!(index = header.last.index.get(), keys = header.keys, ms, "loaded the database file");
+        info!(index = header.last.index.get(), keys = header.keys, ms, "loaded snapshot");
         let mut files = vec![SnapshotInfo::from(&file)];
         files.extend(self.older_than(header.last.index)?);
         files.truncate(RETAINED_SNAPSHOTS);
         Ok(StartState { store, membership: header.configuration.clone(), files })
     }
 
-    /// The files before this index whose frame is whole, newest first.
+    /// Lists the snapshots before `index` whose framing is intact, newest first.
     fn older_than(&self, index: LogIndex) -> Result<Vec<SnapshotInfo>, SnapshotError> {
         let indexes = snapshot::list(&HostOs, &self.dir)?.into_iter().filter(|older| *older < index);
         let opened = indexes.filter_map(|older| self.file(older).ok());
@@ -80,23 +79,23 @@ impl SnapshotFiles {
         snapshot::open_at(&HostOs, &self.dir, index, self.cluster)
     }
 
-    /// Opens the file with this id. It can be read even after it was removed.
+    /// Opens the snapshot with this id. The handle stays readable even if the file is deleted.
     ///
     /// # Errors
-    /// If it is gone, cannot be read, or is another one.
+    /// Fails if the snapshot was deleted, is unreadable, or has a different id.
     pub fn open_file(&self, id: SnapshotId) -> Result<SnapshotFile<HostOs>, SnapshotError> {
         let file = self.file(id.index)?;
-        if file.id() == id { Ok(file) } else { Err(file.corrupt("it is another file than the one wanted")) }
+        if file.id() == id { Ok(file) } else { Err(file.corrupt("the snapshot has an unexpected checksum")) }
     }
 
-    /// Reads the whole file with this id, which a peer or a client could not use. Returns what is wrong with it, if this
-    /// node's disk is to blame. Takes a while.
+    /// Verifies a snapshot that a peer or client could not use. Returns the error if the local copy is corrupt. Blocks
+    /// while it reads the whole file.
     pub fn find_corruption(&self, id: SnapshotId) -> Option<SnapshotError> {
         let verified = self.open_file(id).and_then(|file| lograft_node::verify(&file, 1));
         verified.err().filter(SnapshotError::is_permanent)
     }
 
-    /// Writes a file on a thread of its own, which begins at once.
+    /// Writes a snapshot on a dedicated thread, which starts immediately.
     pub fn write(&self, order: SnapshotOrder) -> impl Future<Output = Result<SnapshotInfo, String>> + use<> {
         let dir = Arc::clone(&self.dir);
         let alive = Arc::downgrade(&self.alive);
@@ -104,27 +103,26 @@ impl SnapshotFiles {
         let (done, written) = oneshot::channel();
         threads::spawn_in_background("lograft-snapshot", move || {
             let written = write(&dir, order, is_wanted).map_err(|error| error.to_string());
-            // The actor may be gone.
+            // Ignore the error: the actor may have stopped.
             drop(done.send(written));
         });
-        async { written.await.unwrap_or_else(|_| Err("its thread panicked".to_owned())) }
+        async { written.await.unwrap_or_else(|_| Err("the snapshot thread panicked".to_owned())) }
     }
 
-    /// Loads the map of a file. Takes a while.
+    /// Loads the store from a snapshot. Blocks while it reads the whole file.
     ///
     /// # Errors
-    /// What is wrong with the file.
+    /// Returns a description of the error if the snapshot is missing, unreadable or corrupt.
     pub fn load(&self, id: SnapshotId) -> Result<Store, String> {
         let loaded = self.open_file(id).and_then(|file| lograft_node::load(&file, load_threads()));
         loaded.map_err(|error| error.to_string())
     }
 
-    /// Removes all files except those of these indexes and newer ones. A newer file may have come from a peer, or from
-    /// the thread that writes files, after the node decided which to keep. A later call removes what cannot be removed
-    /// now.
+    /// Deletes all snapshots except those at `indexes` and newer ones. A newer snapshot may have been received or
+    /// written after the node chose which to keep. A later call retries failed deletions.
     pub fn keep(&self, indexes: &[LogIndex]) {
         if let Err(error) = snapshot::prune(&HostOs, &self.dir, indexes) {
-            warn!(%error, "cannot remove an old database file");
+            warn!(%error, "cannot remove an old snapshot");
         }
     }
 
@@ -133,23 +131,23 @@ impl SnapshotFiles {
         HostOs.free_bytes(&self.dir).ok()
     }
 
-    /// The bytes of a file that is being written.
+    /// Returns the current size of the snapshot being written.
     pub(crate) fn unfinished_bytes(&self) -> u64 {
         snapshot::unfinished_bytes(&HostOs, &self.dir)
     }
 
-    /// The directory that they are in.
+    /// Returns the directory that holds the snapshots.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The cluster that they belong to.
+    /// Returns the cluster that the snapshots belong to.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 }
 
-/// How many threads read a file.
+/// Returns the number of threads to use for loading a snapshot.
 pub fn load_threads() -> usize {
     if lograft_os::host::is_simulated() {
         return 1;
@@ -177,8 +175,8 @@ fn write(
     Ok(SnapshotInfo::from(&file))
 }
 
-/// Writes a whole file. Calls `stepped` after each step with the number of bytes it took; an error from `stepped` ends
-/// the work.
+/// Runs a snapshot writer to completion. Calls `stepped` after each step with the number of bytes processed; an error
+/// from `stepped` aborts the write.
 pub fn drive(
     mut writer: SnapshotWriter<HostOs>,
     mut stepped: impl FnMut(&SnapshotWriter<HostOs>, u64) -> Result<(), SnapshotError>,
@@ -194,12 +192,12 @@ pub fn drive(
             Err(error) => break error,
         }
     };
-    // The first error is the one to report. The next start or restore removes what is left.
+    // Report the original error, not a cleanup failure. The next startup or restore removes any leftovers.
     let _ = writer.abort();
     Err(error)
 }
 
-/// Limits the rate of work.
+/// A throttle that limits I/O to a number of bytes per second.
 #[derive(Debug)]
 pub struct Pace {
     begun: Instant,
@@ -208,13 +206,13 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Limits the rate to this many bytes per second.
+    /// Creates a throttle for this rate. A rate of 0 is treated as 1.
     pub fn new(bytes_per_second: u64) -> Self {
         Self { begun: Instant::now(), done_bytes: 0, bytes_per_second: bytes_per_second.max(1) }
     }
 
-    /// Counts finished bytes. Returns how long to pause so that the rate is kept; pauses of less than a millisecond are
-    /// saved up.
+    /// Records `bytes` of completed work, and returns how long to pause to keep to the rate. Pauses under a millisecond
+    /// are deferred until they add up.
     pub fn pause_after(&mut self, bytes: u64) -> Duration {
         self.done_bytes += bytes;
         let due = Duration::from_secs_f64(self.done_bytes as f64 / self.bytes_per_second as f64);
@@ -223,10 +221,10 @@ impl Pace {
     }
 }
 
-/// The database files in this directory whose frame is whole, newest first. For inspecting a stopped node.
+/// Lists the snapshots in `dir` whose framing is intact, newest first. Used to inspect a stopped node.
 ///
 /// # Errors
-/// If the directory cannot be read.
+/// Fails if the directory is unreadable.
 pub fn frames_in(dir: &Path, cluster: ClusterId) -> Result<Vec<SnapshotInfo>, SnapshotError> {
     SnapshotFiles::new(dir, cluster).older_than(LogIndex::new(u64::MAX))
 }
@@ -238,7 +236,7 @@ mod tests {
     use super::*;
     use crate::testing::{CLUSTER, snapshot_file};
 
-    /// Replaces a file by one with another line at its end.
+    /// Rewrites a snapshot with `line` appended to its contents.
     fn add_line(dir: &Path, file: &SnapshotFile<HostOs>, line: &'static [u8]) {
         let mut rest = vec![line.to_vec(), file.read_block(0).unwrap().lines];
         let lines: Lines = Box::new(move |out| {
@@ -259,7 +257,11 @@ mod tests {
         assert_eq!(files.open(&[]).unwrap().last(), newest.header().last);
 
         add_line(dir.path(), &newest, b"{\"forgotten\":1}\n");
-        assert_eq!(files.open(&[]).unwrap().last(), older.header().last, "it is not in its place");
+        assert_eq!(
+            files.open(&[]).unwrap().last(),
+            older.header().last,
+            "a misplaced line makes the snapshot corrupt"
+        );
 
         add_line(dir.path(), &newest, b"{\"quota\":7}\n");
         let error = files.open(&[]).unwrap_err();

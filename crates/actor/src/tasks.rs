@@ -1,6 +1,6 @@
-//! Tasks, and work that waits for the disk or takes long, off the threads that serve.
+//! Helpers for spawning tasks, and for running blocking work off the serving threads.
 //!
-//! The runtime is compiled four times for each type of task. So tasks are boxed, and are all of one type.
+//! Tasks are boxed so that they share one type, because tokio's task code is compiled four times for each task type.
 
 use futures_util::FutureExt;
 use lograft_os::host::is_simulated;
@@ -8,7 +8,7 @@ use lograft_os::threads;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle};
 
-/// Runs a task beside the others of this runtime.
+/// Spawns a boxed task on the current runtime.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(task.boxed())
 }
@@ -21,19 +21,20 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     } else {
         done(tokio::task::spawn_blocking(work)).await;
     }
-    result.await.expect("a panic there has ended the caller, or the simulation")
+    result.await.expect("the work sends a result unless it panics, which propagates")
 }
 
-/// Work of one type, whatever it returns, and its result: threads and tasks are compiled once for it, not for each kind.
+/// Erases the type of `work`, and returns it with a receiver for its result. Thread and task code is then compiled only
+/// once.
 pub fn boxed<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> (Box<dyn FnOnce() + Send>, oneshot::Receiver<T>) {
     let (done, result) = oneshot::channel();
-    // The caller may be gone.
+    // Ignore a send error: the caller may have been cancelled.
     (Box::new(move || drop(done.send(work()))), result)
 }
 
-/// What a task has returned. If it panicked, so does the caller.
+/// Waits for a task and returns its result. If the task panicked, so does the caller.
 pub async fn done<T>(task: JoinHandle<T>) -> T {
     match task.await {
         Ok(done) => done,
@@ -41,7 +42,7 @@ pub async fn done<T>(task: JoinHandle<T>) -> T {
     }
 }
 
-/// Panics if the task has panicked. A task that was aborted is no failure.
+/// Propagates a task's panic. Ignores a task that was aborted.
 pub fn raise(ended: Result<(), JoinError>) {
     if let Err(error) = ended
         && error.is_panic()

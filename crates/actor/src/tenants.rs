@@ -1,9 +1,9 @@
-//! What the users of a node share, so that none of them can take it all.
+//! Fair sharing of a node's resources, so that no tenant can exhaust them.
 //!
-//! A tenant is a user or, while rights are not checked, the address of a client. What a tenant has of a [`Pool`] may be at most
-//! three times what is left over for everybody else. So one alone can have three quarters of it, and whoever comes next finds
-//! something. The more tenants there are, the less each may have: they soon have equal parts, and nobody has to count them.
-//! The last one of a few places is for somebody who has none.
+//! A tenant is a user or, while auth is disabled, a client address. A tenant may hold at most three times the unused
+//! part of a [`Pool`]. So a single tenant can take three quarters of the pool, and the next one still finds capacity.
+//! Shares shrink as tenants are added and converge to equal parts, without counting the tenants. The last slot of a
+//! small pool is reserved for a tenant that holds none.
 //!
 //! Source: the dynamic thresholds of Choudhury and Hahne (1998), for the buffers of switches.
 
@@ -17,20 +17,20 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use twox_hash::XxHash3_64;
 
-/// So much of what is left over a tenant may have.
+/// A tenant may hold at most this multiple of a pool's unused capacity.
 const FACTOR: usize = 3;
 
-/// Who shares a node with others.
+/// The unit of fair sharing on a node: a user or a client address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tenant(u64);
 
 impl Tenant {
-    /// A user.
+    /// Returns the tenant of an authenticated user.
     pub fn user(name: &str) -> Self {
         Self(XxHash3_64::oneshot(name.as_bytes()))
     }
 
-    /// Whoever has this address. A machine may choose any address of its IPv6 network.
+    /// Returns the tenant of a client address. An IPv6 /64 is one tenant, since a host can use any address in it.
     pub fn from_address(address: IpAddr) -> Self {
         Self(match network(address) {
             IpAddr::V4(address) => XxHash3_64::oneshot(&address.octets()),
@@ -38,7 +38,7 @@ impl Tenant {
         })
     }
 
-    /// Whom a node has named that forwards a request; 0: it sends the request for itself.
+    /// Returns the tenant of a forwarded request. If `named` is 0, the forwarding node is the tenant.
     pub fn forwarded(named: u64, node: NodeId) -> Self {
         Self(if named == 0 { node.get() } else { named })
     }
@@ -49,13 +49,13 @@ impl Tenant {
         Self(self.0 ^ lane.rotate_right(8))
     }
 
-    /// What another node is told.
+    /// Returns the tenant's id, as sent in forwarded requests.
     pub const fn get(self) -> u64 {
         self.0
     }
 }
 
-/// The address, or the network of 64 bits if it is an IPv6 address.
+/// Returns an IPv4 address unchanged, or the /64 network of an IPv6 address.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
@@ -63,12 +63,12 @@ pub fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Whether a tenant may have `own` of something of this size, if all together then have `total`.
+/// Whether a tenant may hold `own` units of a pool of `size`, when all tenants together would hold `total`.
 pub fn is_fair(size: usize, total: usize, own: usize) -> bool {
     size.checked_sub(total).is_some_and(|left| own == 1 || own <= FACTOR * left)
 }
 
-/// Places, bytes, or whatever else there is only so much of.
+/// A limited resource, such as request slots or bytes, shared fairly among tenants.
 #[derive(Debug)]
 pub struct Pool {
     size: usize,
@@ -79,21 +79,21 @@ pub struct Pool {
 struct Occupancy {
     total: usize,
     by_tenant: BTreeMap<Tenant, usize>,
-    /// Those who wait for a share, in order.
+    /// Each tenant's waiters, in arrival order.
     waiting: BTreeMap<Tenant, VecDeque<Waiter>>,
-    /// How many have waited.
+    /// The number of waiters so far, used to order them.
     arrivals: u64,
 }
 
 #[derive(Debug)]
 struct Waiter {
-    /// Rises with each one.
+    /// The waiter's sequence number, in arrival order.
     arrival: u64,
     amount: usize,
     give: oneshot::Sender<PoolPermit>,
 }
 
-/// A part of a pool, until it is dropped.
+/// An amount reserved from a pool. Dropping the permit releases it.
 #[derive(Debug)]
 pub struct PoolPermit {
     pool: Arc<Pool>,
@@ -102,27 +102,27 @@ pub struct PoolPermit {
 }
 
 impl Pool {
-    /// A pool of which a tenant alone can have this much.
+    /// Creates a pool from which a single tenant can take `for_one` units.
     pub fn new(for_one: usize) -> Arc<Self> {
         Arc::new(Self { size: Self::size(for_one), taken: Mutex::default() })
     }
 
-    /// How much all tenants together can have, if one alone can have this much.
+    /// Returns the total size of a pool from which a single tenant can take `for_one` units.
     pub const fn size(for_one: usize) -> usize {
         for_one + for_one.div_ceil(FACTOR)
     }
 
-    /// How much a tenant has.
+    /// Returns the amount that `tenant` holds.
     pub fn taken_by(&self, tenant: Tenant) -> usize {
         self.taken().by_tenant.get(&tenant).copied().unwrap_or(0)
     }
 
-    /// Takes a share; `None`: the tenant has enough, or nothing is left.
+    /// Acquires a permit without waiting. Returns `None` if the tenant is at its quota or the pool is exhausted.
     pub fn take(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<PoolPermit> {
         self.take_leaving(tenant, amount, 0)
     }
 
-    /// The same, if the tenant could have so much more after that.
+    /// Like [`Self::take`], but succeeds only if the tenant could still acquire `more` afterwards.
     pub fn take_leaving(self: &Arc<Self>, tenant: Tenant, amount: usize, more: usize) -> Option<PoolPermit> {
         let mut taken = self.taken();
         let is_taken =
@@ -131,18 +131,18 @@ impl Pool {
         is_taken.then(|| PoolPermit { pool: Arc::clone(self), tenant, amount })
     }
 
-    /// How much all tenants hold.
+    /// Returns the amount that all tenants hold together.
     pub fn used(&self) -> usize {
         self.taken().total
     }
 
-    /// Takes a share if [`Self::wait`] would not have to wait for it.
+    /// Acquires a permit only if [`Self::wait`] would return it immediately.
     pub fn take_in_turn(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<PoolPermit> {
         let is_taken = self.taken().take_in_turn(self.size, tenant, amount);
         is_taken.then(|| PoolPermit { pool: Arc::clone(self), tenant, amount })
     }
 
-    /// Waits for a share; `None`: there was none by `until`.
+    /// Waits for a permit. Returns `None` if the deadline `until` passes first.
     pub async fn wait(self: &Arc<Self>, tenant: Tenant, amount: usize, until: Instant) -> Option<PoolPermit> {
         let given = {
             let mut taken = self.taken();
@@ -155,13 +155,13 @@ impl Pool {
             taken.waiting.entry(tenant).or_default().push_back(waiter);
             given
         };
-        // Others may have waited for this one, until it gives up.
+        // If this waiter times out or is cancelled, serve the waiters queued behind it.
         let _next = HandOut(self);
         timeout_at(until, given).await.ok()?.ok()
     }
 
-    /// Gives what is left to those who wait: one share to each tenant in turn, first to those who have nothing. As long as one
-    /// of these needs more than is left, nobody else gets more.
+    /// Grants free capacity to waiters round-robin, starting with tenants that hold nothing. While one of those needs
+    /// more than is free, no other tenant is served.
     fn hand_out(self: &Arc<Self>) {
         let mut given = Vec::new();
         let mut taken = self.taken();
@@ -189,7 +189,7 @@ impl Pool {
         }
         drop(taken);
         for (give, permit) in given {
-            // If nobody waits for it any more, it comes back.
+            // If the waiter was cancelled, dropping the permit returns it to the pool.
             drop(give.send(permit));
         }
     }
@@ -200,38 +200,38 @@ impl Pool {
 }
 
 impl PoolPermit {
-    /// How much it is.
+    /// Returns the amount that this permit holds.
     pub const fn amount(&self) -> usize {
         self.amount
     }
 
-    /// Takes this much of it, or all of it if it is less.
+    /// Moves `amount` into a new permit, or everything if this permit holds less.
     pub fn split(&mut self, amount: usize) -> Self {
         let amount = amount.min(self.amount);
         self.amount -= amount;
         Self { pool: Arc::clone(&self.pool), tenant: self.tenant, amount }
     }
 
-    /// Adds another share of the same tenant.
+    /// Merges another permit of the same pool and tenant into this one.
     pub fn merge(&mut self, mut more: Self) {
         debug_assert!(Arc::ptr_eq(&self.pool, &more.pool) && self.tenant == more.tenant);
         self.amount += std::mem::take(&mut more.amount);
     }
 
-    /// Whose it is.
+    /// Returns the tenant that holds this permit.
     pub const fn tenant(&self) -> Tenant {
         self.tenant
     }
 }
 
 impl Occupancy {
-    /// Whether a tenant may take this much of a pool of this size.
+    /// Whether `tenant` may take `amount` from a pool of `size`.
     fn has_capacity(&self, size: usize, tenant: Tenant, amount: usize) -> bool {
         let own = self.by_tenant.get(&tenant).map_or(amount, |own| own + amount);
         is_fair(size, self.total + amount, own)
     }
 
-    /// Takes this much, unless the tenant has enough or nothing is left.
+    /// Takes `amount`, unless the tenant is at its quota or the pool is exhausted.
     fn take(&mut self, size: usize, tenant: Tenant, amount: usize) -> bool {
         let is_there = self.has_capacity(size, tenant, amount);
         if is_there {
@@ -241,25 +241,25 @@ impl Occupancy {
         is_there
     }
 
-    /// Takes this much, unless that would overtake a waiter of the same tenant, or of one that holds nothing yet.
+    /// Takes `amount`, unless that would overtake a waiter of the same tenant or of a tenant that holds nothing.
     fn take_in_turn(&mut self, size: usize, tenant: Tenant, amount: usize) -> bool {
         !self.waiting.contains_key(&tenant)
             && !self.has_new_tenant_waiting()
             && self.take(size, tenant, amount)
     }
 
-    /// Whether a tenant has nothing yet.
+    /// Whether the tenant holds no permits.
     fn is_new(&self, tenant: Tenant) -> bool {
         !self.by_tenant.contains_key(&tenant)
     }
 
-    /// Whether one waits who has nothing yet.
+    /// Whether a tenant that holds no permits is waiting.
     fn has_new_tenant_waiting(&self) -> bool {
         let waits = |queue: &VecDeque<Waiter>| queue.iter().any(|waiter| !waiter.give.is_closed());
         self.waiting.iter().any(|(tenant, queue)| self.is_new(*tenant) && waits(queue))
     }
 
-    /// The first of a tenant's requests that still waits. Forgets those before it, which have given up.
+    /// Returns a tenant's first live waiter, discarding cancelled waiters before it.
     fn first_waiter(&mut self, tenant: Tenant) -> Option<&Waiter> {
         let queue = self.waiting.get_mut(&tenant)?;
         while queue.front().is_some_and(|waiter| waiter.give.is_closed()) {
@@ -272,8 +272,8 @@ impl Occupancy {
     }
 
     fn pop_waiter(&mut self, tenant: Tenant) -> Waiter {
-        let queue = self.waiting.get_mut(&tenant).expect("it has a first one");
-        let first = queue.pop_front().expect("it has a first one");
+        let queue = self.waiting.get_mut(&tenant).expect("the tenant has a waiter");
+        let first = queue.pop_front().expect("the tenant has a waiter");
         if queue.is_empty() {
             self.waiting.remove(&tenant);
         }
@@ -281,7 +281,7 @@ impl Occupancy {
     }
 }
 
-/// Lets others have what is left when this is dropped.
+/// A guard that grants free capacity to the pool's waiters when dropped.
 struct HandOut<'p>(&'p Arc<Pool>);
 
 impl Drop for HandOut<'_> {
@@ -356,16 +356,19 @@ mod tests {
             assert!(tenant == other || wait.as_mut().now_or_never().is_none());
             waits.push_back(wait);
         }
-        drop(waits.pop_back().unwrap().await.expect("there is room for another tenant"));
+        drop(waits.pop_back().unwrap().await.expect("the pool has capacity for another tenant"));
         for _ in 0..2 {
             held.pop();
-            let next = waits.pop_front().unwrap().await.expect("it is the first");
-            assert!(waits.front_mut().unwrap().as_mut().now_or_never().is_none(), "nobody overtakes");
+            let next = waits.pop_front().unwrap().await.expect("the oldest waiter is served");
+            assert!(
+                waits.front_mut().unwrap().as_mut().now_or_never().is_none(),
+                "no waiter overtakes another"
+            );
             held.push(next);
         }
         drop(waits);
         drop(held);
-        assert_eq!(fill(&pool, other).len(), 9, "who gives up takes nothing");
+        assert_eq!(fill(&pool, other).len(), 9, "a cancelled waiter holds nothing");
     }
 
     #[tokio::test]
@@ -380,8 +383,8 @@ mod tests {
         assert!(new_tenant.as_mut().now_or_never().is_none());
         let mut waiting: VecDeque<_> = VecDeque::new();
         for returned in 0.. {
-            assert!(returned < 100, "each of the others goes on as before");
-            let permit = held.pop_front().expect("they hold a lot");
+            assert!(returned < 100, "the busy tenants starve the new one");
+            let permit = held.pop_front().expect("the busy tenants hold permits");
             waiting.push_back(Box::pin(pool.wait(permit.tenant(), 5, until)));
             assert!(waiting.back_mut().unwrap().as_mut().now_or_never().is_none());
             drop(permit);
@@ -406,7 +409,7 @@ mod tests {
                     break;
                 }
             }
-            let (index, permit) = ready.expect("somebody is served");
+            let (index, permit) = ready.expect("a waiter is served");
             let (at, _) = waits.remove(index).unwrap();
             served[at] += 1;
             drop(permit);

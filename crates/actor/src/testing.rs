@@ -1,4 +1,4 @@
-//! For tests of the layers above the actor: a node that responds by script.
+//! A scripted fake node, for testing the layers above the actor.
 
 use std::sync::{Arc, Mutex};
 
@@ -24,7 +24,7 @@ pub const NODE: NodeId = NodeId::new(0xab);
 /// The cluster of the scripted node.
 pub const CLUSTER: ClusterId = ClusterId::new(0xc1);
 
-/// The requests to the node, and how it behaves.
+/// Controls the scripted node's behavior and records its requests.
 #[derive(Clone)]
 pub struct Script {
     seen: Arc<Mutex<Vec<(ClientRequest, u64)>>>,
@@ -52,22 +52,22 @@ impl Script {
         self.state.lock().unwrap().error = Some(error);
     }
 
-    /// From now on writes that may have been sent before are too old to know whether they were applied.
+    /// Makes retried writes fail as too old to deduplicate.
     pub fn expire_request_ids(&self) {
         self.state.lock().unwrap().forgets_ids = true;
     }
 
-    /// From now on requests are served again.
+    /// Stops failing requests, undoing [`Self::fail_with`].
     pub fn recover(&self) {
         self.state.lock().unwrap().error = None;
     }
 
-    /// From now on requests wait.
+    /// Holds all further requests until [`Self::release`].
     pub fn hold(&self) {
         self.state.lock().unwrap().mute = true;
     }
 
-    /// From now on writes wait, and reads are served.
+    /// Holds all further writes until [`Self::release`]. Reads are still served.
     pub fn hold_writes(&self) {
         self.state.lock().unwrap().holds_writes = true;
     }
@@ -81,32 +81,32 @@ impl Script {
         }
     }
 
-    /// From now on no watch hears of a change, as if the node hung.
+    /// Stops publishing changes to watches, as if the node hung.
     pub fn mute_watches(&self) {
         self.state.lock().unwrap().mutes_watches = true;
     }
 
-    /// From now on the status shows no leader, or shows one again.
+    /// Sets whether the status reports that there is no leader.
     pub fn lose_leader(&self, lost: bool) {
         self.state.lock().unwrap().leaderless = lost;
     }
 
-    /// Every watch ends, as when a node stops.
+    /// Terminates all watches, as on shutdown.
     pub fn close_feed(&self) {
         self.state.lock().unwrap().feed.close();
     }
 
-    /// From now on this is the node's database file.
+    /// Sets the node's current snapshot.
     pub fn has_file(&self, file: SnapshotInfo) {
         self.state.lock().unwrap().file = Some(file);
     }
 
-    /// Once its database file is reported as damaged, the node has this one.
+    /// Sets the snapshot that replaces the current one once that is reported as corrupt.
     pub fn repairs_with(&self, file: SnapshotInfo) {
         self.state.lock().unwrap().next_file = Some(file);
     }
 
-    /// From now on no database file can be written, and this is what it would hold.
+    /// Makes snapshot writes fail. Exports then return `store`.
     pub fn cannot_write(&self, store: Store) {
         self.state.lock().unwrap().unwritten = Some(Box::new((file::snapshot_header(&store), store)));
     }
@@ -251,7 +251,7 @@ fn header(revision: Revision) -> Header {
     Header { cluster: CLUSTER, node: NODE, term: Term::new(3), revision }
 }
 
-/// The members as the scripted node knows them, whatever it was asked to change: n1 and n2, and n3, which is new.
+/// The scripted node's fixed membership: voters n1 and n2, and the new learner n3.
 fn membership() -> Membership {
     let member = |number: u64| Member {
         id: NodeId::new(NODE.get() + number - 1),
@@ -268,7 +268,7 @@ fn membership() -> Membership {
     membership
 }
 
-/// The handle to a node, and what it receives.
+/// Creates a node handle, and the mailbox that receives its requests.
 pub fn handle(limits: Limits) -> (NodeHandle, mpsc::Receiver<ClientMessage>) {
     NodeHandle::new(limits, Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE), &limits)), Arc::default())
 }

@@ -128,7 +128,7 @@ async fn ticks_advance_under_continuous_peer_traffic() {
     settle().await;
     let begun = Instant::now();
     while !asked.is_finished() {
-        // The lane is not empty at any turn.
+        // Keep the peer lane non-empty in every turn.
         peers.refused().await.unwrap();
         assert_eq!(actor.next_turn(&mut clock).await, None);
         tokio::task::yield_now().await;
@@ -141,7 +141,7 @@ async fn ticks_advance_under_continuous_peer_traffic() {
 async fn pitfall_76_after_a_pause_peer_messages_are_processed_before_ticks() {
     let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(actor.tick);
-    // The timers of a thread that is busy do not run.
+    // Block the thread, so that its timers cannot fire.
     std::thread::sleep(50 * actor.tick);
     for _ in 0..3 {
         peers.refused().await.unwrap();
@@ -194,17 +194,17 @@ async fn only_the_end_of_the_newest_stream_from_a_peer_is_reported() {
     peers.liveness_stream_opened(PEER, Activity::default()).await.unwrap();
     let liveness = peers.liveness_stream_opened(PEER, Activity::default()).await.unwrap();
     peers.stream_ended(liveness, false).await.unwrap();
-    assert_eq!(lost(&mut actor), [], "pulses neither count nor replace a stream of appends");
+    assert_eq!(lost(&mut actor), [], "liveness streams neither count as nor replace a stream of appends");
     peers.stream_ended(older, false).await.unwrap();
     assert_eq!(lost(&mut actor), [], "the peer has opened another stream since");
     peers.stream_ended(newer, false).await.unwrap();
     assert_eq!(lost(&mut actor), [PEER], "another peer's stream is no replacement");
     peers.stream_ended(newer, false).await.unwrap();
-    assert_eq!(lost(&mut actor), [], "it has ended already");
+    assert_eq!(lost(&mut actor), [], "the stream has already ended");
     peers.stream_ended(others, true).await.unwrap();
-    assert_eq!(lost(&mut actor), [], "it was closed in order");
+    assert_eq!(lost(&mut actor), [], "the stream was closed gracefully");
 
-    // The newer one ends first: the peer may be dead, even if the older one is still open.
+    // The newer stream ends first: the peer may be dead, even if the older stream is still open.
     let (older, _older) = stream(&peers, PEER).await;
     let (newer, _newer) = stream(&peers, PEER).await;
     peers.stream_ended(newer, false).await.unwrap();
@@ -275,7 +275,7 @@ async fn a_node_has_clients_while_a_watch_or_a_request_is_open() {
     assert!(has_clients().await);
     drop(watch);
     assert!(!has_clients().await);
-    // Without a leader, it waits.
+    // Without a leader, the write waits.
     assert!(handle.request(set("k"), RequestOptions::default()).now_or_never().is_none());
     assert!(has_clients().await);
 }
@@ -284,7 +284,7 @@ async fn a_node_has_clients_while_a_watch_or_a_request_is_open() {
 async fn a_forward_that_no_outbox_accepts_is_retried_and_then_fails() {
     let Bench { mut actor, handle, peers, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(actor.tick);
-    // The peer leads, but there is no link to it.
+    // The peer is the leader, but there is no link to it.
     let (_, _answers) = stream(&peers, PEER).await;
     let asked = tokio::spawn(async move {
         handle.request(set("k"), RequestOptions::with_timeout(Duration::from_millis(50))).await
@@ -297,8 +297,8 @@ async fn a_forward_that_no_outbox_accepts_is_retried_and_then_fails() {
         assert!(begun.elapsed() < TIMEOUT, "the request timed out long ago");
     }
     let result = asked.await.unwrap();
-    assert!(matches!(result, Err(RequestError::NoLeader { .. })), "it certainly never left: {result:?}");
-    assert!(actor.node.unfinished().is_none(), "nothing of it is left");
+    assert!(matches!(result, Err(RequestError::NoLeader { .. })), "the request was never sent: {result:?}");
+    assert!(actor.node.unfinished().is_none(), "no request state remains");
 }
 
 #[tokio::test]
@@ -471,7 +471,7 @@ async fn votes_that_wait_for_the_disk_are_bounded_and_leave_nothing_behind() {
         last_term += 1;
     }
     assert_eq!(actor.calls.len(), 64, "more votes than their bound are open");
-    // Their callers give up, and the disk works again.
+    // The callers cancel their requests, and the disk recovers.
     asking.iter().for_each(tokio::task::JoinHandle::abort);
     settle().await;
     reports.send_replace(LogReport { persisted: WriteSeq::new(64), ..empty_report() });

@@ -1,4 +1,4 @@
-//! When the batches of a leader reached each stage, for the metrics and for requests that took long.
+//! Records when a leader's write batches reach each stage, for metrics and the slow-request log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,23 +10,23 @@ use tokio::time::Instant;
 use crate::metrics::{Metrics, Stage};
 use crate::traces::Trace;
 
-/// More batches are never under way: a turn makes one, and the oldest are applied first.
+/// The maximum number of batches in flight. Each turn creates at most one, and the oldest are applied first.
 const MAX_BATCHES: usize = 4096;
 
-/// The writes of one turn.
+/// The writes that the leader appended in one turn of the actor.
 #[derive(Clone, Debug)]
 pub struct Batch {
     turn: u64,
     last: LogIndex,
     pub(super) left_at: Instant,
-    /// How long it took to get durable on a majority.
+    /// How long the batch took to become durable on a majority.
     pub majority: Duration,
     /// The member whose acknowledgement completed the majority.
     pub(crate) completed_by: Arc<str>,
 }
 
 impl Batch {
-    /// Adds the stages of one of its writes to a trace.
+    /// Adds spans for the stages of one write in this batch to `trace`.
     pub(super) fn add_to(&self, trace: &Trace, sent_at: Instant, answered_at: Instant) {
         let committed_at = self.left_at + self.majority;
         trace.add("before", sent_at, self.left_at, None);
@@ -35,12 +35,12 @@ impl Batch {
     }
 }
 
-/// The batches of a leader. See the [module](self).
+/// The stage timings of a leader's write batches. See the [module](self).
 #[derive(Debug)]
 pub(super) struct Timeline {
     metrics: Arc<Metrics>,
     under_way: VecDeque<Batch>,
-    /// Those that were committed in the present turn.
+    /// The batches committed in the current turn.
     committed: Vec<Batch>,
 }
 
@@ -49,7 +49,7 @@ impl Timeline {
         Self { metrics, under_way: VecDeque::new(), committed: Vec::new() }
     }
 
-    /// A batch leaves for the log and the peers.
+    /// Records that a batch was sent to the log and the peers.
     pub(super) fn record_sent(&mut self, turn: u64, last: LogIndex, left_at: Instant) {
         if self.under_way.len() == MAX_BATCHES {
             self.under_way.pop_front();
@@ -58,8 +58,8 @@ impl Timeline {
         self.under_way.push_back(Batch { turn, last, left_at, majority: Duration::ZERO, completed_by });
     }
 
-    /// In a turn from `began` to `now`, everything up to `commit` was committed, by the response of this member, and
-    /// applied.
+    /// Records that the turn from `began` to `now` committed and applied all entries up to `commit`. `by` is the member
+    /// whose acknowledgement completed the majority.
     pub(super) fn committed(&mut self, commit: LogIndex, by: &str, began: Instant, now: Instant) {
         self.committed.clear();
         while let Some(mut batch) = self.under_way.pop_front_if(|batch| batch.last <= commit) {
@@ -71,12 +71,12 @@ impl Timeline {
         }
     }
 
-    /// The batch of a write that was taken in this turn and is answered now.
+    /// Returns the just-committed batch that contains a write received in `turn`.
     pub(super) fn batch_for_turn(&self, turn: u64) -> Option<&Batch> {
         self.committed.iter().find(|batch| batch.turn >= turn)
     }
 
-    /// This node does not lead.
+    /// Discards all batches. Called when this node is not the leader.
     pub(super) fn clear(&mut self) {
         self.under_way.clear();
         self.committed.clear();

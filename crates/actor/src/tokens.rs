@@ -1,4 +1,4 @@
-//! What the actor keeps of each open request, by the token under which the node knows it.
+//! The actor's table of open requests, indexed by the tokens that it passes to the node.
 
 use slab::Slab;
 
@@ -6,31 +6,30 @@ use crate::handle::{ForwardResponder, Permit, Responder};
 use crate::slow_requests::Timing;
 use crate::traces::Trace;
 
-/// A request of a client of this node.
+/// An open request from a client of this node.
 #[derive(Debug)]
 pub(super) struct OpenRequest {
     pub(super) respond: Responder,
     pub(super) permit: Permit,
-    /// The turn in which the node has taken it.
+    /// The turn in which the node received the request.
     pub(super) turn: u64,
     pub(super) timing: Timing,
     pub(super) trace: Option<Trace>,
 }
 
-/// A request of another node's client.
+/// An open request forwarded by another node.
 #[derive(Debug)]
 pub(super) struct OpenForward {
     pub(super) respond: ForwardResponder,
     pub(super) _permit: Permit,
-    /// The turn in which the node has taken it.
+    /// The turn in which the node received the request.
     pub(super) turn: u64,
     pub(super) timing: Timing,
 }
 
-/// A table that finds a value without a search: the lower half of a token is its place.
+/// A table with constant-time lookup: the lower 32 bits of a token are its slot index.
 ///
-/// Places are used again. The upper half counts the insertions, so a token that comes back twice does not find the value of
-/// another request.
+/// Slots are reused. The upper 32 bits count insertions, so a stale token never matches another request.
 #[derive(Debug)]
 pub(super) struct Tokens<T> {
     slots: Slab<(u64, T)>,
@@ -44,7 +43,7 @@ impl<T> Default for Tokens<T> {
 }
 
 impl<T> Tokens<T> {
-    /// Returns the token of this value.
+    /// Inserts a value and returns its token.
     pub(super) fn insert(&mut self, value: T) -> u64 {
         let slot = u32::try_from(self.slots.vacant_key()).expect("each open request holds a permit");
         self.inserted = self.inserted.wrapping_add(1);

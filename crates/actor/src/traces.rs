@@ -1,8 +1,7 @@
-//! Traces: where the time of a request went, as spans for OpenTelemetry.
+//! Request tracing with OpenTelemetry spans.
 //!
-//! A request is traced if its client says so in the header `traceparent`. Of those that do not say anything, one is traced
-//! now and then: enough to see something, and too few to cost anything. A write that goes to the leader takes its trace
-//! along, so one trace shows both nodes.
+//! A request is traced if its `traceparent` header asks for sampling. Requests without the header are sampled at a low
+//! rate, at negligible cost. A forwarded write carries its trace context to the leader, so one trace covers both nodes.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -18,22 +17,22 @@ use tracing::warn;
 
 use crate::rate_limited_log::RateLimitedLog;
 
-/// The header in which a client names its trace, and whether it is recorded.
+/// The W3C header in which a client passes its trace id and sampling decision.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// How long a node that stops waits for the collector.
+/// How long a node waits at shutdown for the collector to accept the remaining spans.
 const LAST_SPANS: Duration = Duration::from_secs(1);
 
-/// Makes traces, and sends them to a collector in the background. What the collector does not take in time is lost.
+/// Creates traces and exports them in the background. Spans are dropped if the collector is too slow.
 #[derive(Debug)]
 pub struct Traces {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
-    /// Requests whose client has not said whether to trace them.
+    /// Rate-limits the sampling of requests without a `traceparent` header.
     unasked: RateLimitedLog,
 }
 
-/// The part of a trace that this node adds: one span, and those below it.
+/// This node's part of a trace: one span and its children.
 #[derive(Clone)]
 pub struct Trace {
     tracer: SdkTracer,
@@ -47,7 +46,7 @@ impl Traces {
         let resource = Resource::builder().with_service_name("lograft").with_attribute(node).build();
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(exporter)
-            // What to trace is decided here.
+            // Export every span: `begin` makes the sampling decision.
             .with_sampler(Sampler::AlwaysOn)
             .with_resource(resource)
             .build();
@@ -70,23 +69,23 @@ impl Traces {
         Some(Trace { tracer: self.tracer.clone(), context: Context::new().with_span(span) })
     }
 
-    /// Sends what is left. Blocks.
+    /// Flushes the remaining spans and shuts the exporter down. Blocks.
     pub fn end(&self) {
         if let Err(error) = self.provider.shutdown_with_timeout(LAST_SPANS) {
-            warn!(%error, "the collector did not take the last traces");
+            warn!(%error, "cannot flush the remaining traces to the collector");
         }
     }
 }
 
 impl Trace {
-    /// What names this trace to another node.
+    /// Returns the `traceparent` value that propagates this trace to another node.
     pub fn traceparent(&self) -> String {
         let span = self.context.span();
         let context = span.span_context();
         format!("00-{}-{}-01", context.trace_id(), context.span_id())
     }
 
-    /// Adds a span for something that is over. `by`: who has ended it.
+    /// Adds a child span for a finished stage. `by` is the member that completed the stage.
     pub fn add(&self, name: &'static str, from: Instant, until: Instant, by: Option<&str>) {
         use opentelemetry::trace::Span as _;
         let by = by.map(|by| KeyValue::new("completed_by", by.to_owned()));
@@ -94,7 +93,7 @@ impl Trace {
         span.start_with_context(&self.tracer, &self.context).end_with_timestamp(clock(until));
     }
 
-    /// The request was served, or refused with this code.
+    /// Ends the request's span with this status code. Any code but `OK` marks it as an error.
     pub fn end(&self, code: &'static str) {
         let span = self.context.span();
         if code != "OK" {
@@ -115,7 +114,7 @@ fn clock(instant: Instant) -> SystemTime {
     SystemTime::now() - instant.elapsed()
 }
 
-/// A header [`TRACEPARENT`] alone.
+/// An extractor that holds only the [`TRACEPARENT`] header.
 struct Parent<'a>(&'a str);
 
 impl Extractor for Parent<'_> {

@@ -1,4 +1,4 @@
-//! What both front ends do around every handler: admit the request, read its body, and measure the response.
+//! Request handling shared by gRPC and HTTP: admission, reading the body, and metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,30 +17,30 @@ use tokio::time::{Instant, timeout_at};
 use crate::error::code_name;
 use crate::{FrontEnd, Served, Session};
 
-/// What a header takes in a header map beside its name and its value.
+/// The memory overhead of a header map entry, in addition to its name and value.
 const HEADER_OVERHEAD_BYTES: usize = 128;
 
-/// Who may call a method, and where.
+/// Which clients may call a method, and on which listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
-    /// Users, on the client port.
+    /// Authenticated users, on the client port.
     Users,
-    /// Users on the client port, and every client on the metrics listener.
+    /// Authenticated users on the client port, and any client on the metrics listener.
     Observers,
-    /// Every client, on the client port.
+    /// Any client, on the client port only.
     Public,
-    /// Every client, on both.
+    /// Any client, on both the client port and the metrics listener.
     Probes,
 }
 
-/// What a row of a method table says about admission.
+/// The admission parameters of a method.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Admit {
     /// The value of `method` in metrics, and the name of the span.
     pub(crate) label: &'static str,
     pub(crate) audience: Audience,
     pub(crate) is_stream: bool,
-    /// Memory that the method takes beyond its request and the response bytes that it reserves.
+    /// Memory to reserve for the method in addition to its request and response.
     pub(crate) extra_bytes: usize,
 }
 
@@ -57,8 +57,8 @@ impl Session {
         !self.is_observer || matches!(audience, Audience::Observers | Audience::Probes)
     }
 
-    /// Admits a request and passes it to `handler`. `timeout`: how long the client waits. `render` turns an error into a
-    /// response.
+    /// Admits a request and passes it to `handler`. `timeout` is the client's timeout, and `render` turns an error into
+    /// a response.
     pub(crate) async fn exchange<F: Future<Output = Result<Response<Body>, Error>>>(
         self,
         admit: Admit,
@@ -115,7 +115,7 @@ impl Call {
         self.service().limits()
     }
 
-    /// Runs `work`, which processes `bytes`, on another thread if that is much.
+    /// Runs `work`, on another thread if its input size `bytes` is large.
     pub(crate) fn offload<T: Send + 'static>(
         &self,
         bytes: usize,
@@ -124,8 +124,8 @@ impl Call {
         lograft_service::offload(&self.context, bytes, work)
     }
 
-    /// Reads a whole body within `--request-timeout`, and grows the reservation as it arrives. What is only announced takes
-    /// no memory. `check` sees the bytes so far after each frame.
+    /// Reads a whole body within `--request-timeout`. The reservation grows with the bytes received, not with the
+    /// declared length. `check` is called after each frame with the bytes received so far.
     pub(crate) async fn read_body(
         &mut self,
         body: &mut axum::body::BodyDataStream,

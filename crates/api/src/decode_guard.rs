@@ -1,16 +1,17 @@
 //! Counts the fields of a request before it is decoded.
 //!
-//! An empty element of a list is two bytes on the wire and hundreds in memory. So a limit on the bytes of a request alone would
-//! let anybody, even without a user, have a node decode for longer than its followers wait for a heartbeat.
+//! An empty list element takes two bytes on the wire but hundreds in memory. With only a size limit, even an
+//! unauthenticated client could keep a node decoding for longer than the election timeout.
 
 use lograft_service::Error;
 
-/// How many fields and elements of lists a request may have.
+/// The maximum number of fields and list elements in a request.
 ///
-/// 16,384: far more than the longest transaction has, and decoded in about the time that the longest request takes to arrive.
+/// 16,384 is far more than the largest transaction needs, and decodes in about the time the largest request takes to
+/// arrive.
 const MAX_FIELDS: usize = 16_384;
 
-/// The fields of a message, by their numbers, that are messages with lists somewhere in them.
+/// Maps a field number to the nested message in that field, for nested messages that contain repeated fields.
 #[derive(Debug)]
 pub(crate) struct Nesting(fn(usize) -> Option<&'static Nesting>);
 
@@ -22,10 +23,11 @@ pub(crate) static MEMBER_CHANGES: Nesting = Nesting(|field| (field == 1).then_so
 static MEMBER_CHANGE: Nesting = Nesting(|field| matches!(field, 1 | 4).then_some(&FLAT));
 
 impl Nesting {
-    /// Checks an encoded message.
+    /// Checks the field count of an encoded protobuf message.
     ///
     /// # Errors
-    /// It has too many fields, or is long and malformed: a decoder might get further in it than this.
+    /// Fails if the message has too many fields. Also fails if a long message is malformed, because the decoder might
+    /// parse further than this check did.
     pub(crate) fn check(&'static self, message: &[u8]) -> Result<(), Error> {
         if message.len() <= MAX_FIELDS {
             return Ok(());
@@ -34,7 +36,7 @@ impl Nesting {
         while let Some((nesting, mut rest)) = unread.pop() {
             while !rest.is_empty() {
                 let (number, content) = next_field(&mut rest)
-                    .ok_or_else(|| Error::invalid("the request is not a message of protobuf"))?;
+                    .ok_or_else(|| Error::invalid("the request is not a valid protobuf message"))?;
                 unread.extend((nesting.0)(number).map(|inner| (inner, content)));
                 fields += 1;
                 check_count(fields)?;
@@ -44,7 +46,7 @@ impl Nesting {
     }
 }
 
-/// Takes a field from a message: its number, and its content if it has a length. `None`: it is malformed.
+/// Consumes the next field and returns its number and, if length-delimited, its content. `None` if it is malformed.
 fn next_field<'m>(message: &mut &'m [u8]) -> Option<(usize, &'m [u8])> {
     let mut varint = || prost::decode_length_delimiter(&mut *message).ok();
     let key = varint()?;
@@ -59,10 +61,10 @@ fn next_field<'m>(message: &mut &'m [u8]) -> Option<(usize, &'m [u8])> {
     Some((key >> 3, if has_length { content } else { &[] }))
 }
 
-/// Checks a document of JSON.
+/// Checks the field count of a JSON document.
 ///
 /// # Errors
-/// It has too many fields.
+/// Fails if the document has too many fields.
 pub(crate) fn check_json(document: &[u8]) -> Result<(), Error> {
     if document.len() <= MAX_FIELDS {
         return Ok(());
@@ -110,7 +112,7 @@ mod tests {
         let set = v1::SetRequest { value_bytes: many.into(), ..Default::default() };
         let long = nested(vec![v1::Op { op: Some(v1::op::Op::Set(set)) }]);
         assert!(TXN.check(&long).is_ok());
-        assert!(TXN.check(&long[..long.len() - 20]).is_err(), "it is cut off");
+        assert!(TXN.check(&long[..long.len() - 20]).is_err(), "the message is truncated");
 
         let elements = "{},".repeat(MAX_FIELDS);
         assert!(check_json(format!(r#"{{"a\\":[{elements}{{}}]}}"#).as_bytes()).is_err());

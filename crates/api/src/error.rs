@@ -83,7 +83,7 @@ pub(crate) fn status(error: &Error) -> Status {
     Status::with_error_details_and_metadata(code(error), error.message(), details, metadata(error))
 }
 
-/// The error of a message that a client stream failed to deliver.
+/// Converts tonic's error for an unreadable request message into an [`Error`].
 pub(crate) fn from_status(status: &Status) -> Error {
     match status.get_details_error_info().and_then(|info| Reason::from_name(&info.reason)) {
         Some(reason) => Error::rejected(reason, status.message()),
@@ -91,9 +91,9 @@ pub(crate) fn from_status(status: &Status) -> Error {
     }
 }
 
-/// A parser's message, without more than 200 bytes of the input that it may quote.
+/// Truncates a parser's error message, so that it quotes at most 200 bytes of the input.
 pub(crate) fn shorten(message: &str) -> String {
-    // If a closing quote follows, these words are part of the input.
+    // If a closing quote follows ", expected ", that text is part of the quoted input.
     let expected_at = message.rfind(", expected ").filter(|at| !message[*at..].contains('"'));
     let (found, expected) = message.split_at(expected_at.unwrap_or(message.len()));
     let cut = |part: &str| match part.floor_char_boundary(MAX_QUOTED_BYTES) {

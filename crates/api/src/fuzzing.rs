@@ -1,4 +1,4 @@
-//! For `testing/fuzz`: any message from a client.
+//! Fuzz targets for `testing/fuzz` that submit arbitrary client messages.
 
 use lograft_actor::testing::{Script, node};
 use lograft_kv::{AccessChange, Command};
@@ -15,7 +15,7 @@ use crate::call::Call;
 use crate::error::code;
 use crate::{Session, testing};
 
-/// Small, so that short inputs can break them.
+/// Small limits, so that short inputs can exceed them.
 fn limits() -> Limits {
     Limits {
         max_key_bytes: 12,
@@ -36,7 +36,7 @@ pub(crate) fn run<T>(limits: Limits, play: impl AsyncFnOnce(&Session, &Script) -
         let remote = Remote { is_private: true, ..Remote::default() };
         let session = testing::front_end(testing::config(handle)).connect(remote);
         let result = play(&session, &script).await;
-        // The scripted node exits with its last handle, so that nothing of this input is left for the next one.
+        // The scripted node exits when its last handle is dropped, so no state leaks into the next input.
         drop(session);
         tokio::task::yield_now().await;
         result
@@ -65,7 +65,7 @@ fn taken(request: Option<ClientRequest>, keeps_to_limits: bool) -> Option<Client
     request
 }
 
-/// The bytes of a field that may be text or bytes, if they are given only once and are not longer than `max_bytes`.
+/// Returns the content of a text-or-bytes field, or `None` if both forms are set or it exceeds `max_bytes`.
 fn text_or_bytes<'a>(text: &'a str, bytes: &'a [u8], max_bytes: usize) -> Option<&'a [u8]> {
     let one = [text.as_bytes(), bytes].into_iter().find(|one| !one.is_empty()).unwrap_or_default();
     (one.len() <= max_bytes && (text.is_empty() || bytes.is_empty())).then_some(one)
@@ -75,7 +75,7 @@ fn valid_key<'a>(text: &'a str, bytes: &'a [u8]) -> Option<&'a [u8]> {
     text_or_bytes(text, bytes, limits().max_key_bytes).filter(|key| !key.is_empty())
 }
 
-/// Checks any Get.
+/// Fuzzes Get. Returns a label for the outcome.
 pub fn get(get: v1::GetRequest) -> &'static str {
     let key = valid_key(&get.key, &get.key_bytes);
     let Some(request) = taken(submit(async |call| call.get(get.clone()).await), key.is_some()) else {
@@ -85,7 +85,7 @@ pub fn get(get: v1::GetRequest) -> &'static str {
     "get"
 }
 
-/// Checks any Set.
+/// Fuzzes Set. Returns a label for the outcome.
 pub fn set(set: v1::SetRequest) -> &'static str {
     let v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, .. } = set.clone();
     let plain = v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, ..Default::default() };
@@ -105,7 +105,7 @@ pub fn set(set: v1::SetRequest) -> &'static str {
     "set"
 }
 
-/// Checks any Delete.
+/// Fuzzes Delete. Returns a label for the outcome.
 pub fn delete(delete: v1::DeleteRequest) -> &'static str {
     let v1::DeleteRequest { key, key_bytes, if_mod_revision, .. } = delete.clone();
     let plain = v1::DeleteRequest { key, key_bytes, if_mod_revision, ..Default::default() };
@@ -121,7 +121,7 @@ pub fn delete(delete: v1::DeleteRequest) -> &'static str {
     "delete"
 }
 
-/// Checks a write that asks for more than a key's value to be changed.
+/// Checks the encoded size and the round trip of a write that has extra options, such as a lease.
 fn write(request: Option<ClientRequest>) -> &'static str {
     match request {
         Some(ClientRequest::Write(command)) => {
@@ -130,18 +130,18 @@ fn write(request: Option<ClientRequest>) -> &'static str {
             assert_eq!(Command::decode(&encoded), Ok(command));
             "write"
         }
-        Some(other) => panic!("a write is a write: {other:?}"),
+        Some(other) => panic!("expected a write: {other:?}"),
         None => "refused",
     }
 }
 
-/// The most bytes of a command with keys and values of `bytes` in all: in base64, with what is around them in each
-/// operation, and with the request's id.
+/// An upper bound on the encoded size of a command whose keys and values total `bytes`. It allows for base64, the
+/// overhead of each operation, and the request id.
 const fn largest_encoded(bytes: usize, operations: usize) -> usize {
     bytes * 4 / 3 + operations * 512 + KIB
 }
 
-/// Checks any List.
+/// Fuzzes List. Returns a label for the outcome.
 pub fn list(list: v1::ListRequest) -> &'static str {
     let fits = |text: &str, bytes: &[u8]| text_or_bytes(text, bytes, limits().max_key_bytes).is_some();
     let has_start = !(list.start_after.is_empty() && list.start_after_bytes.is_empty());
@@ -155,7 +155,7 @@ pub fn list(list: v1::ListRequest) -> &'static str {
     taken(submit(async |call| call.list(list).await), fits).map_or("refused", |_| "list")
 }
 
-/// Checks any transaction.
+/// Fuzzes Txn. Returns a label for the outcome.
 pub fn txn(message: v1::TxnRequest) -> &'static str {
     match submit(async |call| call.txn(message).await) {
         Some(ClientRequest::Write(command)) => {
@@ -210,7 +210,7 @@ pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
         }
         ClientRequest::Get { key, .. } => assert!((1..=limits.max_key_bytes).contains(&key.len())),
         ClientRequest::List { selection, .. } => {
-            // The first key after another one is a byte longer.
+            // The successor of a key is one byte longer than the key.
             assert!(selection.range.size_bytes() <= 2 * limits.max_key_bytes + 1);
             assert!((1..=limits.max_list_keys).contains(&selection.limit));
         }
@@ -230,7 +230,7 @@ pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
     }
 }
 
-/// Checks that a configuration can hold what the change says.
+/// Asserts that the change's member name and URLs are valid in a configuration.
 fn can_be_made(change: &MemberChange) {
     let (member, peer_urls) = match change {
         MemberChange::Add { name, peer_urls, .. } => (name, peer_urls.as_slice()),

@@ -1,6 +1,7 @@
 //! gRPC on the client port: package `lograft.v1`, health and reflection.
 //!
-//! `METHODS` has one row for every method. Requests may be compressed with gzip; the size limits apply after decompression.
+//! `METHODS` has one row for every method. Requests may be compressed with gzip; the size limits apply after
+//! decompression.
 //!
 //! A request with a deadline is answered shortly before it, so that the client learns the outcome of a write instead of
 //! timing out by itself.
@@ -28,7 +29,7 @@ use crate::{Served, Session};
 use health::HealthService;
 use transport::Incoming;
 
-/// The largest request for health or reflection: a name or two.
+/// The size limit for health and reflection requests, which contain only a name or two.
 const MAX_NAME_REQUEST_BYTES: usize = 16 * KIB;
 
 /// One row of the method table.
@@ -40,7 +41,7 @@ struct Method {
     kind: Kind,
     audience: Audience,
     limit: SizeLimit,
-    /// Where the request has lists, whose elements are counted before it is decoded.
+    /// The location of the request's repeated fields, whose elements are counted before decoding.
     nesting: Option<&'static Nesting>,
     handler: fn(Incoming) -> BoxFuture<'static, Served>,
 }
@@ -52,12 +53,12 @@ enum Kind {
     Bidirectional,
 }
 
-/// The largest request message.
+/// The size limit of a method's request message.
 #[derive(Clone, Copy, Debug)]
 enum SizeLimit {
     /// `--max-request-bytes`.
     Request,
-    /// A key, a name and a few numbers.
+    /// Enough for a key, a name and a few numbers.
     Key,
     /// See [`MAX_NAME_REQUEST_BYTES`].
     Name,
@@ -132,7 +133,7 @@ impl SizeLimit {
     }
 }
 
-/// Whether the request is declared as gRPC. Browsers send other content types across sites without asking.
+/// Whether the request has a gRPC content type. Browsers can send other types cross-site without a CORS preflight.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(CONTENT_TYPE);
     content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
@@ -166,7 +167,7 @@ pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'stat
     {
         return (method.handler)(Incoming { session, method, request });
     }
-    let port = if session.is_observer { "this port: it is for observers" } else { "this port" };
+    let port = if session.is_observer { "this port (metrics listener)" } else { "this port" };
     let error = Error::new(Reason::UnknownMethod, format!("no method {} on {port}", quote(path)));
     let admit = Admit { label: "other", audience: Public, is_stream: false, extra_bytes: 0 };
     session.exchange(admit, None, request, error_response, |_, _, _| std::future::ready(Err(error))).boxed()

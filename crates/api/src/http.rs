@@ -1,57 +1,7 @@
-//! HTTP/JSON on the client port, for curl and everything else without gRPC.
+//! The HTTP/JSON API on the client port, for curl and other clients without gRPC.
 //!
-//! | Request | Response |
-//! |---|---|
-//! | `GET /v1/kv/{key}` | the value byte for byte; its history in headers; a JSON document with `Accept: application/json` |
-//! | `PUT /v1/kv/{key}` | stores the body; a JSON document |
-//! | `DELETE /v1/kv/{key}` | a JSON document |
-//! | `GET /v1/kv` | keys in order; a JSON document |
-//! | `DELETE /v1/kv` | removes all keys of a range: `prefix`, `start` and `end`; a JSON document |
-//! | `POST /v1/txn` | carries out several operations at once: the fields of the gRPC message; a JSON document |
-//! | `GET /v1/leases`, `POST /v1/leases` | the leases; grants one with `ttl_ms` and, if wanted, an `id` and a `name`; JSON documents |
-//! | `GET /v1/leases/{id}` | how much time is left of a lease; with `keys`, the attached keys, after `start_after`; a JSON document |
-//! | `POST /v1/leases/{id}`, `DELETE /v1/leases/{id}` | keeps a lease alive; ends it; JSON documents |
-//! | `GET /v1/watch` | what changes in a `key`, or in a range: `prefix`, `start` and `end`; Server-Sent Events |
-//! | `GET /v1/status`, `/version` | JSON documents |
-//! | `GET /v1/cluster` | the status of every member, as far as they answer this node, and what is wrong; a JSON document |
-//! | `GET /v1/auth`, `POST /v1/auth` | who may do what; changes it: `{"set_user":{"name":"ann","roles":["app"]}}`; JSON documents |
-//! | `GET /metrics` | for Prometheus |
-//! | `GET /ui/` | a page for people |
-//! | `POST /v1/leader` | makes another member lead: that of the parameter `to`, or the best; a JSON document |
-//! | `GET /v1/members` | the members; a JSON document |
-//! | `POST /v1/members` | changes the members: `{"changes":[{"add":{"name":"n4","peer_urls":["http://…"]}}]}`, or `promote`, `remove`, `update`; a JSON document |
-//! | `POST /v1/snapshot` | makes this node write a database file; a JSON document |
-//! | `GET /v1/backup` | a database file, streamed; its name in `Content-Disposition` |
-//! | `GET /livez`, `/readyz`, `/health` | 200 or 503 |
-//!
-//! Parameters: `serializable` of GET; the conditions and `prev_kv` of PUT and DELETE, and the leases of PUT; the fields of
-//! `ListRequest` for the list; those of `WatchRequest` for a watch, with `from` for `from_revision`; `serializable` of the
-//! members; `verbose` of `/readyz`. They mean the same as the gRPC fields of the same name. An unknown parameter is an
-//! error.
-//!
-//! A node refuses a request whose header `lograft-cluster-id` names another cluster.
-//!
-//! A write with the header `Idempotency-Key` can be sent again: it is the `request_id` of gRPC.
-//!
-//! Keys and values are any bytes. A value that is text has the content type `text/plain`, any other
-//! `application/octet-stream`. In documents, what is not text is base64, under `key64` and `value64`.
-//!
-//! The `ETag` of a key is its mod_revision in quotes. `If-Match` and `If-None-Match` work as conditions (see
-//! `condition`); a write with an unsupported condition is an error. A GET of a value that the client already has
-//! gets 304. HEAD responds with the headers of GET.
-//!
-//! 64-bit numbers are plain numbers. Ids are decimal numbers as text, because JavaScript would round them and clients
-//! only compare them; the state's hash is hexadecimal text. An error is `{"code":"NOT_FOUND","reason":"KEY_NOT_FOUND","message":"…"}`
-//! with gRPC's name of the code and a stable reason, under the matching HTTP status: 400 bad request, 404 no such key or path, 405, 408
-//! body too slow, 412 the condition does not hold, 413 value too large, 429 too many requests waiting, 503 no leader or
-//! outcome unknown, 507 disk full. The header `lograft-outcome` gives the outcome of a write, like the gRPC metadata of
-//! the same name.
-//!
-//! The key is everything after `/v1/kv/`, percent-decoded once: slashes, dots and empty segments are part of
-//! it, and a plus is a plus. In parameters a plus is a space, as in forms.
-//!
-//! Caveats: curl itself removes `..` unless it is written `%2e%2e` or `--path-as-is` is given. A path has at
-//! most 64 KiB, so a larger `--max-key-bytes` helps only gRPC.
+//! `docs/reference/http-api.md` documents the API for users. A test checks that it lists every row of [`ROUTES`].
+//! Handlers convert a request to the same `v1` message that gRPC uses, so both APIs share validation and errors.
 
 mod body;
 mod cluster;
@@ -95,7 +45,7 @@ pub use respond::error_response;
 /// The value of `method` in the metrics of all HTTP requests.
 pub(crate) const METRIC_LABEL: &str = "http";
 
-/// The paths of what the cluster holds. Pages of other sites may not even read them: a backup, for one, is real work.
+/// The path prefix of the data API. Even cross-origin reads are rejected here, because some (backups) are expensive.
 const DATA: &str = "/v1/";
 
 type HandlerResult = Result<Response<Body>, Error>;
@@ -118,7 +68,7 @@ enum Kind {
     Idempotent,
     /// A write that takes `Idempotency-Key` and conditional headers.
     Conditional,
-    /// A response that is produced over time. HEAD would start it for nothing.
+    /// A streaming response. HEAD is not supported, because it would start the stream needlessly.
     Stream,
 }
 
@@ -135,7 +85,8 @@ macro_rules! routes {
     };
 }
 
-/// Every route. Rows with the same path are adjacent. The router matches the raw path, so `a%2Fb`, `a/b` and `a//b` stay apart.
+/// Every route. Rows with the same path are adjacent. The router matches the raw path, so `a%2Fb`, `a/b` and `a//b`
+/// stay apart.
 static ROUTES: &[Route] = &routes! {
     GET "/v1/kv/{*key}": Plain, Users, Empty => keys::get;
     PUT "/v1/kv/{*key}": Conditional, Users, Value => keys::put;
@@ -192,7 +143,7 @@ pub(crate) fn serve(session: Session, mut request: Request<Body>) -> BoxFuture<'
     request.extensions_mut().insert(session);
     Box::pin(router.call(request).map(|Ok(mut response)| {
         if response.status() == StatusCode::NOT_MODIFIED {
-            // The router adds a length of 0, which a cache would take for that of the value.
+            // The router adds `Content-Length: 0`, which a cache would mistake for the length of the value.
             response.headers_mut().remove(CONTENT_LENGTH);
         }
         let reservation = response.extensions_mut().remove();
@@ -200,9 +151,9 @@ pub(crate) fn serve(session: Session, mut request: Request<Body>) -> BoxFuture<'
     }))
 }
 
-/// Serves a request for the path of `routes`, which is empty for an unknown one.
+/// Serves a request, given the routes for its path. `routes` is empty for an unknown path.
 async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Response<Body> {
-    let session: Session = request.extensions_mut().remove().expect("`serve` has added it");
+    let session: Session = request.extensions_mut().remove().expect("`serve` inserts the session");
     let routes = if routes.iter().all(|route| session.serves(route.audience)) { routes } else { &[] };
     let route = routes.iter().find(|route| route.methods().any(|method| method == request.method()));
     let (is_head, is_data) = (request.method() == Method::HEAD, request.uri().path().starts_with(DATA));
@@ -233,7 +184,7 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
         response.extensions_mut().insert(reservation);
     }
     if is_data {
-        // A browser must neither cache a value, nor take it for a page or a script, nor hand it to another site.
+        // Browsers must not cache a value, sniff it as HTML or script, or expose it to another origin.
         let headers = response.headers_mut();
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -242,7 +193,7 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     if is_head { respond::without_body(response) } else { response }
 }
 
-/// Rejects a write with a header or a body that would change its meaning if it were not ignored.
+/// Rejects a write with an unsupported header or body, because ignoring either would change the write's meaning.
 fn check_headers(route: &Route, headers: &HeaderMap) -> Result<(), Error> {
     if route.method.is_safe() {
         return Ok(());
@@ -258,7 +209,7 @@ fn check_headers(route: &Route, headers: &HeaderMap) -> Result<(), Error> {
     ] {
         if headers.contains_key(name) && !is_supported {
             return Err(Error::invalid(format!(
-                "the header {name} has no meaning for this request: leave it out"
+                "header {name} is not supported for this request: remove it"
             )));
         }
     }
@@ -266,7 +217,7 @@ fn check_headers(route: &Route, headers: &HeaderMap) -> Result<(), Error> {
         || headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0");
     if has_body && route.body == Empty {
         return Err(Error::invalid(
-            "this request has no body: give parameters, such as ?to=n2 or ?ttl_ms=10000",
+            "this endpoint takes no request body: use query parameters, such as ?to=n2 or ?ttl_ms=10000",
         ));
     }
     Ok(())
@@ -285,32 +236,33 @@ fn no_route(routes: &[Route], parts: &Parts, is_observer: bool) -> Response<Body
         return response;
     }
     if grpc::is_method(path) && !is_observer {
-        let message = "this is a method of gRPC: send application/grpc; the paths for HTTP begin with /v1/\n";
+        let message =
+            "this path is a gRPC method: use content type application/grpc, or the HTTP API under /v1/\n";
         return respond::text(StatusCode::UNSUPPORTED_MEDIA_TYPE, message.to_owned());
     }
     let message = if is_observer {
         let served = ROUTES.iter().filter(|route| matches!(route.audience, Observers | Probes));
         let paths: Vec<_> = served.map(|route| route.path).collect();
-        format!("only {} are served on this port: it is for observers", paths.join(", "))
+        format!("only {} are served on this port (metrics listener)", paths.join(", "))
     } else {
         format!("no such path: {}", quote(path))
     };
     error_response(&Error::new(Reason::NotFound, message))
 }
 
-/// Whether a page of another site makes a browser send this. Such a page could not read the response, but it must not change
-/// anything either.
+/// Whether this is a cross-origin browser request. The other site could not read the response, but it must also be
+/// prevented from changing anything (CSRF).
 pub fn is_foreign(headers: &HeaderMap, uri: &Uri) -> bool {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     if let Some(site) = text(const { HeaderName::from_static("sec-fetch-site") }) {
         return site != "same-origin" && site != "none";
     }
-    // Browsers omit that header for a site without TLS.
+    // Browsers omit `Sec-Fetch-Site` for sites without TLS, so compare `Origin` with the host.
     let host = uri.authority().map(Authority::as_str).or_else(|| text(HOST));
     text(ORIGIN).is_some_and(|origin| origin.split_once("://").map(|(_, site)| site) != host)
 }
 
 /// The error for a request that [`is_foreign`].
 pub fn foreign_origin() -> Error {
-    Error::rejected(Reason::ForbiddenOrigin, "a page of another site may not read or change anything here")
+    Error::rejected(Reason::ForbiddenOrigin, "cross-origin requests are not allowed")
 }

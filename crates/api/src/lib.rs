@@ -1,8 +1,8 @@
 //! The front ends of the client port: [`grpc`] and [`http`].
 //!
 //! A front end declares a table of its methods and converts between its wire format and the domain types of
-//! [`lograft_service`]. Authentication, authorization, audit and memory limits come from there. Both front ends speak the
-//! messages of `lograft.v1`, so they share their conversions in `v1`.
+//! [`lograft_service`]. Authentication, authorization, audit and memory limits come from there. Both front ends speak
+//! the messages of `lograft.v1`, so they share their conversions in `v1`.
 
 #![forbid(unsafe_code)]
 
@@ -35,7 +35,7 @@ pub use v1::status_response;
 
 /// Fetches the status of other members, for `Cluster.Status` with `others`.
 pub trait PeerStatus: Debug + Send + Sync {
-    /// The status of `member`, or why there is none. `own` identifies this node.
+    /// Fetches the status of `member`, or returns an error message. `own` identifies this node.
     fn status(
         &self,
         own: Header,
@@ -62,10 +62,10 @@ pub struct Session {
     is_observer: bool,
 }
 
-/// A response, and the memory that it holds.
+/// A response and its memory reservation.
 #[derive(Debug)]
 pub struct Served {
-    /// Its body may still be produced over time.
+    /// The response, whose body may still be streaming.
     pub response: Response<Body>,
     /// Must be kept until the last byte is written or dropped. `None` if the request was not admitted.
     pub reservation: Option<Reservation>,

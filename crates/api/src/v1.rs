@@ -1,7 +1,8 @@
-//! Conversion between the messages of `lograft.v1` and the service's domain types, as methods of [`Call`](crate::call::Call).
+//! Conversion between the messages of `lograft.v1` and the service's domain types, as methods of
+//! [`Call`](crate::call::Call).
 //!
-//! On the wire, a key or a value is text in one field or bytes in another. A request may use either, and a response uses the
-//! text field if it can.
+//! On the wire, a key or a value is text in one field or bytes in another. A request may use either, and a response
+//! uses the text field if it can.
 
 mod auth;
 mod cluster;
@@ -20,7 +21,7 @@ use lograft_types::Revision;
 pub use cluster::status_response;
 pub(crate) use watch::watch_response;
 
-/// The two fields in which a request may give the same bytes.
+/// The text and bytes variants of a field, such as `key` and `key_bytes`.
 type TextOrBytes = (String, Bytes);
 
 fn either(field: &str, (text, bytes): TextOrBytes) -> Result<Bytes, Error> {
@@ -38,14 +39,15 @@ fn text_or_bytes(bytes: &Bytes) -> TextOrBytes {
         .map_or_else(|_| (String::new(), bytes.clone()), |text| (text.to_owned(), Bytes::new()))
 }
 
-/// A prefix or a bound, which may be empty.
+/// Validates a prefix or range bound, which may be empty.
 fn bound(field: &str, given: TextOrBytes, limits: &Limits) -> Result<Bytes, Error> {
     let bytes = either(field, given)?;
     validate::bound(field, &bytes, limits)?;
     Ok(bytes)
 }
 
-/// The keys that begin with `prefix`, from `start` on and before `end`. An empty one does not restrict the range.
+/// The range of keys with `prefix` between `start` (inclusive) and `end` (exclusive). Empty arguments do not restrict
+/// it.
 fn key_range(
     prefix: TextOrBytes,
     start: TextOrBytes,

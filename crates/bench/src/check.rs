@@ -1,7 +1,7 @@
-//! What keys must hold after a load.
+//! Verifies the values of the keys after a benchmark run.
 //!
-//! A write is acknowledged with its revision. The write with the highest one is the last acknowledged write of its key,
-//! even if clients have written the key concurrently. Only a write with an unknown outcome may stand above it.
+//! A write is acknowledged with its revision, so the highest revision identifies a key's last acknowledged write, even
+//! with concurrent writers. Only a write with an unknown outcome may have overwritten it.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,16 +9,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::KeyContent;
 use lograft_client::Error;
 
-/// How many findings are kept as text.
+/// The maximum number of findings kept as text.
 const MAX_FINDINGS: usize = 5;
 
-/// What was written, by key.
+/// The writes of a run, by key.
 #[derive(Debug)]
 pub(super) struct Ledger(Mutex<Writes>);
 
 #[derive(Debug)]
 struct Writes {
-    /// The last acknowledged write of each key; revision 0: none. The kernel provides the memory as keys are written.
+    /// The last acknowledged write of each key; revision 0: none. The kernel allocates the pages lazily.
     acknowledged: Vec<Write>,
     /// The sequence numbers of the writes with an unknown outcome.
     unknown: BTreeMap<u64, Vec<u64>>,
@@ -35,18 +35,18 @@ struct Write {
 pub struct CheckReport {
     /// How many keys were read.
     pub keys: u64,
-    /// How many of them held something else than they must.
+    /// The number of keys with a wrong or missing value.
     pub wrong: u64,
     /// How many keys could not be read.
     pub unread: u64,
-    /// The first findings.
+    /// Descriptions of the first few wrong or unreadable keys.
     pub findings: Vec<String>,
 }
 
 impl Ledger {
     /// A ledger for this many keys, none of them written yet.
     pub(super) fn new(keys: u64) -> Self {
-        let keys = usize::try_from(keys).expect("a 64-bit machine");
+        let keys = usize::try_from(keys).expect("usize has 64 bits");
         let acknowledged = vec![Write { revision: 0, sequence: 0 }; keys];
         Self(Mutex::new(Writes { acknowledged, unknown: BTreeMap::new() }))
     }
@@ -82,7 +82,7 @@ impl Ledger {
         self.writes().acknowledged[key as usize].revision > 0
     }
 
-    /// Judges what a linearizable read has found after the load.
+    /// Checks the result of a linearizable read after the run against the recorded writes.
     pub(super) fn verify(
         &self,
         key: u64,
@@ -104,14 +104,14 @@ impl Ledger {
             return if is_correct {
                 Ok(())
             } else {
-                Err(format!("has another value at revision {}", last.revision))
+                Err(format!("has the wrong value at revision {}", last.revision))
             };
         }
         if unknown.into_iter().any(|sequence| found.value == value(sequence)) {
             return Ok(());
         }
         Err(format!(
-            "has a value of revision {}, which no write of this load stored that was acknowledged or has an unknown outcome",
+            "has an unexpected value at revision {}: it matches no acknowledged or possibly applied write",
             found.mod_revision
         ))
     }
@@ -122,7 +122,7 @@ impl Ledger {
 }
 
 impl CheckReport {
-    /// Counts a key as read or unread, and as wrong if its value is.
+    /// Counts a key as correct, wrong or unreadable.
     pub(super) fn count(&mut self, key: &str, read: Result<Result<(), String>, Error>) {
         let finding = match read {
             Ok(verdict) => {
@@ -140,7 +140,7 @@ impl CheckReport {
         }
     }
 
-    /// Whether every key could be read and holds what it must.
+    /// Whether every key was readable and had the expected value.
     pub fn is_correct(&self) -> bool {
         self.wrong == 0 && self.unread == 0
     }
@@ -174,7 +174,7 @@ mod tests {
         for (wrong, expected) in [
             (None, "has no value"),
             (found(1, 7), "revision 8 is lost"),
-            (found(1, 8), "another value"),
+            (found(1, 8), "wrong value"),
             (found(3, 9), "revision 9"),
         ] {
             let message = verify(&ledger, wrong).unwrap_err();
@@ -186,13 +186,17 @@ mod tests {
     fn a_write_with_an_unknown_outcome_may_be_there_and_one_that_was_not_applied_may_not() {
         let ledger = Ledger::new(1);
         ledger.record_write(0, 1, &Err(Error::UnknownOutcome("lost".into())));
-        assert!(!ledger.is_checked(0), "what the key held before is not known");
+        assert!(!ledger.is_checked(0), "a key without an acknowledged write is not checked");
         ledger.record_write(0, 2, &Ok(7));
         ledger.record_write(0, 3, &Err(Error::Failed("no leader".into())));
         assert_eq!(verify(&ledger, found(2, 7)), Ok(()));
-        assert_eq!(verify(&ledger, found(1, 9)), Ok(()), "it was applied later");
-        assert!(verify(&ledger, found(3, 8)).is_err(), "it was said not to be applied");
-        assert!(verify(&ledger, found(1, 6)).is_err(), "the acknowledged one came later");
+        assert_eq!(
+            verify(&ledger, found(1, 9)),
+            Ok(()),
+            "the write with an unknown outcome was applied later"
+        );
+        assert!(verify(&ledger, found(3, 8)).is_err(), "the write was reported as not applied");
+        assert!(verify(&ledger, found(1, 6)).is_err(), "the acknowledged write has a higher revision");
     }
 
     #[test]

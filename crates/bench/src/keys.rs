@@ -23,7 +23,7 @@ enum KeySampler {
 
 impl Keys {
     pub(super) fn new(plan: &Plan, client: usize) -> Self {
-        assert!(plan.keys > 0, "there is a key to draw");
+        assert!(plan.keys > 0, "the plan needs at least one key");
         let which = match plan.distribution {
             Distribution::Uniform => KeySampler::Uniform,
             Distribution::Zipf { exponent } => KeySampler::Zipf(
@@ -104,7 +104,7 @@ mod tests {
         };
         let uniform = counts(Distribution::Uniform);
         assert!(uniform.iter().all(|count| (800..1200).contains(count)), "{uniform:?}");
-        // The shares are 1/1, 1/2, … of their sum, which is 2.93.
+        // The probabilities are 1/1, 1/2, … divided by their sum, 2.93.
         let zipf = counts(Distribution::Zipf { exponent: 1.0 });
         assert!((3200..3650).contains(&zipf[0]) && (1550..1860).contains(&zipf[1]), "{zipf:?}");
         assert!((250..440).contains(&zipf[9]), "{zipf:?}");

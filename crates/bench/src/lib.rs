@@ -6,15 +6,15 @@
 //! - **Open loop** ([`Plan::rate`]): operations are due at fixed times, and latency counts from the time when an
 //!   operation was due. An operation that had to wait for a slow one is thus slow, too: there is no coordinated
 //!   omission.
-//! - A write is sent again only after a node has refused it, so it is applied once. A failed operation counts by its
-//!   outcome.
+//! - A write is retried only after a node has rejected it, so it is applied at most once. Failed operations are counted
+//!   by outcome.
 //! - The seed determines which keys each client draws. A value follows from the seed, its key and a sequence number, so
 //!   the check keeps two numbers per key instead of the values.
 //!
 //! # Caveats
 //! - Each client has at most one operation in flight, also in an open loop. If an operation was due but no client was
 //!   free before the end, it is not sent; [`Part::unsent`] counts it.
-//! - On the same machine, the load competes for processor time with the nodes that it measures.
+//! - On the same machine, the load generator competes for CPU time with the nodes that it measures.
 //! - The keys stay in the store.
 
 mod check;
@@ -59,7 +59,7 @@ pub trait Target: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Option<KeyContent>, Error>> + Send;
 }
 
-/// What a key holds.
+/// A key's value and mod_revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyContent {
     /// The value.
@@ -68,7 +68,7 @@ pub struct KeyContent {
     pub mod_revision: u64,
 }
 
-/// A client with one endpoint is one connection, which is made again when it breaks.
+/// A client with one endpoint acts as one connection, and reconnects automatically.
 impl Target for Client {
     async fn set(&self, key: String, value: String) -> Result<u64, Error> {
         let set = v1::SetRequest { key, value, ..v1::SetRequest::default() };
@@ -82,20 +82,20 @@ impl Target for Client {
     }
 }
 
-/// A load on some connections. Its parts run one after another: [`Self::fill`], [`Self::run`], [`Self::check`].
+/// A benchmark over a set of connections. Its phases run in order: [`Self::fill`], [`Self::run`], [`Self::check`].
 #[derive(Debug)]
 pub struct Load<T> {
     plan: Plan,
     connections: Vec<T>,
-    /// Every write has a number of its own, from 1.
+    /// The sequence number of the next write, starting at 1.
     sequence: AtomicU64,
-    /// How many operations have ended, in all parts.
+    /// The number of completed operations in all phases.
     done: AtomicU64,
     stopped: AtomicBool,
     ledger: Option<Ledger>,
 }
 
-/// What the clients of one part share.
+/// The measurements shared by all clients in one phase.
 struct Meter {
     /// Operations that were due before this time belong to the warm-up.
     begin: Instant,
@@ -122,26 +122,25 @@ impl<T: Target> Load<T> {
         })
     }
 
-    /// How many operations have ended, in all parts.
+    /// Returns the number of completed operations in all phases.
     pub fn done(&self) -> u64 {
         self.done.load(Ordering::Relaxed)
     }
 
-    /// Stops the load: operations in flight still finish, and no others are sent, neither in this part nor in later
-    /// ones.
+    /// Stops the load. Operations in flight finish, but no new ones are sent in this or any later phase.
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it was stopped.
+    /// Whether [`Self::stop`] was called.
     pub fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Makes the connections.
+    /// Opens all connections by sending a read on each.
     ///
     /// # Errors
-    /// All failures to connect in one error, or the first error of another kind.
+    /// Returns the first error that is not a connection failure, or else all connection failures in one error.
     pub async fn connect(&self) -> Result<(), Error> {
         let reads = self.connections.iter().map(|connection| connection.get(self.plan.key(0), true));
         let mut refused = BTreeSet::new();
@@ -175,7 +174,7 @@ impl<T: Target> Load<T> {
         meter.part(0)
     }
 
-    /// Reads and writes keys as the plan says, for `plan.warm_up` and `plan.duration`.
+    /// Runs the planned reads and writes for `plan.warm_up` plus `plan.duration`.
     pub async fn run(self: &Arc<Self>) -> Part {
         let now = Instant::now();
         let meter = Meter::from(now + self.plan.warm_up);
@@ -225,7 +224,7 @@ impl<T: Target> Load<T> {
         self.each_client(&meter, |load, _, client| {
             let (next, checked) = (Arc::clone(&next), Arc::clone(&checked));
             async move {
-                let ledger = load.ledger.as_ref().expect("seen above");
+                let ledger = load.ledger.as_ref().expect("the ledger was checked above");
                 while !load.is_stopped() {
                     let key = next.fetch_add(1, Ordering::Relaxed);
                     if key >= ledger.keys() {
@@ -302,7 +301,7 @@ impl<T: Target> Load<T> {
         }
     }
 
-    /// Asks each connection until one responds, beginning with the client's own.
+    /// Reads a key, trying each connection until one succeeds, starting with the client's own.
     async fn read_back(&self, client: usize, key: u64) -> Result<Option<KeyContent>, Error> {
         let mut read = self.connection(client).get(self.plan.key(key), false).await;
         for other in 1..self.connections.len() {

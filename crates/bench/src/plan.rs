@@ -1,4 +1,4 @@
-//! What a load does, and the keys and values it uses.
+//! The benchmark's parameters, and the keys and values that it generates.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const PREFIX: &str = "bench/";
 /// The characters of values: 64, which neither JSON nor a terminal has to escape.
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// What a load does.
+/// The parameters of a benchmark run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
     /// Determines the keys drawn and the values.
@@ -31,17 +31,17 @@ pub struct Plan {
     pub key_bytes: usize,
     /// The length of a value in bytes.
     pub value_bytes: usize,
-    /// How many of 100 operations are reads.
+    /// The percentage of operations that are reads.
     pub reads_percent: u8,
-    /// Whether reads are answered from the node's own map at once.
+    /// Whether reads are serializable (served from the node's local state) rather than linearizable.
     pub serializable: bool,
-    /// How many operations are due each second, evenly; `None`: a closed loop.
+    /// The target rate in operations per second, evenly spaced; `None`: a closed loop.
     pub rate: Option<u32>,
     /// How long to run before anything is measured.
     pub warm_up: Duration,
     /// How long to measure.
     pub duration: Duration,
-    /// Whether to keep what [`super::Load::check`] needs.
+    /// Whether to record writes for [`super::Load::check`].
     pub check: bool,
 }
 
@@ -95,7 +95,7 @@ impl Plan {
     pub(super) fn value(&self, key: u64, sequence: u64) -> String {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(mix(mix(self.seed, key), sequence));
         let mut value = vec![0; self.value_bytes];
-        // Ten characters of six bits each fit into a number.
+        // One 64-bit number yields ten characters of six bits each.
         for characters in value.chunks_mut(10) {
             let bits = random.next_u64();
             for (index, character) in characters.iter_mut().enumerate() {
@@ -106,7 +106,7 @@ impl Plan {
     }
 }
 
-/// One number from two, so that neighbours have nothing in common (the finalizer of SplitMix64).
+/// Hashes two numbers into one, so that adjacent inputs give unrelated outputs (the SplitMix64 finalizer).
 pub(super) fn mix(a: u64, b: u64) -> u64 {
     let mut mixed = a.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(b);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -148,6 +148,6 @@ mod tests {
                     .map(|(key, sequence)| plan.value(key, sequence)),
             );
         }
-        assert_eq!(values.len(), 1000, "no two are alike");
+        assert_eq!(values.len(), 1000, "all values are distinct");
     }
 }

@@ -1,7 +1,7 @@
 //! The open loop: when operations are due.
 //!
-//! A thread of its own releases operations when they are due. Tokio's timers are accurate only to a millisecond, which
-//! is longer than most operations take. Clients take the released operations in order.
+//! A dedicated thread releases operations when they are due, because tokio's timers are accurate only to a millisecond,
+//! which is longer than most operations take. Clients take the released operations in order.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// The longest time that a stop goes unnoticed.
+/// The maximum delay before the clock thread notices a stop request.
 const MAX_SLEEP: Duration = Duration::from_millis(50);
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
@@ -29,7 +29,7 @@ pub(super) struct Schedule {
 impl Schedule {
     /// `rate` operations per second, at least 1, from `begin` up to but not including `end`.
     pub(super) fn new(rate: u32, begin: Instant, end: Instant) -> Self {
-        assert!(rate > 0, "something is due");
+        assert!(rate > 0, "the rate must be positive");
         let (permits, released, taken) = (Semaphore::new(0), AtomicU64::new(0), AtomicU64::new(0));
         Self { rate, begin, end, permits, released, taken }
     }
@@ -38,10 +38,10 @@ impl Schedule {
     pub(super) async fn next(&self) -> Option<(usize, Instant)> {
         self.permits.acquire().await.ok()?.forget();
         let index = self.taken.fetch_add(1, Ordering::Relaxed);
-        Some((usize::try_from(index).expect("a 64-bit machine"), self.due(index)))
+        Some((usize::try_from(index).expect("usize has 64 bits"), self.due(index)))
     }
 
-    /// The operations that were due, but not taken.
+    /// Returns the number of operations that were due but not taken by any client.
     pub(super) fn unsent(&self) -> u64 {
         self.released.load(Ordering::Relaxed) - self.taken.load(Ordering::Relaxed)
     }
@@ -63,11 +63,11 @@ impl Schedule {
         self.permits.close();
     }
 
-    /// Releases what is due by now. Returns when the next operation is due.
+    /// Releases the operations due by `now`. Returns when the next operation is due.
     fn release(&self, now: Instant) -> Instant {
         let due = self.due_before(now.min(self.end));
         let new = due.saturating_sub(self.released.fetch_max(due, Ordering::Relaxed));
-        self.permits.add_permits(usize::try_from(new).expect("a 64-bit machine"));
+        self.permits.add_permits(usize::try_from(new).expect("usize has 64 bits"));
         self.due(due)
     }
 
@@ -79,10 +79,11 @@ impl Schedule {
         u64::try_from(due).expect("fewer than 2^64 operations") + u64::from(!is_end)
     }
 
-    /// When the operation at this position, from 0, is due. Rounded up, so that it is certainly due by then.
+    /// Returns the due time of the operation with this zero-based index, rounded up to a nanosecond.
     fn due(&self, index: u64) -> Instant {
         let nanos = (u128::from(index) * NANOS_PER_SECOND).div_ceil(u128::from(self.rate));
-        self.begin + Duration::from_nanos(u64::try_from(nanos).expect("less than five centuries"))
+        self.begin
+            + Duration::from_nanos(u64::try_from(nanos).expect("the due time fits in 64 bits of nanoseconds"))
     }
 }
 
@@ -104,13 +105,13 @@ mod tests {
     #[test]
     fn an_operation_is_due_when_it_was_intended_however_late_it_is_taken() {
         let schedule = schedule(100, ms(1000));
-        // Nobody was free for 35 ms: four operations have become due meanwhile.
+        // No client was free for 35 ms, during which four operations became due.
         assert_eq!(schedule.release(schedule.begin + ms(35)), schedule.begin + ms(40));
         for index in 0..4 {
             let intended = schedule.begin + ms(10 * index as u64);
             assert_eq!(schedule.next().now_or_never(), Some(Some((index, intended))));
         }
-        assert_eq!(schedule.next().now_or_never(), None, "the next one is not due");
+        assert_eq!(schedule.next().now_or_never(), None, "the next operation is not due");
     }
 
     #[test]
@@ -139,7 +140,7 @@ mod tests {
         schedule.release(schedule.begin);
         assert_eq!(schedule.next().now_or_never(), Some(Some((0, schedule.begin))));
         schedule.run_clock(&AtomicBool::new(false));
-        assert_eq!(schedule.next().now_or_never(), Some(None), "it is over");
+        assert_eq!(schedule.next().now_or_never(), Some(None), "the schedule has ended");
         assert_eq!(schedule.unsent(), 19);
     }
 

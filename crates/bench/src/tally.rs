@@ -1,4 +1,4 @@
-//! What was measured.
+//! Latency and error statistics.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use hdrhistogram::Histogram;
 
 use lograft_client::Error;
 
-/// What one part of a load has measured, without its warm-up.
+/// The measurements of one benchmark phase, excluding the warm-up.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// How long it took, up to the end of its last operation.
+    /// The duration of the phase, up to the end of its last operation.
     pub elapsed: Duration,
     /// The reads.
     pub reads: Tally,
@@ -19,7 +19,7 @@ pub struct Part {
     pub unsent: u64,
 }
 
-/// The operations of one kind.
+/// The statistics for one kind of operation (reads or writes).
 #[derive(Clone, Debug)]
 pub struct Tally {
     latencies_us: Histogram<u64>,
@@ -27,7 +27,7 @@ pub struct Tally {
     pub not_applied: u64,
     /// Writes that may or may not have been applied.
     pub unknown: u64,
-    /// Reads without a response.
+    /// Reads that failed.
     pub other: u64,
     /// The first error.
     pub first_error: Option<String>,
@@ -38,11 +38,11 @@ pub struct Tally {
 pub struct Latencies {
     /// The median.
     pub p50: u64,
-    /// 90 %.
+    /// The 90th percentile.
     pub p90: u64,
-    /// 99 %.
+    /// The 99th percentile.
     pub p99: u64,
-    /// 99.9 %.
+    /// The 99.9th percentile.
     #[serde(rename = "p99.9")]
     pub p99_9: u64,
     /// The slowest operation.
@@ -51,7 +51,7 @@ pub struct Latencies {
 
 impl Default for Tally {
     fn default() -> Self {
-        let latencies_us = Histogram::new(3).expect("three digits are possible");
+        let latencies_us = Histogram::new(3).expect("three significant digits are supported");
         Self { latencies_us, not_applied: 0, unknown: 0, other: 0, first_error: None }
     }
 }
@@ -67,7 +67,7 @@ impl Tally {
         self.not_applied + self.unknown + self.other
     }
 
-    /// The latencies of those that succeeded; `None` if none did.
+    /// Returns the latencies of the successful operations; `None` if there were none.
     pub fn latencies(&self) -> Option<Latencies> {
         let at = |quantile| self.latencies_us.value_at_quantile(quantile);
         (self.succeeded() > 0).then(|| Latencies {
@@ -82,7 +82,7 @@ impl Tally {
     pub(super) fn succeed(&mut self, latency: Duration) {
         let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         // 64 KiB cover latencies up to a tenth of a second; each doubling takes 8 KiB more.
-        self.latencies_us.record(us).expect("the histogram grows");
+        self.latencies_us.record(us).expect("the histogram resizes automatically");
     }
 
     pub(super) fn fail_write(&mut self, error: &Error) {

@@ -1,15 +1,15 @@
-//! Whole loads on a store in memory.
+//! End-to-end benchmark runs against an in-memory store.
 
 use std::collections::BTreeMap;
 
 use super::*;
 
-/// A store that acknowledges every write, except as told.
+/// An in-memory store that acknowledges every write, unless a fault is injected.
 #[derive(Default)]
 struct InMemory {
     map: Mutex<BTreeMap<String, KeyContent>>,
     writes: AtomicU64,
-    /// The fate of the write with this number.
+    /// Chooses the outcome of each write from its number.
     fault: Option<fn(u64) -> Fault>,
 }
 

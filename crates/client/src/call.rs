@@ -1,4 +1,4 @@
-//! Calls whose messages are already bytes, so that what surrounds a call is compiled once and not for each type of message.
+//! gRPC calls on pre-encoded messages, so that the call machinery is compiled once rather than per message type.
 
 use bytes::{Buf, BufMut, Bytes};
 use futures_util::future::BoxFuture;
@@ -15,12 +15,12 @@ use super::{Error, v1};
 /// The largest response: a server may allow values far above the default limit of gRPC clients.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
-/// The first size of the two buffers of a call, which grow with their message. The library's own is 8 KiB.
+/// The initial size of a call's encode and decode buffers, which grow as needed. tonic's default is 8 KiB.
 const BUFFER_BYTES: usize = 512;
 
 type ResponseFuture<A> = BoxFuture<'static, Result<A, Status>>;
 
-/// A method of the API, and how it is called. `A`: what comes back, one encoded message or a stream of them.
+/// An RPC method and the function that invokes it. `A` is the response: one encoded message or a stream of them.
 pub(super) struct Call<A> {
     method: &'static str,
     send: fn(Grpc<Channel>, PathAndQuery, Request<Bytes>) -> ResponseFuture<A>,
@@ -35,7 +35,7 @@ impl<A> Clone for Call<A> {
 impl<A> Copy for Call<A> {}
 
 impl Call<Bytes> {
-    /// One message there, one back.
+    /// A unary call.
     pub(super) fn unary(method: &'static str) -> Self {
         let send = |mut grpc: Grpc<Channel>, path, request| -> ResponseFuture<_> {
             Box::pin(async move {
@@ -46,7 +46,7 @@ impl Call<Bytes> {
         Self { method, send }
     }
 
-    /// One message there, one back, of a method that takes and returns streams.
+    /// A call to a bidirectional streaming method that sends one request and returns the first response.
     pub(super) fn first_of_stream(method: &'static str) -> Self {
         let send = |mut grpc: Grpc<Channel>, path, request: Request<Bytes>| -> ResponseFuture<_> {
             Box::pin(async move {
@@ -61,7 +61,7 @@ impl Call<Bytes> {
 }
 
 impl Call<Streaming<Bytes>> {
-    /// One message there, a stream back: see [`next_message`].
+    /// A server-streaming call. Read the responses with [`next_message`].
     pub(super) fn streaming(method: &'static str) -> Self {
         let send = |mut grpc: Grpc<Channel>, path, request| -> ResponseFuture<_> {
             Box::pin(async move {
@@ -74,7 +74,7 @@ impl Call<Streaming<Bytes>> {
 }
 
 impl<A> Call<A> {
-    /// Makes the call.
+    /// Sends the request on `channel`.
     pub(super) fn send(self, channel: Channel, request: Request<Bytes>) -> ResponseFuture<A> {
         let grpc = Grpc::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES);
         (self.send)(grpc, PathAndQuery::from_static(self.method), request)
@@ -93,10 +93,10 @@ pub(super) async fn next_message<A: Message + Default>(
     message.map_err(|error| Status::internal(unreadable(&error)))
 }
 
-/// Reads a response.
+/// Decodes a response.
 ///
 /// # Errors
-/// [`Error::Failed`]: the node speaks another version of the protocol.
+/// Returns [`Error::Failed`] if decoding fails, which suggests a protocol version mismatch.
 pub(super) fn decode<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
     A::decode(answer).map_err(|error| Error::Failed(unreadable(&error).into()))
 }
@@ -107,7 +107,7 @@ pub(super) fn header_of(answer: &[u8]) -> Option<v1::Header> {
     v1::Header::decode_length_delimited(answer.strip_prefix(&[HEADER])?).ok()
 }
 
-/// The cluster of the node that has sent this response.
+/// The cluster id in the header of an encoded response, if set.
 pub(super) fn cluster_of(answer: &[u8]) -> Option<u64> {
     Some(header_of(answer)?.cluster_id).filter(|cluster| *cluster != 0)
 }
@@ -116,7 +116,7 @@ fn unreadable(error: &prost::DecodeError) -> String {
     format!("the response cannot be read: {error}")
 }
 
-/// Messages that are encoded already.
+/// A codec that passes already encoded messages through unchanged.
 #[derive(Clone, Copy, Default)]
 struct RawCodec;
 

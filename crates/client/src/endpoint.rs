@@ -1,8 +1,8 @@
 //! The address of one node, and the connection to it.
 //!
-//! The kernel accepts a connection even for a process that hangs. So a connection counts as made once the node has sent
-//! its first bytes, which an HTTP/2 server does without being asked. A broken connection is never replaced silently: a
-//! request would be sent on the new one before the node has said anything.
+//! The kernel accepts connections even for a hung process. A connection therefore counts as established only once the
+//! node has sent its first bytes, which an HTTP/2 server does unprompted. Transparent reconnection is disabled, because
+//! it would send a request on the new connection before that check.
 
 use std::future::ready;
 use std::io;
@@ -30,9 +30,9 @@ pub(super) struct Endpoint {
     address: String,
     authority: String,
     resolver: Resolver,
-    /// Nobody can listen: it is on this machine, or speaks TLS.
+    /// Whether the connection is safe from eavesdropping: it uses loopback or TLS.
     is_private: bool,
-    /// For TLS: whose certificate the node must show, and the files.
+    /// The server name to verify and the TLS files; `None` without TLS.
     tls: Option<(ServerName<'static>, TlsFiles)>,
     transport: transport::Endpoint,
     dial_timeout: Duration,
@@ -43,12 +43,12 @@ pub(super) struct Endpoint {
 #[derive(Debug)]
 struct Connection {
     channel: Channel,
-    /// The stream holds the matching `Arc`: when that is dropped, the connection is gone.
+    /// Tracks whether the connection is open. The stream holds the matching `Arc` and drops it on close.
     open: Weak<()>,
 }
 
 impl Endpoint {
-    /// Reads `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`.
+    /// Parses `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`.
     pub(super) fn parse(
         address: &str,
         dial_timeout: Duration,
@@ -59,14 +59,14 @@ impl Endpoint {
         let url = HttpUrl::parse_endpoint(address).map_err(invalid)?;
         let named = |why: String| invalid(format!("{address:?}: {why}"));
         let tls = if url.is_tls() {
-            // Said now, and not when the first request is sent.
+            // Report invalid TLS files now rather than on the first request.
             files.connector().map_err(named)?;
             let name = ServerName::try_from(url.host()).map_err(|error| named(error.to_string()))?;
             Some((name, files.clone()))
         } else {
             None
         };
-        // The connector speaks TLS, and not this library.
+        // Our connector handles TLS, so tonic gets an http:// URL.
         let transport = transport::Endpoint::from_shared(format!("http://{}", url.authority()))
             .map_err(|error| named(error.to_string()))?
             .origin(url.to_string().parse().map_err(|error: InvalidUri| named(error.to_string()))?)
@@ -95,25 +95,25 @@ impl Endpoint {
         self.tls.is_some()
     }
 
-    /// Checks that a token may be sent there.
+    /// Checks that a bearer token may be sent to this endpoint.
     ///
     /// # Errors
-    /// Others could read it on its way.
+    /// Fails if the endpoint is remote and does not use TLS.
     pub(super) fn check_token_allowed(&self) -> Result<(), Error> {
         if self.is_private {
             return Ok(());
         }
         Err(Error::Invalid(format!(
-            "{}: others could read the token on its way: use https://, or no token; if something else encrypts the connection, \
-             say so (--insecure-token)",
+            "{}: refusing to send the token unencrypted: use https:// or omit the token; if the connection is encrypted \
+             by other means, pass --insecure-token",
             self.address
         ).into()))
     }
 
-    /// The connection in use, or a new one. Returns the reason for a failure.
+    /// Returns the open connection, connecting first if necessary. The error describes why connecting failed.
     pub(super) async fn channel(&self, deadline: Instant) -> Result<Channel, String> {
         let Ok(mut connection) = timeout_at(deadline, self.connection.lock()).await else {
-            return Err("no connection in time".to_owned());
+            return Err("timed out waiting for a connection".to_owned());
         };
         if let Some(connection) = connection.as_ref().filter(|connection| connection.open.strong_count() > 0)
         {
@@ -124,12 +124,12 @@ impl Endpoint {
         Ok(connection.insert(fresh).channel.clone())
     }
 
-    /// Makes the next call connect anew.
+    /// Drops the connection, so that the next call reconnects.
     pub(super) async fn disconnect(&self) {
         *self.connection.lock().await = None;
     }
 
-    /// The lookup is limited only by `deadline`. TCP and the handshake each get the dial timeout.
+    /// Opens a connection. Only `deadline` limits the DNS lookup; TCP and the handshake each get the dial timeout.
     async fn connect(&self, deadline: Instant) -> Result<Connection, String> {
         let tls = match &self.tls {
             Some((name, files)) => Some((name.clone(), files.connector()?)),
@@ -176,7 +176,7 @@ impl Endpoint {
         let limit = self.stage_timeout(deadline);
         timeout_at(deadline.min(Instant::now() + limit), handshake).await.unwrap_or_else(|_| {
             Err(io::Error::other(format!(
-                "connected, but nothing was answered within {}",
+                "connected, but the node sent no response within {}",
                 format_rounded(limit)
             )))
         })
@@ -184,16 +184,16 @@ impl Endpoint {
 
     fn why_closed(&self) -> String {
         match &self.tls {
-            None => "the connection was closed at once".to_owned(),
+            None => "the node closed the connection immediately".to_owned(),
             Some((_, files)) => files.diagnose_client_cert().unwrap_or_else(|| {
-                "the connection was closed at once: the node may want another certificate (--cert, --key)"
+                "the node closed the connection immediately: it may require another certificate (--cert, --key)"
                     .to_owned()
             }),
         }
     }
 }
 
-/// Reports the first bytes that arrive, and keeps `open` as long as the connection.
+/// Wraps `stream` to signal `first` when the first bytes arrive. Holds `open` until the stream is dropped.
 fn notify_on_first_read(
     stream: Box<dyn Duplex>,
     first: oneshot::Sender<()>,
@@ -202,7 +202,7 @@ fn notify_on_first_read(
     let mut watching = Some(first);
     let on_read = move |bytes: &[u8]| {
         let _kept = &open;
-        // At the end of the connection, this is called without bytes.
+        // At EOF, the callback receives an empty slice.
         if let Some(first) = watching.take_if(|_| !bytes.is_empty()) {
             // The caller may have stopped waiting.
             let _ = first.send(());

@@ -1,4 +1,4 @@
-//! Errors of calls, by what a caller can do about them.
+//! Client errors, classified by how the caller should react.
 
 use std::error::Error as _;
 use std::fmt;
@@ -28,13 +28,13 @@ pub enum Error {
         /// The server's message.
         message: String,
     },
-    /// The request names no user, or the user lacks the right; nothing was applied.
+    /// Authentication failed, or the user lacks permission; nothing was applied.
     #[error("{0}")]
     Denied(Cause),
-    /// Certainly not done: a write was not applied and never will be; a read has no response.
+    /// A definite failure: a write was not applied and never will be, or a read returned no result.
     #[error("{0}")]
     Failed(Cause),
-    /// The write may or may not have been applied, or may still be.
+    /// The write may or may not have been applied, and may still be applied later.
     #[error("{0}")]
     UnknownOutcome(Cause),
 }
@@ -42,9 +42,9 @@ pub enum Error {
 /// The message of an error, and its reason if a node gave one. It dereferences to the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
-    /// `None` if the error arose on this side of the connection, or its reason is newer than this library.
+    /// The server's reason code. `None` for a client-side error, or a reason that this library does not recognize.
     pub reason: Option<Reason>,
-    /// For people. It may change between versions.
+    /// A human-readable description, which may change between versions.
     pub message: String,
 }
 
@@ -97,7 +97,7 @@ impl Failure {
         if was_not_sent(&status) {
             return Self::NotConnected(wording::status_message(&status));
         }
-        // The library watches the deadline too.
+        // tonic enforces the deadline too.
         let is_expired = wording::causes(&status).any(|cause| cause.is::<TimeoutExpired>());
         if is_expired { Self::Silent(timeout) } else { Self::Status(status) }
     }
@@ -106,20 +106,20 @@ impl Failure {
     pub(super) fn another_may_serve(&self) -> bool {
         match self {
             Self::NotConnected(_) | Self::Silent(_) => true,
-            // A node that is overloaded, or has all the watches that it takes, says nothing about the others.
+            // If one node is overloaded or at its watch limit, another node may still have capacity.
             Self::Status(status) => {
                 is_local(status) || matches!(status.code(), Code::Unavailable | Code::ResourceExhausted)
             }
         }
     }
 
-    /// Whether a node refused the request for now: it had no effect, never will, and may be sent again.
+    /// Whether the node rejected the request temporarily. The request had no effect and can be retried.
     pub(super) fn is_transient_rejection(&self) -> bool {
         let Self::Status(status) = self else { return false };
         status.code() == Code::Unavailable && !is_local(status) && is_not_applied(status)
     }
 
-    /// Whether nobody will ever know more about the request.
+    /// Whether a retry cannot reveal any more about the request's outcome.
     pub(super) fn is_final(&self) -> bool {
         matches!(self, Self::Status(status) if status.code() == Code::FailedPrecondition)
     }
@@ -128,7 +128,7 @@ impl Failure {
         if let Self::Status(status) = self { Some(status) } else { None }
     }
 
-    /// Whether it arose on this side of the connection, so that the endpoint has to be named.
+    /// Whether the failure arose on the client side, so that its message does not identify the endpoint.
     fn is_local(&self) -> bool {
         self.status().is_none_or(is_local)
     }
@@ -158,24 +158,20 @@ impl Error {
         let message = describe_failures(failures);
         let reason = statuses().rev().find_map(reason);
         let none_sent = failures.iter().all(|(_, failure)| matches!(failure, Failure::NotConnected(_)));
-        if none_sent {
-            Self::BadConnection(message)
-        } else {
-            Self::Failed(Cause { reason, message: message })
-        }
+        if none_sent { Self::BadConnection(message) } else { Self::Failed(Cause { reason, message }) }
     }
 
-    /// The error of a watch that has begun; `None`: it can go on at another node.
+    /// Converts the status that ended a watch stream. Returns `None` if the watch can resume on another node.
     pub(super) fn from_watch(status: &Status) -> Option<Self> {
         match status.code() {
-            // The changes that must not be left out are gone: no node will ever have them again.
+            // The changes that a `no_coalesce` watch needs were compacted, so retrying cannot help.
             Code::InvalidArgument | Code::OutOfRange => Some(Self::Invalid(status.into())),
             _ if is_denial(status) => Some(Self::Denied(status.into())),
             _ => None,
         }
     }
 
-    /// The stable reason that a node gave. Match on this, never on the message.
+    /// The stable reason code from the server. Match on this, never on the message.
     pub fn reason(&self) -> Option<Reason> {
         match self {
             Self::BadConnection(_) => None,
@@ -204,8 +200,7 @@ impl Error {
             return Self::unknown(address, failure);
         };
         let certain = is_not_applied(status);
-        // Any gRPC server returns these before it does anything: the method is unknown or the message
-        // invalid.
+        // Any gRPC server returns these codes before processing a request: unknown method, or invalid message.
         let refused =
             matches!(status.code(), Code::Unimplemented | Code::InvalidArgument) && !is_local(status);
         match status.code() {
@@ -234,12 +229,12 @@ fn reason(status: &Status) -> Option<Reason> {
     Reason::from_name(&info.reason)
 }
 
-/// Whether a server refused a request because of its user, before it did anything.
+/// Whether the server rejected the request at authentication or authorization, before executing it.
 fn is_denial(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) && !is_local(status)
 }
 
-/// What happened at each endpoint. If only one endpoint was asked, the server's own words need no address.
+/// Describes the failure at each endpoint. The address is omitted if the only failure is an error from the server.
 fn describe_failures(failures: &[(&str, Failure)]) -> String {
     match failures {
         [(_, failure)] if !failure.is_local() => failure.to_string(),
@@ -251,12 +246,12 @@ fn describe_failures(failures: &[(&str, Failure)]) -> String {
     }
 }
 
-/// Whether a node says that the request had no effect and never will.
+/// Whether the node reported that the request was not applied and never will be.
 fn is_not_applied(status: &Status) -> bool {
     status.metadata().get(OUTCOME).is_some_and(|outcome| outcome == "not-applied")
 }
 
-/// What a condition on a key has found. Other refusals of the state machine do not say that.
+/// The key's actual mod_revision, which the server reports only for a failed condition on a key.
 fn found(status: &Status) -> Option<u64> {
     status.metadata().get(FOUND_MOD_REVISION)?.to_str().ok()?.parse().ok()
 }
@@ -273,7 +268,7 @@ fn was_not_sent(status: &Status) -> bool {
     })
 }
 
-/// Whether the error arose here and not at the server, so that the connection must not be used again.
+/// Whether the error arose in the client's transport rather than on the server. If so, the connection is not reused.
 pub(super) fn is_local(status: &Status) -> bool {
     status.source().is_some()
 }

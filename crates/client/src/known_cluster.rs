@@ -1,40 +1,40 @@
-//! Which cluster a client speaks to.
+//! Tracks the id of the cluster that a client is connected to.
 //!
-//! A client names that cluster in each request, and nodes of any other refuse it. So a node that has lost its disk and founded
-//! a cluster of its own gets nothing, although it has the address that responded last.
+//! The client sends this id with each request, and nodes of any other cluster reject the request. This guards against a
+//! node that lost its disk and bootstrapped a new cluster at the same address.
 //!
-//! Caveat: a client whose endpoints have all refused it takes the next cluster that responds. Its own is gone, and nothing
-//! tells it whether that was meant.
+//! Caveat: once all endpoints have rejected the id, the client adopts the next cluster that responds. It cannot
+//! determine whether the old cluster was replaced on purpose.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// See the [module](self).
+/// The cluster id that the client sends with its requests. See the [module documentation](self).
 #[derive(Debug, Default)]
 pub(super) struct KnownCluster(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     id: Option<u64>,
-    /// The endpoints that were of another cluster, since the last response.
+    /// The indexes of the endpoints that have rejected the cluster id since the last successful response.
     foreign_endpoints: BTreeSet<usize>,
 }
 
 impl KnownCluster {
-    /// The cluster that has responded last.
+    /// The cluster id of the last successful response.
     pub(super) fn id(&self) -> Option<u64> {
         self.state().id
     }
 
-    /// A response has come from this cluster, if it names one. A restored cluster takes the requests for the one that it
-    /// replaces.
+    /// Records the cluster id of a successful response, if it has one. The id can change, because a restored cluster
+    /// accepts requests for the cluster that it replaces.
     pub(super) fn responded(&self, id: Option<u64>) {
         if id.is_some() {
             *self.state() = State { id, foreign_endpoints: BTreeSet::new() };
         }
     }
 
-    /// The endpoint at this place, one of `endpoints`, is of another cluster.
+    /// Records that endpoint `at` belongs to another cluster. Clears the id once all `endpoints` have rejected it.
     pub(super) fn refused(&self, at: usize, endpoints: usize) {
         let mut state = self.state();
         state.foreign_endpoints.insert(at);

@@ -1,4 +1,4 @@
-//! Leases that are kept alive.
+//! Leases with automatic keep-alives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,28 +17,27 @@ use super::{Client, Error, v1};
 const GRANT: &str = "/lograft.v1.Lease/Grant";
 const REVOKE: &str = "/lograft.v1.Lease/Revoke";
 
-/// A lease is kept alive this often in its time.
-///
-/// 3: one lost response does no harm.
+/// The number of keep-alives per TTL. With 3, the lease survives one lost response.
 const KEEP_ALIVES: u32 = 3;
 
-/// How long to wait after a keep-alive that has failed.
+/// The delay before retrying a failed keep-alive.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// A lease, kept alive in the background until this is dropped.
+/// A lease that is kept alive in the background until this handle is dropped.
 ///
-/// Whoever holds it must not rely on it after [`Self::lost`]. Until then, the cluster keeps it, whichever node leads. But a
-/// process that was stopped learns that too late: give the writes that must not be late the lease's id as `if_lease`.
+/// The holder must not rely on the lease after [`Self::lost`] returns. Until then, the cluster keeps the lease, even
+/// across leader changes. A paused process may notice the loss too late, so fence writes by passing the lease id as
+/// `if_lease`.
 #[derive(Debug)]
 pub struct Lease {
     client: Client,
     id: u64,
-    /// It can be relied on until then.
+    /// The time until which the lease is guaranteed to be valid.
     until: watch::Receiver<Instant>,
     keeper: Keeper,
 }
 
-/// A task that ends when this is dropped.
+/// A background task that is aborted on drop.
 #[derive(Debug)]
 pub(super) struct Keeper(pub(super) JoinHandle<()>);
 
@@ -49,8 +48,9 @@ impl Drop for Keeper {
 }
 
 impl Client {
-    /// Grants a lease without keeping it alive. Without an id, it gets a random one, and another endpoint is asked if a
-    /// response is lost. With one, the request is sent once: an earlier attempt could grant it again after its end.
+    /// Grants a lease without keeping it alive. If `grant.id` is 0, the client picks a random id and retries on another
+    /// endpoint after a lost response. With an explicit id, the request is sent only once, because a delayed attempt
+    /// could recreate the lease after it has expired.
     ///
     /// # Errors
     /// See [`Error`].
@@ -64,8 +64,8 @@ impl Client {
         self.write(GRANT, grant).await
     }
 
-    /// Ends a lease, and deletes the keys that are attached to it. The request is sent once: an earlier attempt could end
-    /// the next lease with this id. [`Lease::revoke`] knows that there will be none, and sends it again.
+    /// Revokes a lease and deletes its keys. The request is sent only once, because a delayed attempt could revoke a
+    /// later lease with the same id. [`Lease::revoke`] does retry, since its random id is never reused.
     ///
     /// # Errors
     /// See [`Error`].
@@ -74,28 +74,28 @@ impl Client {
         self.write(REVOKE, v1::RevokeRequest { id }).await
     }
 
-    /// Goes on with an endpoint that a majority answers, before a write that has only one attempt: reads pass over a node that
-    /// hangs or is cut off.
+    /// Switches to an endpoint that can reach a quorum, before a write that cannot be retried. Uses a linearizable
+    /// read, which skips hung or partitioned nodes.
     async fn find_majority(&self) -> Result<(), Error> {
         if self.endpoints.len() == 1 {
             return Ok(());
         }
         match self.leases(v1::LeaseListRequest { start_after: u64::MAX, limit: 1 }).await {
             Err(error) if error.is_transient() => Err(error),
-            // The write hears of a refusal by itself.
+            // If the read was rejected, the write will report its own error.
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
-    /// The same for a lease whose id this library has drawn.
+    /// Revokes a lease whose id this library generated. Such an id is never reused, so the request can be retried.
     pub(super) async fn revoke_drawn(&self, id: u64) -> Result<v1::RevokeResponse, Error> {
         self.write(REVOKE, DrawnRevoke(v1::RevokeRequest { id })).await
     }
 
-    /// Gives a lease its whole time again, once.
+    /// Sends a single keep-alive, which renews the lease to its full TTL.
     ///
     /// # Errors
-    /// See [`Error`]. A lease that has ended is no error: see [`v1::KeepAliveResponse::ttl_ms`].
+    /// See [`Error`]. An expired lease is not an error: [`v1::KeepAliveResponse::ttl_ms`] is then 0.
     pub async fn keep_alive(&self, id: u64) -> Result<v1::KeepAliveResponse, Error> {
         self.keep_alive_until(id, self.deadline()).await
     }
@@ -106,7 +106,7 @@ impl Client {
         decode(self.read_encoded(deadline, call, message).await?)
     }
 
-    /// How much time is left of a lease.
+    /// Returns a lease's remaining TTL.
     ///
     /// # Errors
     /// See [`Error`].
@@ -114,7 +114,7 @@ impl Client {
         self.read("/lograft.v1.Lease/TimeToLive", &ask).await
     }
 
-    /// The leases in the order of their ids.
+    /// Lists leases, ordered by id.
     ///
     /// # Errors
     /// See [`Error`].
@@ -130,29 +130,29 @@ impl Client {
         self.lease_for("", ttl).await
     }
 
-    /// The same for a purpose, which the list of leases tells beside this process.
+    /// Grants a lease and keeps it alive. The lease's name in the lease list shows `purpose` and this process.
     pub(super) async fn lease_for(&self, purpose: &str, ttl: Duration) -> Result<Lease, Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        // On the connection that will keep it alive: a short lease has no time for another one.
+        // Grant on the keep-alive connection: a short lease could expire while a second connection is opened.
         let keeper = self.keeper();
         let mut sent = Instant::now();
         let id = keeper.grant(v1::GrantRequest { ttl_ms, id: 0, name: name_for(purpose) }).await?.id;
         if sent.elapsed() > ttl / KEEP_ALIVES {
-            // It took several attempts, of which any may have been applied.
+            // The grant was slow and may have been applied at any point, so renew the lease to get a known deadline.
             sent = Instant::now();
             if keeper.keep_alive(id).await?.ttl_ms == 0 {
-                return Err(Error::Failed("the lease had ended before anybody heard of it".into()));
+                return Err(Error::Failed("the lease expired before its grant was acknowledged".into()));
             }
         }
         Ok(self.keep(keeper, id, sent + ttl))
     }
 
-    /// The same client on the connections that no unread watch holds up.
+    /// Returns a clone that uses the keep-alive connections, which unread watches cannot block.
     pub(super) fn keeper(&self) -> Self {
         Self { endpoints: Arc::clone(&self.keepers), ..self.clone() }
     }
 
-    /// Keeps a lease alive that can be relied on until then.
+    /// Spawns the keep-alive task for a lease that is valid until `first_until`.
     fn keep(&self, keeper: Self, id: u64, first_until: Instant) -> Lease {
         let (until_tx, until) = watch::channel(first_until);
         let task = tokio::spawn(async move {
@@ -166,7 +166,7 @@ impl Client {
                         return;
                     }
                     match keeper.keep_alive_until(id, until.min(sent + keeper.command_timeout)).await {
-                        // It has ended.
+                        // The lease has expired or was revoked.
                         Ok(answer) if answer.ttl_ms == 0 => {
                             until_tx.send_replace(sent);
                             return;
@@ -185,26 +185,26 @@ impl Client {
     }
 }
 
-/// What a lease is for, and who holds it: this process, on this host.
+/// Builds a lease name from `purpose`, the hostname and the process id.
 fn name_for(purpose: &str) -> String {
-    // A container has the name of its pod or itself there. Without one, the number of the process has to do.
+    // In a container, the hostname identifies the pod or container. Without a hostname, only the process id is shown.
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let holder = match lograft_net::simulated() {
-        // A seed plays the same in every process.
+        // A simulation must be deterministic across processes.
         Some(_) => "simulated".to_owned(),
         None => format!("{}:{}", host.trim(), std::process::id()),
     };
     if purpose.is_empty() {
         return holder;
     }
-    // The end says who it is: a long purpose is cut.
+    // Truncate a long purpose, so that the holder at the end of the name still fits.
     let max_purpose_bytes = MAX_LEASE_NAME_BYTES.saturating_sub(holder.len() + ", ".len());
     let cut = purpose.floor_char_boundary(max_purpose_bytes);
     format!("{}, {holder}", &purpose[..cut])
 }
 
 impl Lease {
-    /// Its id: keys are attached to it with `lease`, and late writes are refused with `if_lease`.
+    /// The lease id. Pass it as `lease` to attach a key, or as `if_lease` to fence a write.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -213,22 +213,22 @@ impl Lease {
         &self.client
     }
 
-    /// Ends the task that keeps it alive.
+    /// Returns a handle that aborts the keep-alive task.
     pub(super) fn keep_alives(&self) -> AbortHandle {
         self.keeper.0.abort_handle()
     }
 
-    /// Until when it can be relied on, unless it is kept alive again before.
+    /// The time until which the lease is guaranteed to be valid. Each successful keep-alive extends it.
     pub fn until(&self) -> Instant {
         *self.until.borrow()
     }
 
-    /// Whether it can be relied on now.
+    /// Whether the lease is still guaranteed to be valid.
     pub fn is_held(&self) -> bool {
         Instant::now() < self.until()
     }
 
-    /// Waits until it can no longer be relied on.
+    /// Waits until the lease is no longer guaranteed to be valid.
     pub async fn lost(&self) {
         let mut until = self.until.clone();
         loop {
@@ -239,21 +239,21 @@ impl Lease {
             tokio::select! {
                 () = sleep_until(known) => {}
                 changed = until.changed() => if changed.is_err() {
-                    // The keeper has given up: it can be relied on until then, and no longer.
+                    // The keep-alive task has exited, so the current deadline is final.
                     return sleep_until(known).await;
                 },
             }
         }
     }
 
-    /// Ends the lease, and deletes the keys that are attached to it.
+    /// Revokes the lease and deletes its keys.
     ///
     /// # Errors
-    /// See [`Error`]. The lease then ends by itself when its time is over.
+    /// See [`Error`]. If revoking fails, the lease expires at the end of its TTL.
     pub async fn revoke(self) -> Result<(), Error> {
         self.keeper.0.abort();
         match self.client.revoke_drawn(self.id).await {
-            // If it is gone, a request was applied whose response was lost.
+            // If the lease no longer exists, the revocation succeeded and only its response was lost.
             Err(error @ Error::UnknownOutcome(_)) => match self.client.keep_alive(self.id).await {
                 Ok(kept) if kept.ttl_ms == 0 => Ok(()),
                 _ => Err(error),

@@ -15,20 +15,21 @@
 //! Requests and responses are the messages of the gRPC API, in [`v1`]. Clones share their connections, so thousands of
 //! tasks need only one client.
 //!
-//! It knows several endpoints and stays with one as long as it responds. Its rules for asking more than one:
-//! - If it cannot connect to an endpoint, it tries the next: nothing was sent yet. A connection counts once the
-//!   node has sent something on it, because a process that hangs still has its connections accepted.
-//! - If a name has several addresses, it uses the first one that responds. While DNS fails, it uses the last known ones.
-//! - A read that an endpoint could not serve goes to the next one, to each endpoint once. If an endpoint is slow,
-//!   the next one is asked as well, and the first response counts.
-//! - If a node refuses a request for now, for example because it is stopping, the request is sent again to the next
-//!   endpoint, until the timeout.
-//! - A write whose response is lost is sent again, with the same id: the cluster applies it once. If no response comes
-//!   until the timeout, the error is [`Error::UnknownOutcome`]. A change of the members or of rights has no id, and **is
-//!   never sent again once it may have been made**.
-//! - If an endpoint is of another cluster than the one that responded last, it refuses the request by itself, and
-//!   nothing is read or written there. Only when all endpoints have refused does the client take another cluster.
-//! - An error names every endpoint that was tried, and what happened there.
+//! The client stays with one endpoint for as long as it responds. Failover and retries follow these rules:
+//! - If connecting to an endpoint fails, the client tries the next one. A connection counts as established only once
+//!   the node has sent data on it, because the kernel accepts connections even for a hung process.
+//! - If a hostname has several addresses, the first one that responds is used. While DNS lookups fail, the last
+//!   resolved addresses are used.
+//! - A failed read is retried once on each other endpoint. If an endpoint is slow, the read is also sent to the next
+//!   one, and the first response wins.
+//! - If a node rejects a request temporarily, for example while shutting down, the request is retried on the next
+//!   endpoint until the timeout.
+//! - If the response to a write is lost, the write is retried with the same request id, so it is applied only once. If
+//!   no response arrives before the timeout, the error is [`Error::UnknownOutcome`]. Membership and auth changes have
+//!   no request id, and **are never retried once they may have been applied**.
+//! - An endpoint that belongs to a different cluster than the last response rejects the request, so nothing is read or
+//!   written there. The client switches to another cluster only after all endpoints have rejected it.
+//! - An error lists every endpoint that was tried, with the failure at each.
 //!
 //! Caveat: endpoints are used in the order given, without load balancing.
 
@@ -70,15 +71,15 @@ pub use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
 pub use lograft_types::{Reason, token};
 pub use watch::Watch;
 
-/// An endpoint that takes longer than this is slow: a healthy one responds in a tenth of it, and an election takes
-/// several times as long.
+/// After this delay, an attempt is also started on the next endpoint. A healthy endpoint responds in a tenth of this
+/// time, and an election takes several times as long.
 const SLOW_AFTER: Duration = Duration::from_millis(300);
 
-/// The first and the longest pause before a request that was refused for now is sent again. An election, or the stop of
-/// a leader, takes some hundredths of a second at best.
+/// The initial and maximum backoff before retrying a temporarily rejected request. An election or a leader shutdown
+/// takes at least tens of milliseconds.
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(320));
 
-/// How long the next chunk of a backup may take: a node reads it from its disk.
+/// The timeout for each chunk of a backup, which the node reads from disk.
 pub const CHUNK_WITHIN: Duration = Duration::from_secs(60);
 
 /// The cluster's endpoints and the timeouts.
@@ -88,18 +89,19 @@ pub struct Options {
     pub endpoints: Vec<String>,
     /// The files for endpoints with `https://`.
     pub tls: TlsFiles,
-    /// Names the user, if rights are checked and no certificate does. It is only sent over TLS, or on the same machine.
+    /// The bearer token, needed if auth is enabled and no client certificate identifies the user. It is sent only over
+    /// TLS or loopback.
     pub token: Option<String>,
-    /// Send the token over `http://` to other machines, too, where others may read it on its way. Only for connections that
-    /// something else encrypts.
+    /// Allows sending the token to remote `http://` endpoints in plain text. Use this only if the connection is
+    /// encrypted by other means.
     pub insecure_token: bool,
-    /// The timeout for the TCP connection to one endpoint, and again for the handshake up to the node's first bytes. Only
-    /// [`Self::command_timeout`] limits the DNS lookup.
+    /// The timeout for the TCP connection to one endpoint, and again for the handshake up to the node's first bytes.
+    /// Only [`Self::command_timeout`] limits the DNS lookup.
     pub dial_timeout: Duration,
     /// The timeout for a call, including connecting.
     pub command_timeout: Duration,
-    /// Give each write an id, so that it is sent again if its response is lost. Without one, such a write has an unknown
-    /// outcome.
+    /// Whether to give each write a request id, so that it can be retried if its response is lost. Without an id, a
+    /// lost response results in an unknown outcome.
     pub request_ids: bool,
 }
 
@@ -117,30 +119,30 @@ impl Default for Options {
     }
 }
 
-/// The method that is called in two ways.
+/// The path of the Status RPC.
 const STATUS: &str = "/lograft.v1.Cluster/Status";
 
-/// What each endpoint responded, by its address as given.
+/// The result from each endpoint, with the endpoint's address as configured.
 pub type Answers<A> = Vec<(String, Result<A, Error>)>;
 
-/// A client. Calls may run concurrently. They share one connection to each endpoint, and so do clones. Leases that are kept
-/// alive share another one.
+/// A Lograft client. Concurrent calls and clones share one connection per endpoint. Lease keep-alives share a second
+/// connection.
 #[derive(Clone, Debug)]
 pub struct Client {
     endpoints: Arc<[Endpoint]>,
-    /// The same ones, with connections for what holders rely on: a watch that nobody reads must not hold that up.
+    /// The same endpoints, with separate connections for leases and locks, so that an unread watch cannot block them.
     keepers: Arc<[Endpoint]>,
     command_timeout: Duration,
     request_ids: bool,
-    /// What each request has in its metadata to name the user.
+    /// The `authorization` metadata sent with every request.
     authorization: Option<AsciiMetadataValue>,
-    /// The position of the endpoint that a call tries first.
+    /// The index of the endpoint that a call tries first.
     in_use: Arc<AtomicUsize>,
-    /// The newest revision in the response to a write.
+    /// The highest revision seen in any write response.
     seen_revision: Arc<AtomicU64>,
     /// The cluster that requests are meant for.
     cluster: Arc<known_cluster::KnownCluster>,
-    /// Is told when a write is sent again.
+    /// Called with a message whenever a write is retried after a lost response.
     log_retry: fn(&str),
 }
 
@@ -159,8 +161,8 @@ impl Client {
         let parse_all = || options.endpoints.iter().map(parse).collect::<Result<Arc<[Endpoint]>, _>>();
         let (endpoints, keepers) = (parse_all()?, parse_all()?);
         if options.tls.are_given() && !endpoints.iter().any(Endpoint::is_tls) {
-            let why = "there are files for TLS (flags, or LOGRAFT_CACERT, LOGRAFT_CERT and LOGRAFT_KEY), but no endpoint with \
-                       https://: write https://HOST:PORT, or leave the files out";
+            let why = "TLS files are set (by flags, or LOGRAFT_CACERT, LOGRAFT_CERT and LOGRAFT_KEY), but no endpoint uses \
+                       https://: use https://HOST:PORT, or unset the TLS files";
             return Err(Error::Invalid(why.into()));
         }
         if options.token.is_some() && !options.insecure_token {
@@ -168,7 +170,8 @@ impl Client {
         }
         let authorization = options.token.as_ref().map(|token| {
             let value = AsciiMetadataValue::try_from(format!("Bearer {token}"));
-            let mut value = value.map_err(|_| Error::Invalid("the token is not text in one line".into()))?;
+            let mut value = value
+                .map_err(|_| Error::Invalid("invalid token: it must be one line of printable text".into()))?;
             value.set_sensitive(true);
             Ok(value)
         });
@@ -185,7 +188,7 @@ impl Client {
         })
     }
 
-    /// Calls `log_retry` with a sentence whenever a write is sent again because its response was lost.
+    /// Sets a callback that receives a log message whenever a write is retried after a lost response.
     #[must_use]
     pub fn with_retry_logger(self, log_retry: fn(&str)) -> Self {
         Self { log_retry, ..self }
@@ -207,7 +210,7 @@ impl Client {
         self.read("/lograft.v1.Kv/List", &list).await
     }
 
-    /// Who may do what. Once rights are checked, only an operator may ask.
+    /// Returns all roles, users and tokens. With auth enabled, this requires an operator role.
     ///
     /// # Errors
     /// See [`Error`].
@@ -215,7 +218,7 @@ impl Client {
         self.read("/lograft.v1.Auth/Show", &v1::ShowAuthRequest {}).await
     }
 
-    /// Changes who may do what.
+    /// Enables or disables auth, or changes a role, user or token.
     ///
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if the change may or may not have been made.
@@ -234,17 +237,17 @@ impl Client {
         self.read(STATUS, &v1::StatusRequest::default()).await
     }
 
-    /// Makes the first endpoint that responds write a database file. [`Options::command_timeout`] limits how long it may
-    /// take.
+    /// Takes a snapshot on the first endpoint that responds. [`Options::command_timeout`] limits the wait.
     ///
     /// # Errors
-    /// See [`Error`]. After [`Error::Failed`] the node may still be writing the file.
+    /// See [`Error`]. After [`Error::Failed`], the node may still be writing the snapshot.
     pub async fn snapshot(&self) -> Result<v1::SnapshotResponse, Error> {
         let call = Call::unary("/lograft.v1.Cluster/Snapshot");
         decode(self.call_once(call, &v1::SnapshotRequest {}).await?.1)
     }
 
-    /// Makes another member lead: the one with this name or id, or the one that is most up to date. It is asked for once.
+    /// Transfers leadership to the member with the name or id `to`, or to the most up-to-date member if `to` is empty.
+    /// The request is never sent to two endpoints concurrently.
     ///
     /// # Errors
     /// See [`Error`].
@@ -253,7 +256,7 @@ impl Client {
         decode(self.call_once(call, &v1::TransferLeadershipRequest { to }).await?.1)
     }
 
-    /// Changes the members. A change that may have been made is never sent again.
+    /// Changes the membership. A change that may have been applied is never retried.
     ///
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if the change may or may not have been made.
@@ -264,7 +267,7 @@ impl Client {
         self.write("/lograft.v1.Cluster/MemberChange", v1::MemberChangeRequest { changes }).await
     }
 
-    /// The members. `serializable`: as the endpoint knows them, which may be stale.
+    /// Lists the members. With `serializable`, returns the endpoint's local view, which may be stale.
     ///
     /// # Errors
     /// See [`Error`].
@@ -272,8 +275,8 @@ impl Client {
         self.read("/lograft.v1.Cluster/MemberList", &v1::MemberListRequest { serializable }).await
     }
 
-    /// Begins a backup at the first endpoint that responds. [`Options::command_timeout`] limits how long the node may
-    /// take to write the file; then the chunks come.
+    /// Starts a backup on the first endpoint that responds. [`Options::command_timeout`] limits how long the node may
+    /// take to write the snapshot, but not the transfer of the chunks.
     ///
     /// # Errors
     /// See [`Error`].
@@ -283,22 +286,22 @@ impl Client {
         Ok(Chunks { stream: self.call_once(call, &request).await?.1 })
     }
 
-    /// The status of each endpoint, in the order given; all are asked concurrently.
+    /// Fetches the status of every endpoint concurrently. The results are in endpoint order.
     pub async fn statuses(&self) -> Answers<v1::StatusResponse> {
         self.each(STATUS, &v1::StatusRequest::default()).await
     }
 
-    /// The same, and each node also says how the other members have answered it.
+    /// Like [`Self::statuses`], but each node also reports the status that it fetched from the other members.
     pub async fn statuses_with_others(&self) -> Answers<v1::StatusResponse> {
         self.each(STATUS, &v1::StatusRequest { others: true }).await
     }
 
-    /// Whether each endpoint serves linearizable reads and accepts writes; all are asked concurrently.
+    /// Checks concurrently whether each endpoint serves linearizable reads and accepts writes.
     pub async fn healths(&self) -> Answers<v1::HealthResponse> {
         self.each("/lograft.v1.Cluster/Health", &v1::HealthRequest {}).await
     }
 
-    /// Asks each endpoint, all concurrently.
+    /// Sends the request to all endpoints concurrently.
     async fn each<A: Message + Default>(&self, method: &'static str, message: &impl Message) -> Answers<A> {
         let answers = self.each_encoded(Call::unary(method), message.encode_to_vec().into()).await;
         answers.into_iter().map(|(address, answer)| (address, answer.and_then(decode))).collect()
@@ -317,7 +320,7 @@ impl Client {
         futures_util::future::join_all((0..self.endpoints.len()).map(ask)).boxed()
     }
 
-    /// Reads from whichever endpoint responds first. Its response is the message that the method returns.
+    /// Sends a read and decodes the first successful response from any endpoint.
     async fn read<A: Message + Default>(
         &self,
         method: &'static str,
@@ -344,7 +347,7 @@ impl Client {
                     }
                     Err(failures) => failures,
                 };
-                // Some node answered that it cannot serve now.
+                // Retry only if some node has rejected the read temporarily.
                 was_refused |= failures.iter().any(|(_, failure)| failure.is_transient_rejection());
                 if !was_refused || !backoff.next().await {
                     return Err(Error::from_read(&failures));
@@ -354,14 +357,14 @@ impl Client {
         reading.boxed()
     }
 
-    /// Asks one endpoint after another, until one responds, and returns its position, too. For requests that cause work, so
-    /// that no two nodes do it at once.
+    /// Tries the endpoints sequentially, and returns the first response with the index of its endpoint. Used for
+    /// expensive requests, which must not run on two nodes at once.
     async fn call_once<A>(&self, call: Call<A>, message: &impl Message) -> Result<(usize, A), Error> {
         let (deadline, message) = (self.deadline(), Bytes::from(message.encode_to_vec()));
         let mut failures = Vec::new();
         let mut asked = Vec::new();
         while asked.len() < self.endpoints.len() {
-            // Connecting causes no work, so an endpoint that is slow to connect does not delay the others.
+            // Connecting is cheap, so race the connections: a slow endpoint must not delay the others.
             let connect =
                 |at: usize| self.endpoints[at].channel(deadline).map_err(Failure::NotConnected).boxed();
             let at = match self.race(deadline, &asked, connect).await {
@@ -397,14 +400,14 @@ impl Client {
     ) -> Result<A, Failure> {
         let connect = || async { self.endpoints[at].channel(deadline).await.map_err(Failure::NotConnected) };
         match self.call(at, connect().await?, call, message.clone(), deadline).await {
-            // The node was closing the connection, because of its age for example: it has not taken the request.
+            // The node was closing the connection (at its maximum age, for example) and did not process the request.
             Err(Failure::NotConnected(_)) => {}
             answer => return answer,
         }
         self.call(at, connect().await?, call, message, deadline).await
     }
 
-    /// One call on a connection. Whether it left is certain only if it was answered or could not be sent.
+    /// Makes one attempt on `channel`. After a timeout or transport error, the request may still have reached the node.
     async fn call<A>(
         &self,
         at: usize,
@@ -432,9 +435,9 @@ impl Client {
         Err(failure)
     }
 
-    /// Tries endpoints, beginning with the one in use and skipping those in `except`, until one succeeds. If one fails or
-    /// is slow, the next one is tried, because an endpoint may hang. Returns the position of the first that succeeds, which
-    /// is in use from then on.
+    /// Tries endpoints until one succeeds, starting with the current one and skipping those in `except`. The next
+    /// attempt starts when one fails or is slow, because an endpoint may hang. Returns the index of the first endpoint
+    /// that succeeds, which becomes the current one.
     ///
     /// `attempt` may run for several endpoints at a time. Those still running when the race is decided are dropped.
     async fn race<'a, T: 'a>(
@@ -487,7 +490,7 @@ impl Client {
         Err(tried.into_iter().filter_map(named).collect())
     }
 
-    /// The message with its remaining time, which the server respects, and with what names the user and the cluster.
+    /// Builds a request with the remaining timeout, the bearer token and the cluster id in its metadata.
     fn request(&self, message: Bytes, deadline: Instant) -> Request<Bytes> {
         let mut request = Request::new(message);
         if let Some(cluster) = self.cluster.id() {
@@ -507,23 +510,24 @@ impl Client {
     /// Makes the next call begin with the next endpoint, unless another call has switched already.
     fn fail_over(&self, at: usize) {
         let next = (at + 1) % self.endpoints.len();
-        // This fails if another call has switched already.
+        // The exchange fails if another call has already failed over.
         let _ = self.in_use.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 
-/// The pauses between the attempts of one call, each twice as long as the one before.
+/// Exponential backoff between the attempts of one call.
 #[derive(Debug)]
 struct Backoff {
     next: Duration,
     deadline: Instant,
-    /// How long an attempt must have at least.
+    /// The minimum time that must remain for an attempt.
     attempt: Duration,
 }
 
 impl Backoff {
     fn new(deadline: Instant) -> Self {
-        // A node answers up to a fifth of the time before its end. An attempt after that would only hide what it said.
+        // A node responds up to a fifth of the timeout early. Retrying in that margin would replace its error with a
+        // timeout.
         let attempt = deadline.saturating_duration_since(Instant::now()) / 5;
         Self { next: BACKOFF_RANGE.0, deadline, attempt: attempt.min(SLOW_AFTER) }
     }
@@ -533,7 +537,7 @@ impl Backoff {
         Instant::now() + 2 * self.next + self.attempt < self.deadline
     }
 
-    /// Pauses, if there is time. Returns whether there was.
+    /// Sleeps for the next backoff and returns `true`, or returns `false` if no time remains for another attempt.
     async fn next(&mut self) -> bool {
         let has_time = self.has_time();
         if has_time {
@@ -554,14 +558,14 @@ impl Chunks {
     /// The next chunk; `None` at the end of the stream. It waits at most [`CHUNK_WITHIN`].
     ///
     /// # Errors
-    /// The backup broke off.
+    /// Returns [`Error::Failed`] if the stream was interrupted or timed out.
     pub async fn next(&mut self) -> Result<Option<v1::BackupChunk>, Error> {
         match timeout(CHUNK_WITHIN, next_message(&mut self.stream)).await {
             Ok(Ok(chunk)) => Ok(chunk),
             Ok(Err(status)) => Err(Error::Failed(wording::status_message(&status).into())),
             Err(_) => {
                 let seconds = CHUNK_WITHIN.as_secs();
-                Err(Error::Failed(format!("nothing more of the backup arrived within {seconds} s").into()))
+                Err(Error::Failed(format!("backup stalled: no data received for {seconds} s").into()))
             }
         }
     }
@@ -603,7 +607,7 @@ mod tests {
     fn a_request_is_not_sent_again_if_no_node_could_answer_it_in_time() {
         let mut backoff = Backoff::new(Instant::now() + Duration::from_secs(60));
         assert!(backoff.has_time());
-        // So much is left when a node has waited for a leader in vain.
+        // This much time remains after a node has timed out waiting for a leader.
         backoff.deadline = Instant::now() + Duration::from_millis(250);
         assert!(!backoff.has_time());
     }

@@ -1,10 +1,10 @@
-//! Locks and elections: who has the oldest key below a name has the lock, or leads.
+//! Locks and elections: the candidate with the oldest key under a name holds the lock, or is the leader.
 //!
-//! Every candidate has a key of its own, attached to its lease. It waits for the key before its own to go, and for no
-//! other. So the order is fair, and a release wakes one candidate.
+//! Each candidate creates its own key, attached to its lease, and waits only for its predecessor's key to be deleted.
+//! The lock is therefore fair, and a release wakes only one candidate.
 //!
-//! The key of a candidate is below the name and a slash, and is named after its lease. Other keys there are passed over, and so
-//! is a key that was set without its lease: its candidate is out.
+//! A candidate's key is the name, a slash and the lease id. Other keys with that prefix are ignored. A key that was
+//! overwritten without its lease is ignored too, which removes its candidate from the queue.
 
 use std::time::Duration;
 
@@ -16,19 +16,19 @@ use super::lease::Keeper;
 use super::{Client, Error, Lease, v1};
 use v1::list_request::Sort;
 
-/// How long to wait after a watch of a lock's own key has failed.
+/// The delay before retrying a failed watch or read of a lock's keys.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Holders and waiters look for themselves after so much silence, or after their time to live if that is shorter: the node
-/// of their watch may hang.
+/// Holders and waiters reread their keys if a watch is silent for this long, or for their TTL if that is shorter,
+/// because the node that serves the watch may be hung.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
 
-/// A lock, or a leadership: a lock whose key has a value that everybody can read. It is released when this is dropped and
-/// its lease has ended, or at once with [`Self::unlock`].
+/// A lock or a leadership. A leadership is a lock whose key holds a value that other clients can read. The lock is
+/// released immediately by [`Self::unlock`], or when its lease expires after this handle is dropped.
 ///
-/// Whoever may delete or set its key can take it away, and also a place in line. Then its lease is revoked, too, so that
-/// `if_lease` refuses late writes. To be sure that they are refused before the next one has the lock, revoke the lease
-/// instead.
+/// Any client with write permission on the key can break the lock, or remove a waiter, by deleting or overwriting the
+/// key. The holder then revokes its lease, so that `if_lease` rejects its late writes. To guarantee that they are
+/// rejected before the next candidate acquires the lock, revoke the lease instead of deleting the key.
 #[derive(Debug)]
 pub struct Lock {
     lease: Lease,
@@ -36,13 +36,13 @@ pub struct Lock {
     key: String,
     revision: u64,
     ttl: Duration,
-    /// Whether somebody has deleted its key, or taken it from its lease.
+    /// Whether the lock's key was deleted or detached from its lease.
     is_deleted: watch::Receiver<bool>,
     watching: Keeper,
 }
 
 impl Client {
-    /// Waits for a lock with this name. The time to live says how long others have to wait if its holder dies.
+    /// Acquires the lock `name`, waiting if necessary. `ttl` is how long other clients must wait if the holder crashes.
     ///
     /// # Errors
     /// As for [`Self::queue`] and [`Lock::turn`].
@@ -50,7 +50,7 @@ impl Client {
         self.campaign(name, Bytes::new(), ttl).await
     }
 
-    /// Waits until this candidate leads under a name, and tells everybody this value.
+    /// Waits until this candidate is elected leader under `name`. Other clients can read `value` with [`Self::leader`].
     ///
     /// # Errors
     /// As for [`Self::lock`].
@@ -59,17 +59,17 @@ impl Client {
         match lock.turn().await {
             Ok(()) => Ok(lock),
             Err(error) => {
-                // If that fails, it ends by itself.
+                // If unlocking fails, the lease expires on its own.
                 let _ = lock.unlock().await;
                 Err(error)
             }
         }
     }
 
-    /// Gets in line for a lock or a leadership. It is nobody's before [`Lock::turn`] returns.
+    /// Joins the queue for a lock or leadership. The lock is not held until [`Lock::turn`] returns.
     ///
     /// # Errors
-    /// See [`Error`]. Then nothing is left of it, unless no node could be reached any more.
+    /// See [`Error`]. On failure, the lease and key are removed, unless no node is reachable.
     pub async fn queue(&self, name: &str, value: Bytes, ttl: Duration) -> Result<Lock, Error> {
         if name.is_empty() {
             return Err(Error::Invalid("a lock needs a name".into()));
@@ -86,7 +86,7 @@ impl Client {
         let revision = match self.set(set).await {
             Ok(set) => set.header.map_or(0, |header| header.revision),
             Err(error) => {
-                // If that fails, it ends by itself.
+                // If revoking fails, the lease expires on its own.
                 let _ = lease.revoke().await;
                 return Err(error);
             }
@@ -97,9 +97,11 @@ impl Client {
         let watching = Keeper(tokio::spawn(async move {
             let taken = client.wait_until_taken(&its_key, revision, id, ttl.min(MAX_SILENCE)).await;
             keep_alives.abort();
-            // A key that may still be there keeps the next one waiting while this holder stops its work.
+            // On error the key may still exist. Leave the lease to expire, so that the holder has time to stop its
+            // work.
             if taken.is_ok() {
-                // In a task that outlives the lock, which its holder drops now. If that fails, the lease ends by itself.
+                // Revoke in a separate task, because the holder is about to drop the lock. On failure, the lease
+                // expires.
                 tokio::spawn(async move { drop(client.revoke_drawn(id).await) });
             }
             deleted_tx.send_replace(true);
@@ -107,11 +109,11 @@ impl Client {
         Ok(Lock { lease, name: name.to_owned(), key, revision, ttl, is_deleted, watching })
     }
 
-    /// Waits until a key that was created at this revision is gone, or attached to this lease no more. Looks for itself after
-    /// so much silence: the node of the watch may hang.
+    /// Waits until the key that was created at revision `created` is deleted or detached from `lease`. Rereads the key
+    /// if the watch is silent for `silence`, because the node that serves the watch may be hung.
     ///
     /// # Errors
-    /// The key may not be read any more, so its holder would never hear that another one has the lock.
+    /// Fails if read permission on the key was revoked, since the holder could then never detect losing the lock.
     async fn wait_until_taken(
         &self,
         key: &str,
@@ -136,9 +138,9 @@ impl Client {
                     }
                     continue;
                 }
-                // A watch that starts over does not say what was deleted before.
+                // A restarted watch does not report earlier deletions, so reread the key.
                 Ok(Ok(_)) | Err(_) => {}
-                // Its lease says how long to rely on it without a node.
+                // Keep retrying: the lease's TTL bounds how long the lock is held while no node is reachable.
                 Ok(Err(_)) => sleep(RETRY).await,
             }
             let get = v1::GetRequest { key: key.to_owned(), ..Default::default() };
@@ -156,7 +158,7 @@ impl Client {
         }
     }
 
-    /// Who leads under a name: the key and the value of the oldest candidate.
+    /// Returns the leader of the election `name`: the key and value of the oldest candidate.
     ///
     /// # Errors
     /// See [`Error`].
@@ -166,7 +168,7 @@ impl Client {
         Ok(v1::GetResponse { header, kv: line.into_iter().next() })
     }
 
-    /// The first candidates in line: as many as the limit says, in the order that the request asks for.
+    /// Returns up to `request.limit` candidates, in queue order or, with `request.reverse`, newest first.
     async fn candidates(
         &self,
         name: &str,
@@ -186,8 +188,8 @@ impl Client {
                 line.truncate(wanted);
                 return Ok((header, line));
             }
-            // Other keys are below the name, too: pass over as many as a response can have. A transaction may have created
-            // several keys at once, of which only some are in this page.
+            // The prefix also has unrelated keys, so continue with full-size pages. A transaction may have created
+            // several keys at one revision, of which only some are in this page.
             let is_longest = std::mem::take(&mut request.limit) == 0;
             let [first, mut last] = ends;
             if !is_longest || first != last {
@@ -219,10 +221,10 @@ fn keeps(response: &v1::WatchResponse, lease: u64) -> bool {
 }
 
 impl Lock {
-    /// Waits until everybody is gone who was in line before.
+    /// Waits until all earlier candidates have left the queue, at which point the lock is held.
     ///
     /// # Errors
-    /// See [`Error`]. [`Error::Failed`] if its place in line was lost meanwhile, with its lease or with its key.
+    /// See [`Error`]. Returns [`Error::Failed`] if the candidate's lease or key was lost while waiting.
     pub async fn turn(&self) -> Result<(), Error> {
         tokio::select! {
             waited = self.wait_for_turn() => waited?,
@@ -231,7 +233,7 @@ impl Lock {
         if self.lease.is_held() {
             return Ok(());
         }
-        let why = "the lease was lost before its turn came: was a majority of the cluster down?";
+        let why = "the lease expired while waiting for the lock; the cluster may have lost quorum";
         Err(Error::Failed(format!("{}: {why}", self.name).into()))
     }
 
@@ -239,7 +241,7 @@ impl Lock {
         let client = self.lease.client();
         let mut is_deleted = self.is_deleted.clone();
         loop {
-            // The newest first: this one, and the one before it.
+            // Fetch the newest two candidates up to our revision: this candidate and its predecessor.
             let last_two = v1::ListRequest {
                 max_create_revision: self.revision,
                 reverse: true,
@@ -248,7 +250,7 @@ impl Lock {
                 ..Default::default()
             };
             let (header, line) = match client.candidates(&self.name, last_two).await {
-                // The lease says how long to wait for a node.
+                // Keep retrying until the lease is lost.
                 Err(error) if error.is_transient() => {
                     sleep(RETRY).await;
                     continue;
@@ -260,7 +262,7 @@ impl Lock {
             };
             let mut line = line.iter();
             if !line.next().is_some_and(is_own) || *is_deleted.borrow() {
-                let why = "its place in line is gone: its lease was revoked, or its key deleted or set by somebody else";
+                let why = "removed from the lock queue: the lease was revoked, or the key was deleted or overwritten";
                 return Err(Error::Failed(format!("{}: {why}", self.name).into()));
             }
             let Some(before) = line.next() else { return Ok(()) };
@@ -272,7 +274,7 @@ impl Lock {
                 position: known.to_string(),
                 ..Default::default()
             });
-            // Its node may hang: then this looks for itself.
+            // The node that serves the watch may be hung, so list the candidates again after a timeout.
             let look_again = Instant::now() + self.ttl.min(MAX_SILENCE);
             loop {
                 let next = tokio::select! {
@@ -282,7 +284,7 @@ impl Lock {
                 match next {
                     Ok(Ok(response)) if !response.restart && keeps(&response, before.lease) => {}
                     Ok(Ok(_)) | Err(_) => break,
-                    // The lease says how long to wait for a node. What has changed until then is in the list.
+                    // Keep retrying until the lease is lost. The next list reflects any changes missed in between.
                     Ok(Err(error)) if error.is_transient() => {
                         sleep(RETRY).await;
                         break;
@@ -293,17 +295,17 @@ impl Lock {
         }
     }
 
-    /// Its lease. Nobody else has the lock before that has ended, unless somebody deletes its key.
+    /// The lock's lease. No other client can acquire the lock while the lease is valid, unless the key is deleted.
     pub fn lease(&self) -> &Lease {
         &self.lease
     }
 
-    /// Whether it is still this one's, as far as is known here.
+    /// Whether the lease is still valid and no deletion of the lock's key has been observed.
     pub fn is_held(&self) -> bool {
         self.lease.is_held() && !*self.is_deleted.borrow()
     }
 
-    /// Waits until it is lost, with its lease or with its key. Its holder must end what it does under the lock.
+    /// Waits until the lock's lease or key is lost. The holder must then stop the work that the lock protects.
     pub async fn lost(&self) {
         let mut is_deleted = self.is_deleted.clone();
         tokio::select! {
@@ -312,20 +314,21 @@ impl Lock {
         }
     }
 
-    /// The key that stands for it.
+    /// The key that represents this candidate in the store.
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// A number that rises with each holder. What the lock protects can refuse a holder with a lower one than it has seen.
+    /// A fencing token that increases with each holder. A protected resource can reject tokens below the highest it has
+    /// seen.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Changes the value that stands under its key.
+    /// Updates the value of the lock's key.
     ///
     /// # Errors
-    /// See [`Error`]. [`Error::Failed`] if the lease has ended.
+    /// See [`Error`]. Returns [`Error::Failed`] if the lease has expired.
     pub async fn proclaim(&self, value: Bytes) -> Result<(), Error> {
         let set = v1::SetRequest {
             key: self.key.clone(),
@@ -337,10 +340,10 @@ impl Lock {
         self.lease.client().set(set).await.map(drop)
     }
 
-    /// Lets the next one have it.
+    /// Releases the lock by revoking its lease.
     ///
     /// # Errors
-    /// See [`Error`]. The lock is then released when its time is over.
+    /// See [`Error`]. On failure, the lock is released when its lease expires.
     pub async fn unlock(self) -> Result<(), Error> {
         let Self { lease, watching, .. } = self;
         drop(watching);

@@ -1,4 +1,4 @@
-//! A watch that outlives the nodes that serve it.
+//! Watches that resume on another node after a failure.
 
 use std::time::Duration;
 
@@ -9,27 +9,27 @@ use tonic::Streaming;
 use super::call::{Call, next_message};
 use super::{Backoff, Client, Error, v1};
 
-/// A node that has not even told its progress for this long is lost: it does so every ten seconds.
+/// A node that sends nothing for this long is considered failed. Nodes send progress notifications every 10 seconds.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// A watch. If its node is lost, cut off or stops, it goes on at the next endpoint where it was. No change is told twice,
-/// and none is left out; after a long time without any node, the difference is told instead. If another cluster has taken
-/// the place of its own, it starts over.
+/// A watch that resumes on the next endpoint if its node fails, is partitioned or shuts down. No change is duplicated
+/// or skipped, except that after a long disconnection the watch receives a coalesced diff. If the cluster was replaced
+/// by a different one, the watch restarts with a snapshot of the range.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    /// What to ask the next node for.
+    /// The request for the next connection, updated with the latest position.
     request: v1::WatchRequest,
-    /// From the endpoint with this position. Other calls may have left that endpoint meanwhile.
+    /// The open stream and the index of its endpoint, which may differ from the client's current endpoint.
     stream: Option<(usize, Streaming<Bytes>)>,
     silence: Duration,
-    /// The cluster whose revisions the request names.
+    /// The id of the cluster that the request's revision and position refer to.
     cluster: Option<u64>,
 }
 
 impl Client {
-    /// Begins a watch, which connects when first used. A revision or a position in the request counts as one of the cluster that
-    /// has last responded to this client, or else of the first one that does.
+    /// Creates a watch, which connects on first use. A revision or position in the request is taken to refer to the
+    /// cluster that last responded to this client or, if none has, to the first cluster that responds.
     pub fn watch(&self, request: v1::WatchRequest) -> Watch {
         let request = v1::WatchRequest { progress: true, ..request };
         let cluster = self.cluster.id().filter(|_| request.from_revision > 0 || !request.position.is_empty());
@@ -38,18 +38,19 @@ impl Client {
 }
 
 impl Watch {
-    /// Leaves a node that says nothing for this long. The default is 30 seconds; nodes tell their progress every 10.
+    /// Sets how long a node may be silent before the watch fails over. The default is 30 seconds; nodes send progress
+    /// notifications every 10 seconds.
     #[must_use]
     pub fn with_silence(self, silence: Duration) -> Self {
         Self { silence, ..self }
     }
 
-    /// Waits for the next response: some tell nothing but progress.
+    /// Waits for the next response, which may be a progress notification without events.
     ///
     /// # Errors
-    /// See [`Error`]. After [`Error::BadConnection`] and [`Error::Failed`], no endpoint has served the watch for
-    /// [`Options::command_timeout`](super::Options::command_timeout): the next call tries again. [`Error::Invalid`] also if
-    /// changes are gone that this watch must not leave out.
+    /// See [`Error`]. [`Error::BadConnection`] and [`Error::Failed`] mean that no endpoint served the watch within
+    /// [`Options::command_timeout`](super::Options::command_timeout); the next call retries. [`Error::Invalid`] is also
+    /// returned if `no_coalesce` is set and the required changes were compacted.
     pub async fn next(&mut self) -> Result<v1::WatchResponse, Error> {
         loop {
             let (at, stream) = match &mut self.stream {
@@ -69,7 +70,7 @@ impl Watch {
                     self.request.position.clone_from(&response.position);
                     return Ok(response);
                 }
-                // The connection may be dead, or full of what other watches have not read.
+                // The connection may be dead, or blocked by unread data of other watches.
                 Err(_) => self.client.endpoints[at].disconnect().await,
                 Ok(Ok(None)) => {}
                 Ok(Err(status)) => {
@@ -78,18 +79,18 @@ impl Watch {
                     }
                 }
             }
-            // The next endpoint serves it from here on.
+            // Resume on the next endpoint.
             self.stream = None;
             self.client.fail_over(at);
         }
     }
 
-    /// Another cluster has taken the position for one of its own. Asks for all that is there instead.
+    /// Restarts the watch with a snapshot of the range, because its position belongs to a different cluster.
     fn start_over(&mut self) -> Result<(), Error> {
         self.stream = None;
         if self.request.no_coalesce {
             return Err(Error::Invalid(
-                "the changes are gone: another cluster is at these endpoints now".into(),
+                "cannot resume the watch: the endpoints now belong to a different cluster".into(),
             ));
         }
         self.cluster = None;
@@ -99,7 +100,7 @@ impl Watch {
     }
 }
 
-/// Asks one endpoint after another, until one serves the watch or the time is over.
+/// Tries the endpoints in turn until one accepts the watch or the command timeout expires.
 async fn connect(client: &Client, request: &v1::WatchRequest) -> Result<(usize, Streaming<Bytes>), Error> {
     let mut backoff = Backoff::new(Instant::now() + client.command_timeout);
     loop {

@@ -1,4 +1,4 @@
-//! Writes, which take effect once however often they are sent.
+//! Writes and their retries. A write is applied at most once, however often it is sent.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,21 +14,22 @@ use super::error::Failure;
 use super::{Backoff, Cause, Client, Error, v1};
 use lograft_net::wording::format_rounded;
 
-/// How long the first attempt of a write may take if it can be sent again. Each further one may take twice as long.
+/// The timeout for the first attempt of a retryable write. It doubles with each retry.
 ///
-/// 1 s: an election takes less, so nodes that are just busy do not get everything twice.
+/// 1 s is longer than an election, so nodes that are merely busy do not receive every write twice.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request that changes something.
+/// A request that modifies the cluster's state.
 pub(super) trait Write: Send {
     fn encoded(&self) -> Bytes;
 
-    /// By what the cluster recognizes it when it comes again: its id, and the revision at which it was made.
+    /// The fields that the cluster deduplicates retries by: `request_id` and `issued_revision`. `None` if there are
+    /// none.
     fn mark(&mut self) -> Option<(&mut String, &mut u64)> {
         None
     }
 
-    /// Whether another attempt does no harm even without such an id, however late the first one is applied.
+    /// Whether a retry is safe without a request id, even if an earlier attempt is applied late.
     fn is_repeatable(&self) -> bool {
         false
     }
@@ -37,15 +38,15 @@ pub(super) trait Write: Send {
     fn renew(&mut self) {}
 }
 
-/// The grant of a lease whose id nobody has chosen. Each attempt draws a new one: an attempt that is applied late must not
-/// bring back a lease that has ended. It makes one that nobody knows.
+/// A lease grant with a random id. Each attempt uses a new id, so that a delayed attempt cannot resurrect an expired
+/// lease; it only creates an unused one.
 pub(super) struct DrawnGrant {
     pub(super) request: v1::GrantRequest,
-    /// Ends the leases of earlier attempts, which count against quotas.
+    /// Used to revoke the leases of earlier attempts, which count against quotas.
     pub(super) client: Client,
 }
 
-/// The end of a lease whose id was drawn, and so is never used again.
+/// The revocation of a lease with a random id. The id is never reused, so retries are safe.
 pub(super) struct DrawnRevoke(pub(super) v1::RevokeRequest);
 
 impl Write for DrawnGrant {
@@ -58,11 +59,11 @@ impl Write for DrawnGrant {
     }
 
     fn renew(&mut self) {
-        // Positive as a signed number, for clients that know no other.
+        // Keep the id positive as an i64, for languages without unsigned integers.
         let before = std::mem::replace(&mut self.request.id, rand::random_range(1..=i64::MAX as u64));
         if before != 0 {
             let client = self.client.clone();
-            // If that fails, the lease ends by itself.
+            // If revoking fails, the lease expires on its own.
             tokio::spawn(async move { drop(client.revoke_drawn(before).await) });
         }
     }
@@ -78,7 +79,7 @@ impl Write for DrawnRevoke {
     }
 }
 
-/// Requests with an id.
+/// Implements [`Write`] for requests that have a request id.
 macro_rules! writes {
     ($($request:ident),+) => {$(
         impl Write for v1::$request {
@@ -95,7 +96,7 @@ macro_rules! writes {
 
 writes!(SetRequest, DeleteRequest, DeleteRangeRequest, TxnRequest);
 
-/// Requests without an id, which are sent once.
+/// Implements [`Write`] for requests without a request id, which are not retried after a lost response.
 macro_rules! writes_once {
     ($($request:ident),+) => {$(
         impl Write for v1::$request {
@@ -108,7 +109,7 @@ macro_rules! writes_once {
 
 writes_once!(ChangeAuthRequest, MemberChangeRequest, GrantRequest, RevokeRequest);
 
-/// Reads the response to a write. If that is not possible, nobody knows what the node has done.
+/// Decodes the response to a write. If decoding fails, the write's outcome is unknown.
 fn written<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
     decode(answer).map_err(|error| Error::UnknownOutcome(format!("outcome unknown: {error}").into()))
 }
@@ -141,7 +142,7 @@ impl Client {
         self.write("/lograft.v1.Kv/DeleteRange", delete).await
     }
 
-    /// Carries out a transaction.
+    /// Executes a transaction.
     ///
     /// # Errors
     /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not have taken effect.
@@ -149,7 +150,7 @@ impl Client {
         self.write("/lograft.v1.Kv/Txn", txn).await
     }
 
-    /// Sends a write, again if its response is lost and it has an id. See [`super::Options::request_ids`].
+    /// Sends a write, and retries after a lost response if it has a request id. See [`super::Options::request_ids`].
     pub(super) async fn write<A: Message + Default>(
         &self,
         method: &'static str,
@@ -183,7 +184,7 @@ impl Client {
         while unsent.len() < 2 * self.endpoints.len() {
             let (at, channel) = match self.race(deadline, &[], connect).await {
                 Ok(connected) => connected,
-                // The node that refused it may be restarting, and so may the one that did not respond.
+                // A node that rejected an earlier attempt, or did not respond to it, may be restarting.
                 Err(_) if attempts.was_sent() && attempts.backoff.next().await => continue,
                 Err(failures) => return Err(attempts.into_error(&failures)),
             };
@@ -206,21 +207,20 @@ impl Client {
     }
 }
 
-/// One write, and what the attempts to send it have shown. It decides whether there is another attempt, and which error
-/// is true of all of them.
+/// The retry state of one write. Decides whether to retry, and which error describes all attempts together.
 struct Attempts<'a> {
     message: &'a mut dyn Write,
-    /// The cluster applies it once, however often it arrives.
+    /// Whether the write can be retried safely after an unknown outcome.
     is_repeatable: bool,
-    /// This client has chosen its id, not the caller.
+    /// Whether the client generated the request id, rather than the caller.
     is_marked_here: bool,
-    /// The newest revision that this client knew before the first attempt.
+    /// The highest revision that the client had seen before the first attempt.
     seen_revision: u64,
     begun: Instant,
     backoff: Backoff,
-    /// How long the next attempt may take, if another one can follow.
+    /// The timeout for the next attempt, if the write is retryable.
     attempt_timeout: Duration,
-    /// The error of the last attempt that was refused for now.
+    /// The error of the last attempt that was rejected temporarily.
     refusal: Option<Error>,
     /// The error of the last attempt that may have been applied.
     unknown: Option<Error>,
@@ -228,7 +228,7 @@ struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    /// Gives the write an id, if it takes one and has none.
+    /// Assigns a request id to the write, if it supports one and has none.
     fn new(client: &Client, message: &'a mut dyn Write, deadline: Instant) -> Self {
         let (mut is_repeatable, mut is_marked_here) = (message.is_repeatable(), false);
         if let Some((id, _)) = message.mark() {
@@ -256,7 +256,7 @@ impl<'a> Attempts<'a> {
         self.refusal.is_some() || self.unknown.is_some()
     }
 
-    /// When the next attempt is given up.
+    /// The deadline for the next attempt.
     fn next_deadline(&self) -> Instant {
         let deadline = self.backoff.deadline;
         if self.is_repeatable { deadline.min(Instant::now() + self.attempt_timeout) } else { deadline }
@@ -266,26 +266,26 @@ impl<'a> Attempts<'a> {
     fn record(&mut self, address: &str, failure: &Failure) -> Result<(), Error> {
         let has_time = self.backoff.has_time();
         match Error::from_write(address, failure) {
-            // It was not applied, and never will be.
+            // The attempt was not applied, and never will be.
             error if failure.is_transient_rejection() && has_time => self.refusal = Some(error),
-            // The cluster will recognize it if it was applied.
+            // If the attempt was applied, the cluster deduplicates the retry.
             Error::UnknownOutcome(why) if self.is_repeatable && !failure.is_final() && has_time => {
-                // Only what comes again can be too old. What this client has heard may be: it may have been idle.
+                // Set `issued_revision` only on retries: an idle client's revision may be old enough to be rejected.
                 if let Some((_, issued)) = self.message.mark().filter(|_| self.is_marked_here) {
                     *issued = self.seen_revision;
                 }
-                (self.log_retry)(&format!("{why}: sending it again"));
+                (self.log_retry)(&format!("{why}; retrying"));
                 self.unknown = Some(Error::UnknownOutcome(why));
                 self.message.renew();
                 self.attempt_timeout *= 2;
             }
-            // That says nothing about the attempts before this one.
+            // This attempt failed definitely, but an earlier attempt may still have been applied.
             Error::Failed(_) | Error::Denied(_) | Error::Invalid(_)
                 if let Some(unknown) = self.unknown.take() =>
             {
                 return Err(unknown);
             }
-            // The node tells only how long it had for this attempt.
+            // The node's message covers only the last attempt, so add the total time.
             Error::Failed(why) if self.refusal.is_some() => {
                 let all = format_rounded(self.begun.elapsed());
                 return Err(Error::Failed(Cause {
@@ -300,7 +300,7 @@ impl<'a> Attempts<'a> {
 
     /// The error of the write, if the next attempt could not be sent to any of these endpoints.
     fn into_error(self, unsent: &[(&str, Failure)]) -> Error {
-        // If no time was left to connect again, the refusal says what happened.
+        // If no time was left to reconnect, report the last rejection.
         let refusal = self.refusal.filter(|_| unsent.is_empty());
         self.unknown.or(refusal).unwrap_or_else(|| Error::from_unsent_write(unsent))
     }

@@ -1,4 +1,4 @@
-//! `--initial-cluster`: who the first members are, and whether this node's other settings agree.
+//! Parses `--initial-cluster`, and checks it against this node's other settings.
 
 use lograft_types::{check_name, parse_advertised_url};
 use std::collections::BTreeMap;
@@ -7,10 +7,10 @@ use super::HttpUrl;
 use super::error::ConfigError;
 use super::layers::Layers;
 
-/// The first members by name, each with its one peer URL.
+/// Maps each initial member's name to its peer URL.
 pub(super) type InitialCluster = BTreeMap<String, HttpUrl>;
 
-/// Reads `--initial-cluster`; `None`: a cluster of this node alone.
+/// Parses `--initial-cluster`. `None` means a single-node cluster.
 pub(super) fn initial_cluster(layers: &Layers) -> Result<Option<InitialCluster>, ConfigError> {
     const NAME: &str = "initial-cluster";
     let bad = |message: String| layers.invalid(NAME, message);
@@ -34,10 +34,10 @@ pub(super) fn initial_cluster(layers: &Layers) -> Result<Option<InitialCluster>,
     Ok(Some(members))
 }
 
-/// The setting that says how the others reach this node.
+/// The name of the setting for this node's advertised peer URL.
 pub(super) const ADVERTISE_PEER: &str = "initial-advertise-peer-urls";
 
-/// How the others reach this node. Its own setting must agree with the list that all members share.
+/// Determines this node's advertised peer URL, which must match its entry in `--initial-cluster`.
 pub(super) fn peer_url(
     layers: &Layers,
     name: &str,
@@ -72,7 +72,7 @@ pub(super) fn peer_url(
         (None, None) => match listen.iter().find(|url| !url.is_unspecified()) {
             Some(url) => Ok(url.clone()),
             None => Err(ConfigError::Contradiction(
-                "the other nodes cannot connect to 0.0.0.0, [::] or port 0, and --listen-peer-urls has nothing else: \
+                "peers cannot connect to 0.0.0.0, [::] or port 0, and --listen-peer-urls has no other address: \
                  give --initial-advertise-peer-urls http://HOST:PORT"
                     .to_owned(),
             )),

@@ -1,4 +1,4 @@
-//! Durations as people write them: `100ms`, `5s`, `1m 30s`, `30d`.
+//! Parses human-readable durations: `100ms`, `5s`, `1m 30s`, `30d`.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use humantime::format_duration;
 /// Reads a duration in whole milliseconds.
 ///
 /// # Errors
-/// If the text is not a duration within `range`. The message says what to write.
+/// Fails if the text is not a duration within `range`. The message shows the expected format.
 pub fn parse_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Duration, String> {
     let fits =
         |duration: &Duration| range.contains(duration) && duration.subsec_nanos().is_multiple_of(1_000_000);

@@ -1,38 +1,38 @@
-//! Why a configuration was refused.
+//! Configuration errors.
 
 use std::path::PathBuf;
 
 use super::layers::Origin;
 
-/// Why a configuration was refused: one line that says what is wrong, and what to do.
+/// A configuration error, displayed as one line with the problem and its remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The configuration file cannot be read.
     #[error("cannot read the configuration file {}: {source}", path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The configuration file is not TOML, or holds an unknown key or a value of a kind that no setting has.
+    /// The configuration file is invalid TOML, or contains an unknown key or a value of an unsupported type.
     #[error("{}:{line}: {message}", path.display())]
     File {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The 1-based line number.
         line: usize,
-        /// What is wrong.
+        /// A description of the problem.
         message: String,
     },
-    /// One setting's value cannot be used.
+    /// A setting has an invalid value.
     #[error("--{setting} ({origin}): {message}")]
     Invalid {
-        /// The setting.
+        /// The setting's name, without leading dashes.
         setting: &'static str,
         /// Where the value came from.
         origin: Origin,
-        /// What is wrong, and what to do.
+        /// The problem and its remedy.
         message: String,
     },
     /// Settings contradict each other.

@@ -14,10 +14,10 @@ use super::{ConfigError, HttpUrl, Layers, SETTINGS, ServerConfig, StoredIdentity
 
 const FILE: &str = "lograft.toml";
 
-/// Any configuration: lines of `--name=value` and `NAME=value`, an empty line, a configuration file.
+/// Fuzz target. The input is lines of `--name=value` and `NAME=value`, an empty line, and a configuration file.
 ///
-/// It is accepted, or refused in one line. An accepted configuration keeps the invariants of [`ServerConfig`], and is
-/// the same after it was printed and read back.
+/// The input must be accepted or rejected with a one-line error. An accepted configuration must satisfy the invariants
+/// of [`ServerConfig`], and survive a round trip through its printed form.
 pub fn config(bytes: &[u8]) -> &'static str {
     let at = bytes.windows(2).position(|window| window == b"\n\n");
     let (head, file) = at.map_or((bytes, None), |at| (&bytes[..at], Some(&bytes[at + 2..])));
@@ -51,7 +51,7 @@ fn assert_one_line(error: &ConfigError) {
     assert!(!message.contains('\n'), "one line: {message:?}");
 }
 
-/// Checks what must hold for merged settings.
+/// Checks the invariants of merged settings.
 fn check_layers(layers: &Layers) -> &'static str {
     let configured = ServerConfig::from_layers(layers);
     let again = read_back(layers, configured.as_ref().ok());
@@ -62,7 +62,7 @@ fn check_layers(layers: &Layers) -> &'static str {
             return "refused";
         }
     };
-    let printed = ServerConfig::from_layers(&again).expect("what is printed is taken");
+    let printed = ServerConfig::from_layers(&again).expect("the printed configuration is valid");
     assert_eq!((printed.limits, printed.timings), (config.limits, config.timings));
     assert_eq!(printed.peer_url, config.peer_url);
     assert_invariants(&config);
@@ -73,7 +73,8 @@ fn check_layers(layers: &Layers) -> &'static str {
 pub(super) fn read_back(layers: &Layers, config: Option<&ServerConfig>) -> Layers {
     let text = render(layers, config);
     let again = Layers::merge(&[], &|_| None, Some((Path::new(FILE), &text)));
-    let again = again.unwrap_or_else(|error| panic!("what is printed can be read: {error}\n{text}"));
+    let again =
+        again.unwrap_or_else(|error| panic!("cannot parse the printed configuration: {error}\n{text}"));
     for setting in SETTINGS {
         let (original, found) = (layers.given(setting.name), again.given(setting.name));
         let Some((original, found)) = original.zip(found) else {
@@ -87,7 +88,7 @@ pub(super) fn read_back(layers: &Layers, config: Option<&ServerConfig>) -> Layer
     again
 }
 
-/// A value without what printing may change: spaces around the items of a list, leading zeros of a number.
+/// Removes differences that printing may introduce: spaces around list items, and leading zeros of numbers.
 fn normalize(kind: Kind, text: &str) -> Vec<String> {
     match kind {
         Kind::Switch => vec![text.to_owned()],
@@ -147,7 +148,10 @@ fn assert_invariants(config: &ServerConfig) {
                 is_first: true,
                 members: &bootstrapped.members,
             };
-            assert_eq!(config.reconcile(&existing).expect("the directory is its own"), None);
+            assert_eq!(
+                config.reconcile(&existing).expect("the stored identity matches the configuration"),
+                None
+            );
         }
         Err(error) => assert_one_line(&error),
     }

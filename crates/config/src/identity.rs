@@ -1,10 +1,9 @@
-//! The identity of a node: made from the configuration at the first start, and compared with it at every later one.
+//! A node's identity: derived from the configuration on the first start, and checked against it on every later start.
 //!
-//! The cluster's id is a hash of the token and the sorted first members, so members with the same settings agree on it
-//! without talking. A node's id is a hash of the cluster's id and the node's name. A node without other first members
-//! draws its cluster's id at random, so that two lone nodes do not take each other for one cluster, nor two lives of one
-//! node. The hash is XXH3 with 64 bits, the same on every machine and in every version. It guards against mistakes, not
-//! against attackers.
+//! The cluster ID is a hash of the cluster token and the sorted initial members, so members with the same settings
+//! agree on it without communicating. A node ID is a hash of the cluster ID and the node's name. A single-node cluster
+//! gets a random ID, so that two unrelated nodes, or two bootstraps of one node, are never mistaken for one cluster.
+//! The hash is 64-bit XXH3, which is stable across machines and versions. It guards against mistakes, not attackers.
 
 use twox_hash::XxHash3_64;
 
@@ -15,58 +14,58 @@ use super::cluster::InitialCluster;
 use super::error::ConfigError;
 use super::server::ServerConfig;
 
-/// What a new data directory is stamped with.
+/// The identity to store in a new data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewIdentity {
-    /// The cluster and this node.
+    /// The cluster ID and this node's ID.
     pub identity: Identity,
-    /// The first members, by name; this node is one of them.
+    /// The initial members, including this node, sorted by name.
     pub members: Vec<Member>,
 }
 
-/// What a data directory says about itself.
+/// The identity stored in an existing data directory.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredIdentity<'a> {
-    /// The cluster and the node.
+    /// The cluster ID and the node ID.
     pub identity: Identity,
     /// The node's name.
     pub name: &'a str,
     /// The cluster token with which the node became a member, if it had one.
     pub cluster_token: Option<&'a str>,
-    /// The node is one of the first members.
+    /// Whether the node is one of the initial members.
     pub is_first: bool,
-    /// The first members, where they were then.
+    /// The initial members, with their peer URLs at bootstrap.
     pub members: &'a [Member],
 }
 
 impl ServerConfig {
-    /// The identity of a new data directory of a new cluster. `random` is used only for the cluster's id of a lone
-    /// node.
+    /// Derives the identity for bootstrapping a new cluster. `random` is used only as the ID of a single-node cluster.
     ///
     /// # Errors
-    /// If the members' names contradict each other.
+    /// Fails if two member names hash to the same node ID.
     pub fn bootstrap_identity(&self, random: u64) -> Result<NewIdentity, ConfigError> {
         self.new_identity(None, random)
     }
 
-    /// Whether the node may found a cluster together with the initial members. Otherwise it only joins one.
+    /// Whether the node may bootstrap a cluster with the other initial members. If not, it can only join an existing
+    /// one.
     pub fn may_bootstrap(&self) -> bool {
         !self.join_existing
     }
 
-    /// The other initial members by name, with their peer URLs. A node with a new data directory asks them first.
+    /// The names and peer URLs of the other initial members. A node with a new data directory contacts them first.
     pub fn others(&self) -> Vec<(String, String)> {
         let initial = self.initial_cluster.iter().flatten();
         let others = initial.filter(|(name, _)| **name != self.name);
         others.map(|(name, url)| (name.clone(), url.to_string())).collect()
     }
 
-    /// The identity of a data directory for a new cluster that begins with this backup. All members with the same
-    /// settings and the same backup get the same cluster id, which no other cluster has: nodes that did not restore it
-    /// cannot join. `random`: as for [`Self::bootstrap_identity`].
+    /// Derives the identity for a new cluster restored from `backup`. Members with the same settings and backup get the
+    /// same, unique cluster ID, so nodes that did not restore the backup cannot join. `random` is used only as the ID
+    /// of a single-node cluster.
     ///
     /// # Errors
-    /// If the members' names contradict each other.
+    /// Fails if two member names hash to the same node ID.
     pub fn restored(&self, backup: SnapshotId, random: u64) -> Result<NewIdentity, ConfigError> {
         self.new_identity(Some(backup), random)
     }
@@ -101,7 +100,7 @@ impl ServerConfig {
         &self.token
     }
 
-    /// The cluster token, unless it is only the default.
+    /// The cluster token, if it was set explicitly.
     pub fn given_cluster_token(&self) -> Option<&str> {
         self.initial_given.contains(&"initial-cluster-token").then_some(&self.token)
     }
@@ -110,7 +109,7 @@ impl ServerConfig {
     /// directory overrides. That is not an error, because a unit file may set these flags at every start.
     ///
     /// # Errors
-    /// If the directory belongs to another node.
+    /// Fails if the directory belongs to another node.
     pub fn reconcile(&self, existing: &StoredIdentity<'_>) -> Result<Option<String>, ConfigError> {
         let dir = self.data_dir.display();
         let Identity { cluster, node } = existing.identity;
@@ -122,7 +121,7 @@ impl ServerConfig {
         }
         if existing.is_first && node != node_id(cluster, &self.name) {
             return Err(ConfigError::OtherDirectory(format!(
-                "{dir} says that it is node {node}, but {} of cluster {cluster} is {}: give another --data-dir",
+                "{dir} belongs to node {node}, but the ID of {} in cluster {cluster} is {}: give another --data-dir",
                 self.name,
                 node_id(cluster, &self.name)
             )));
@@ -138,7 +137,7 @@ impl ServerConfig {
     }
 
     fn token_mismatch(&self, existing: &StoredIdentity<'_>) -> Option<String> {
-        // Together with a list of members, even the default token describes a cluster.
+        // If --initial-cluster is set, even the default token is compared, because together they identify a cluster.
         let is_stated = self.given_cluster_token().is_some() || self.initial_cluster.is_some();
         let stored = existing.cluster_token.filter(|stored| is_stated && *stored != self.token)?;
         Some(format!(
@@ -147,8 +146,8 @@ impl ServerConfig {
         ))
     }
 
-    /// Compares only names, because the URLs in the list are still used to find members that have moved. For a node that
-    /// has joined, the list only said whom to ask.
+    /// Compares only member names, because the listed URLs are still used to find members that have moved. Skipped for
+    /// a node that joined later, whose list only named the peers to contact.
     fn members_mismatch(&self, existing: &StoredIdentity<'_>) -> Option<String> {
         let listed: Vec<_> = self.initial_cluster.as_ref()?.keys().map(String::as_str).collect();
         let mut stored: Vec<_> = existing.members.iter().map(|member| member.name.as_str()).collect();
@@ -163,15 +162,15 @@ impl ServerConfig {
         })
     }
 
-    /// The id of the cluster of these first members, which begins with this backup or empty.
+    /// Derives the cluster ID from the cluster token, the initial members and the restored backup, if any.
     fn cluster_id(&self, initial: &InitialCluster, restored_from: Option<SnapshotId>) -> ClusterId {
         let mut text = format!("lograft cluster 1\n{}\n", self.token);
-        // A map by name: the order in which the members were written does not matter.
+        // The map is sorted by name, so the order of members in the flag does not affect the ID.
         for (name, url) in initial {
             text.push_str(&format!("{name}={url}\n"));
         }
         if let Some(backup) = restored_from {
-            // Member names contain no spaces, so this line cannot be one of a member.
+            // Member names contain no spaces, so this line cannot collide with a member's line.
             text.push_str(&format!("restored {:016x} {:08x}\n", backup.index.get(), backup.crc32c));
         }
         ClusterId::new(XxHash3_64::oneshot(text.as_bytes()).max(1))

@@ -1,4 +1,4 @@
-//! Flags over environment over file: the value of each setting, and where it came from.
+//! Merges flags, environment and file, in that order of precedence, and tracks the source of each value.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,16 +18,16 @@ use super::{parse_duration, parse_size};
 pub enum Origin {
     /// The command line.
     Flag,
-    /// This environment variable.
+    /// The environment variable with this name.
     Env(String),
-    /// This file.
+    /// The configuration file.
     File {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The 1-based line number.
         line: usize,
     },
-    /// It is not set.
+    /// The built-in default.
     Default,
 }
 
@@ -42,7 +42,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A value that is set.
+/// An explicitly set value and its source.
 #[derive(Clone, Debug)]
 pub(super) struct SettingValue {
     pub(super) text: String,
@@ -61,7 +61,7 @@ impl Layers {
     /// `flags` are pairs of a setting's name and its value; `env` returns the value of a variable.
     ///
     /// # Errors
-    /// If the file cannot be read or is malformed, or a variable is not UTF-8.
+    /// Fails if the file is unreadable or malformed, or an environment variable is not UTF-8.
     pub fn load(
         flags: &[(String, String)],
         env: &dyn Fn(&str) -> Option<OsString>,
@@ -81,13 +81,13 @@ impl Layers {
     /// Merges the layers, given the text of the configuration file.
     ///
     /// # Errors
-    /// As [`Self::load`].
+    /// Fails if the file is malformed, or an environment variable is not UTF-8.
     pub fn merge(
         flags: &[(String, String)],
         env: &dyn Fn(&str) -> Option<OsString>,
         file: Option<(&Path, &str)>,
     ) -> Result<Self, ConfigError> {
-        // From the weakest to the strongest: the later one replaces the earlier one.
+        // Apply the layers from lowest to highest precedence: file, environment, flags.
         let mut given = match file {
             Some((path, text)) => from_file(path, text)?,
             None => BTreeMap::new(),
@@ -103,7 +103,7 @@ impl Layers {
         Ok(Self { given })
     }
 
-    /// The value that is set, if there is one.
+    /// Returns the setting's value if it was set explicitly.
     pub(super) fn given(&self, name: &str) -> Option<&SettingValue> {
         self.given.get(name)
     }
@@ -114,7 +114,7 @@ impl Layers {
         self.given(name).map(|given| given.text.as_str()).or_else(default).unwrap_or_default()
     }
 
-    /// A whole number within bounds; with KiB, MiB or GiB after it, that many bytes.
+    /// Parses a setting as an integer from `min` to `max`, with an optional KiB, MiB or GiB suffix.
     pub(super) fn number<N: TryFrom<u64>>(
         &self,
         name: &'static str,
@@ -128,7 +128,7 @@ impl Layers {
         })
     }
 
-    /// Whether a switch is on.
+    /// Parses a boolean setting, which is false if unset.
     pub(super) fn is_on(&self, name: &'static str) -> Result<bool, ConfigError> {
         match self.text(name) {
             "" | "false" => Ok(false),
@@ -137,7 +137,7 @@ impl Layers {
         }
     }
 
-    /// A duration within bounds, in milliseconds.
+    /// Parses a setting as a duration within `range`, and returns it in milliseconds.
     pub(super) fn milliseconds(
         &self,
         name: &'static str,
@@ -151,7 +151,7 @@ impl Layers {
         Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// An error about one setting, which says where its value came from.
+    /// Builds an error for an invalid setting, including the source of its value.
     pub(super) fn invalid(&self, name: &'static str, message: impl Into<String>) -> ConfigError {
         let origin = self.given(name).map_or(Origin::Default, |given| given.origin.clone());
         ConfigError::Invalid { setting: name, origin, message: message.into() }
@@ -167,7 +167,7 @@ fn from_env(
     env: &dyn Fn(&str) -> Option<OsString>,
 ) -> Result<Option<SettingValue>, ConfigError> {
     let variable = env_name(setting);
-    // Compose files and shells set a variable to nothing when there is no value for it.
+    // Treat an empty variable as unset, because Compose files and shells expand missing values to empty strings.
     let Some(value) = env(&variable).filter(|value| !value.is_empty()) else { return Ok(None) };
     let origin = Origin::Env(variable);
     match value.into_string() {
@@ -216,7 +216,7 @@ fn text_of(kind: Kind, value: &DeValue<'_>) -> Option<String> {
         DeValue::String(text) => Some(text.to_string()),
         DeValue::Integer(number) => {
             let value = u64::from_str_radix(number.as_str(), number.radix());
-            // Keep a negative or too large number as it is written: the check of its setting names the bounds.
+            // Keep a negative or oversized number as written, so that validation can report the setting's bounds.
             Some(value.map_or_else(|_| number.to_string(), |value| value.to_string()))
         }
         DeValue::Array(items) => {

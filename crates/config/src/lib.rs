@@ -1,7 +1,7 @@
-//! The configuration of a node: one table of settings, four places to set each, one checked result.
+//! Node configuration: a table of settings, merged from four sources and validated.
 //!
 //! # Precedence
-//! A setting is taken from the first place that has it:
+//! Each setting is taken from the first source that defines it:
 //!
 //! 1. the flag: `--heartbeat-interval 100ms`
 //! 2. the environment: `LOGRAFT_HEARTBEAT_INTERVAL=100ms` (an empty variable counts as absent)
@@ -9,13 +9,13 @@
 //!    (named by `--config-file` or `LOGRAFT_CONFIG_FILE`; lists may be arrays)
 //! 4. the default
 //!
-//! Each setting is decided alone: a file never hides flags or the environment. `lograft config` prints the result and
-//! where each value came from. An unknown key in the file is an error.
+//! Precedence applies per setting, so a file never hides flags or the environment. `lograft config` prints the result
+//! with the source of each value. An unknown key in the file is an error.
 //!
-//! # The way through this crate
-//! [`SETTINGS`] is the table; [`Layers`] merges; [`ServerConfig::from_layers`] checks each value and how they relate;
-//! [`ServerConfig::bootstrap_identity`] makes the identity of a new data directory; [`ServerConfig::reconcile`] compares with the
-//! identity that a directory already has.
+//! # Overview
+//! [`SETTINGS`] defines the settings, [`Layers`] merges their sources, and [`ServerConfig::from_layers`] validates
+//! them. [`ServerConfig::bootstrap_identity`] derives the identity of a new data directory, and
+//! [`ServerConfig::reconcile`] checks the configuration against an existing one.
 //!
 //! # Caveats
 //! - Each member has one peer URL in `--initial-cluster`.

@@ -1,4 +1,4 @@
-//! The limits that operators set, and the ones that follow from them.
+//! Parses the configurable limits, and computes those derived from them.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use super::error::ConfigError;
 use super::layers::Layers;
 
 const GIB: usize = MIB << 10;
-/// The log reserves 64 KiB for terms and votes. The next power of two also has room for entries.
+/// A segment reserves 64 KiB for terms and votes, so this is the smallest power of two with space for entries.
 const SMALLEST_SEGMENT: u64 = 128 * KIB as u64;
 
-/// The longest time to live that leases can be allowed: that of etcd, some 285 years.
+/// The upper bound of `--max-lease-ttl`: about 285 years, as in etcd.
 const LONGEST_LEASE: Duration = Duration::from_secs(9_000_000_000);
 
-/// Reads the limits and checks how they relate.
+/// Parses the limits and checks that they are consistent.
 pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
     let defaults = Limits::default();
     let bytes = |name, min: usize, max: usize| layers.number(name, min as u64, max as u64);
@@ -45,7 +45,7 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
     Ok(limits)
 }
 
-/// Reads `--max-connections`; `None`: `auto`.
+/// Parses `--max-connections`. Returns `None` for `auto`.
 pub(super) fn max_connections(layers: &Layers) -> Result<Option<usize>, ConfigError> {
     const NAME: &str = "max-connections";
     match layers.text(NAME) {
@@ -60,7 +60,7 @@ fn check_set_fits(limit: &str, limit_bytes: usize, set_bytes: usize) -> Result<(
         return Ok(());
     }
     Err(ConfigError::Contradiction(format!(
-        "--max-key-bytes and --max-value-bytes allow a Set of {set_bytes} bytes, but --{limit} holds {limit_bytes} only: \
+        "--max-key-bytes and --max-value-bytes allow a Set of {set_bytes} bytes, but --{limit} is only {limit_bytes}: \
          raise --{limit}, or lower one of them"
     )))
 }

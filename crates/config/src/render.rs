@@ -8,8 +8,8 @@ use super::layers::Layers;
 use super::server::ServerConfig;
 use super::settings::{Kind, SETTINGS, Setting};
 
-/// The merged configuration as TOML that can be used as a configuration file. A comment after each value says where it
-/// came from; a default that depends on other settings is a comment too, if `config` is given.
+/// Renders the merged configuration as a valid TOML configuration file, with each value's source in a comment. If
+/// `config` is given, defaults derived from other settings are shown as comments too.
 pub fn render(layers: &Layers, config: Option<&ServerConfig>) -> String {
     let mut out = String::new();
     let mut group = "";
@@ -72,7 +72,7 @@ fn value(kind: Kind, text: &str) -> String {
     }
 }
 
-/// A number that TOML can express: an i64. A size like 1MiB stays a string.
+/// Parses `text` as a TOML integer (an i64). Returns `None` for a size such as 1MiB, which stays a string.
 fn integer(text: &str) -> Option<i64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
 }

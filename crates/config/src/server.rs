@@ -1,4 +1,4 @@
-//! The checked configuration of a node.
+//! The validated configuration of a node.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::limits;
 use super::settings::SETTINGS;
 use lograft_types::{check_name, parse_advertised_url};
 
-/// Everything a node needs to know before it starts, checked.
+/// The validated settings that a node starts with.
 ///
 /// # Invariants
 /// - No list of URLs is empty; every listening URL has an address to bind to ([`HttpUrl::socket_addr`]); no advertised
@@ -26,49 +26,49 @@ use lograft_types::{check_name, parse_advertised_url};
 pub struct ServerConfig {
     /// The node's name.
     pub name: String,
-    /// Where the log lives.
+    /// The directory that holds the node's log and snapshots.
     pub data_dir: PathBuf,
-    /// Where to bind for clients.
+    /// The listen URLs for client traffic.
     pub listen_client_urls: Vec<HttpUrl>,
-    /// How clients reach this node.
+    /// The URLs advertised to clients.
     pub advertise_client_urls: Vec<HttpUrl>,
-    /// By which other names clients may reach it over HTTP. One that begins with a dot stands for all names below it.
+    /// Additional names accepted in the HTTP `Host` header. A leading dot matches all subdomains.
     pub allowed_hosts: Vec<String>,
     /// The files for TLS; `None` if no URL in `listen_client_urls` is `https://`.
     pub client_tls: Option<PortTls>,
-    /// Where to bind for whoever only watches over the node, without a certificate; none by default.
+    /// Extra listen URLs for metrics and health checks, which need no client certificate. Empty by default.
     pub listen_metrics_urls: Vec<HttpUrl>,
-    /// Where to bind for peers.
+    /// The listen URLs for peer traffic.
     pub listen_peer_urls: Vec<HttpUrl>,
-    /// The files for TLS between nodes; `None` if no URL needs them. They name an authority.
+    /// The files for peer TLS, which always include a CA; `None` if peer TLS is not configured.
     pub peer_tls: Option<PortTls>,
-    /// How peers reach this node at the first start.
+    /// The peer URL advertised on the first start.
     pub peer_url: HttpUrl,
-    /// Heartbeats and elections.
+    /// The heartbeat interval and election timeout.
     pub timings: Timings,
-    /// How much the program logs.
+    /// The minimum level of logged events.
     pub log_level: LogLevel,
-    /// How the log of the program looks.
+    /// The format of log output.
     pub log_format: LogFormat,
     /// Requests that take longer are logged.
     pub slow_request: Duration,
-    /// Where traces go. `None`: nowhere.
+    /// The OpenTelemetry collector. `None` disables trace export.
     pub otlp_endpoint: Option<HttpUrl>,
-    /// Where to note what clients change. `None`: nowhere.
+    /// The path of the audit log. `None` disables audit logging.
     pub audit_log: Option<PathBuf>,
-    /// Refuse what cannot be noted there.
+    /// Whether to reject operations that cannot be recorded in the audit log.
     pub audit_log_required: bool,
-    /// Stop checking rights in the whole cluster.
+    /// Whether to disable auth for the whole cluster, to recover from lost operator credentials.
     pub disable_auth: bool,
-    /// Limits.
+    /// Limits on sizes, queues and timeouts.
     pub limits: Limits,
-    /// How many connections clients may have. `None`: derived from the limit on file descriptors.
+    /// The client connection limit. `None` derives it from the file descriptor limit.
     pub max_connections: Option<usize>,
     /// How many threads serve clients; 0: the node's own thread serves them. `None`: depends on the number of cores.
     pub client_threads: Option<usize>,
     /// The feature level that the node announces. No flag sets it: simulations raise it to test rolling upgrades.
     pub feature_level: u32,
-    /// `None`: a cluster of one node.
+    /// The initial members. `None` means a single-node cluster.
     pub(super) initial_cluster: Option<InitialCluster>,
     pub(super) token: String,
     pub(super) join_existing: bool,
@@ -76,70 +76,70 @@ pub struct ServerConfig {
     pub(super) initial_given: Vec<&'static str>,
 }
 
-/// The files for TLS on a port, all in PEM.
+/// The TLS files of one listener, all in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortTls {
-    /// The node's certificate, with those between it and its authority.
+    /// The node's certificate chain, including intermediate certificates.
     pub cert: PathBuf,
-    /// Its key.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// Whoever connects must show a certificate of these authorities. `None`: nobody needs one.
+    /// The CAs for verifying client certificates. `None` means that no client certificate is required.
     pub trusted_ca: Option<PathBuf>,
 }
 
 impl PortTls {
-    /// All of them.
+    /// Returns the paths of all configured files.
     pub fn all(&self) -> impl Iterator<Item = &Path> {
         [&self.cert, &self.key].into_iter().chain(&self.trusted_ca).map(PathBuf::as_path)
     }
 }
 
-/// Heartbeats and elections.
+/// The Raft heartbeat and election timings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
     /// How often a leader sends heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// T: nodes draw their timeouts from [T, 1.5 T).
+    /// The base election timeout T. Nodes randomize their timeouts within [T, 1.5 T).
     pub election_timeout_ms: u64,
 }
 
-/// How much the program logs.
+/// The verbosity of the diagnostic log. Each level includes the less verbose ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
     /// Failures.
     Error,
-    /// And what may lead to one.
+    /// Conditions that may lead to a failure.
     Warn,
-    /// And changes of role, leader and members.
+    /// Changes of role, leader and membership.
     Info,
-    /// And every message.
+    /// Every message.
     Debug,
-    /// And everything else.
+    /// The most detailed tracing.
     Trace,
 }
 
-/// How the log of the program looks.
+/// The format of the diagnostic log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Console,
-    /// A JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl ServerConfig {
-    /// Where peers reach this node, if `--initial-advertise-peer-urls` says so.
+    /// The advertised peer URL, if `--initial-advertise-peer-urls` was set explicitly.
     pub fn given_peer_url(&self) -> Option<&HttpUrl> {
         self.initial_given.contains(&ADVERTISE_PEER).then_some(&self.peer_url)
     }
 
-    /// The files for TLS with observers, who need no certificate; `None` if they are not served over TLS.
+    /// The TLS files for the metrics listener, which needs no client certificate; `None` if it does not use TLS.
     pub fn observer_tls(&self) -> Option<PortTls> {
         let files = self.client_tls.clone().filter(|_| self.listen_metrics_urls.iter().any(HttpUrl::is_tls));
         files.map(|files| PortTls { trusted_ca: None, ..files })
     }
 
-    /// Where `--initial-cluster` says that peers reach this node.
+    /// This node's peer URL as listed in `--initial-cluster`.
     pub fn listed_peer_url(&self) -> Option<&HttpUrl> {
         self.initial_cluster.as_ref()?.get(&self.name)
     }
@@ -147,15 +147,15 @@ impl ServerConfig {
     /// Checks the merged settings.
     ///
     /// # Errors
-    /// The first thing that is wrong, with what to do about it.
+    /// Fails on the first invalid or contradictory setting.
     pub fn from_layers(layers: &Layers) -> Result<Self, ConfigError> {
         Self::read(layers, true)
     }
 
-    /// The same for a restore: it speaks with nobody, so it needs no certificates.
+    /// Validates the merged settings for a restore, which makes no connections and so needs no peer certificates.
     ///
     /// # Errors
-    /// As above.
+    /// Fails on the first invalid or contradictory setting.
     pub fn for_restore(layers: &Layers) -> Result<Self, ConfigError> {
         Self::read(layers, false)
     }
@@ -251,7 +251,8 @@ fn listen_urls(layers: &Layers, name: &'static str) -> Result<Vec<HttpUrl>, Conf
     for text in layers.text(name).split(',') {
         let url = HttpUrl::parse(text).map_err(|message| layers.invalid(name, message))?;
         if url.socket_addr().is_none() {
-            let message = format!("cannot listen on a name: write this machine's address instead of {url}");
+            let message =
+                format!("cannot listen on a host name: use this machine's address instead of {url}");
             return Err(layers.invalid(name, message));
         }
         if urls.iter().any(|other: &HttpUrl| other.authority() == url.authority()) {
@@ -264,7 +265,7 @@ fn listen_urls(layers: &Layers, name: &'static str) -> Result<Vec<HttpUrl>, Conf
 
 fn no_shared_address(ports: [(&str, &[HttpUrl]); 3]) -> Result<(), ConfigError> {
     let clash = |one: &HttpUrl, other: &HttpUrl| {
-        // Port 0 means a free one each time, so it never clashes. 0.0.0.0 includes every address.
+        // Port 0 picks a free port, so it never conflicts. 0.0.0.0 includes every address.
         let same_port = one.port() == other.port() && one.port() != 0;
         same_port && (one.host() == other.host() || one.is_unspecified() || other.is_unspecified())
     };
@@ -312,7 +313,7 @@ fn allowed_hosts(layers: &Layers) -> Result<Vec<String>, ConfigError> {
     given.text.split(',').map(host).collect()
 }
 
-/// The files for TLS with clients, which must be there if and only if a URL needs them.
+/// Reads the client TLS files, which must be set if and only if a listen URL is `https://`.
 fn client_tls<'a>(
     layers: &Layers,
     mut listen: impl Iterator<Item = &'a HttpUrl>,
@@ -325,7 +326,7 @@ fn client_tls<'a>(
             "--cert-file is given, but --listen-client-urls and --listen-metrics-urls have no https:// URL: write https://HOST:PORT there"
         }
         (Some(_), Some(_)) if requires_client_cert && trusted_ca.is_none() => {
-            "--client-cert-auth needs --trusted-ca-file: the authorities whose certificates count"
+            "--client-cert-auth needs --trusted-ca-file: the CAs that verify client certificates"
         }
         (Some(cert), Some(key)) => return Ok(Some(PortTls { cert, key, trusted_ca })),
         (None, None) if uses_tls => {
@@ -335,13 +336,13 @@ fn client_tls<'a>(
             "--trusted-ca-file and --client-cert-auth are for TLS: give --cert-file and --key-file, too"
         }
         (None, None) => return Ok(None),
-        (Some(_), None) | (None, Some(_)) => "--cert-file and --key-file belong together: give both",
+        (Some(_), None) | (None, Some(_)) => "--cert-file and --key-file must be used together: give both",
     };
     Err(ConfigError::Contradiction(wrong.to_owned()))
 }
 
-/// The files for TLS between nodes. They may be there before a URL needs them, because a running cluster gets `https://`
-/// one node after another.
+/// Reads the peer TLS files. They may be set before any URL needs them, because a running cluster switches to
+/// `https://` one node at a time.
 fn peer_tls<'a>(
     layers: &Layers,
     mut urls: impl Iterator<Item = &'a HttpUrl>,
@@ -364,7 +365,7 @@ fn otlp_endpoint(layers: &Layers) -> Result<Option<HttpUrl>, ConfigError> {
     let Some(given) = layers.given(NAME) else { return Ok(None) };
     let url = HttpUrl::parse(&given.text).map_err(|message| layers.invalid(NAME, message))?;
     if url.is_tls() {
-        let message = "traces are sent without TLS: name a collector on this machine, which may pass them on";
+        let message = "trace export does not support TLS: use an http:// collector on this machine to forward the traces";
         return Err(layers.invalid(NAME, message.to_owned()));
     }
     Ok(Some(url))
@@ -373,7 +374,7 @@ fn otlp_endpoint(layers: &Layers) -> Result<Option<HttpUrl>, ConfigError> {
 fn audit_log_required(layers: &Layers) -> Result<bool, ConfigError> {
     let is_required = layers.is_on("audit-log-required")?;
     if is_required && layers.given("audit-log").is_none() {
-        let wrong = "--audit-log-required refuses what cannot be noted, but nothing is noted: give --audit-log FILE, too";
+        let wrong = "--audit-log-required needs an audit log: also give --audit-log FILE";
         return Err(ConfigError::Contradiction(wrong.to_owned()));
     }
     Ok(is_required)
@@ -383,8 +384,7 @@ fn file(layers: &Layers, name: &str) -> Option<PathBuf> {
     layers.given(name).map(|given| PathBuf::from(&given.text))
 }
 
-/// Refuses to advertise `http://` at a port that speaks only TLS. The other way round, something else may speak TLS in
-/// front of the node.
+/// Rejects advertising `http://` for a TLS-only listener. The reverse is allowed, because a proxy may terminate TLS.
 fn same_scheme(flag: &str, listen: &[HttpUrl], advertised: &[HttpUrl]) -> Result<(), ConfigError> {
     match advertised.iter().find(|url| !url.is_tls() && listen.iter().all(HttpUrl::is_tls)) {
         None => Ok(()),
@@ -400,8 +400,7 @@ fn timings(layers: &Layers) -> Result<Timings, ConfigError> {
     let election_timeout_ms = layers.milliseconds("election-timeout", ms(50)..=ms(50_000))?;
     if election_timeout_ms < 5 * heartbeat_interval_ms {
         return Err(ConfigError::Contradiction(format!(
-            "--election-timeout {} is less than five times --heartbeat-interval {}: one late heartbeat could cost the \
-             leader its place; use at least {}",
+            "--election-timeout {} is less than five times --heartbeat-interval {}: one late heartbeat could trigger an election; use at least {}",
             format_duration(ms(election_timeout_ms)),
             format_duration(ms(heartbeat_interval_ms)),
             format_duration(ms(5 * heartbeat_interval_ms))

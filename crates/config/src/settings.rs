@@ -1,9 +1,9 @@
 //! The table of settings: flags, environment variables, keys of the file and the help all come from here.
 
-/// The setting that names the configuration file. It is the only one that the file itself cannot hold.
+/// The setting that names the configuration file. It is the only setting that cannot appear in that file.
 pub const CONFIG_FILE_SETTING: &str = "config-file";
 
-/// One thing that can be set.
+/// The definition of one setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
     /// The heading in the help.
@@ -14,7 +14,7 @@ pub struct Setting {
     pub value_name: &'static str,
     /// How the value is written in a file.
     pub kind: Kind,
-    /// The value if nothing is set; `None`: it depends on other settings, as `help` says.
+    /// The default value. `None` if there is no default, or if it depends on other settings as described in `help`.
     pub default: Option<&'static str>,
     /// One line for the help.
     pub help: &'static str,
@@ -27,11 +27,11 @@ pub enum Kind {
     Text,
     /// Strings, separated by commas or as an array.
     List,
-    /// A whole number; of bytes also a string with KiB, MiB or GiB.
+    /// An integer, or a size with a KiB, MiB or GiB suffix.
     Number,
     /// A string such as 100ms or 5s.
     Duration,
-    /// The same; a bare number means milliseconds, as etcd's users write it.
+    /// A duration in which a bare number means milliseconds, for compatibility with etcd.
     Milliseconds,
     /// true or false; the flag alone means true.
     Switch,
@@ -43,7 +43,7 @@ pub fn env_name(setting: &str) -> String {
 }
 
 const NODE: &str = "Node";
-const CLUSTER: &str = "Cluster (for a new data directory; later, only the addresses count)";
+const CLUSTER: &str = "Cluster bootstrap (with an existing data directory, only the URLs are used)";
 const TLS: &str = "TLS for clients (--listen-client-urls https://…)";
 const PEER_TLS: &str = "TLS between nodes (https:// in --listen-peer-urls and --initial-cluster)";
 const TIMING: &str = "Timing";
@@ -58,7 +58,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "NAME",
         kind: Kind::Text,
         default: Some("default"),
-        help: "This node's name, as --initial-cluster lists it",
+        help: "Name of this node, as listed in --initial-cluster",
     },
     Setting {
         group: NODE,
@@ -66,7 +66,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DIR",
         kind: Kind::Text,
         default: None,
-        help: "Where the node keeps its log [default: ./NAME.lograft]",
+        help: "Directory for the node's log and snapshots [default: ./NAME.lograft]",
     },
     Setting {
         group: NODE,
@@ -74,7 +74,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "URLS",
         kind: Kind::List,
         default: Some("http://127.0.0.1:2379"),
-        help: "Where to listen for clients (gRPC and HTTP); http://0.0.0.0:2379 listens on every address",
+        help: "URLs to listen on for client traffic (gRPC and HTTP); http://0.0.0.0:2379 listens on every address",
     },
     Setting {
         group: NODE,
@@ -82,7 +82,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "URLS",
         kind: Kind::List,
         default: None,
-        help: "How clients reach this node, never 0.0.0.0 [default: --listen-client-urls]",
+        help: "Client URLs to advertise; must not be 0.0.0.0 [default: --listen-client-urls]",
     },
     Setting {
         group: NODE,
@@ -90,7 +90,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "HOSTS",
         kind: Kind::List,
         default: None,
-        help: "More names by which clients may reach this node over HTTP; .example.com allows all names below it. Addresses, names without a dot and those in --advertise-client-urls are always allowed",
+        help: "Additional names accepted in the HTTP Host header; .example.com matches all subdomains. IP addresses, names without a dot and the hosts in --advertise-client-urls are always allowed",
     },
     Setting {
         group: NODE,
@@ -98,7 +98,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "URLS",
         kind: Kind::List,
         default: Some("http://127.0.0.1:2380"),
-        help: "Where to listen for the other nodes",
+        help: "URLs to listen on for peer traffic",
     },
     Setting {
         group: NODE,
@@ -106,7 +106,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "URLS",
         kind: Kind::List,
         default: None,
-        help: "Where to listen for those who only watch over the node, too: /metrics, /livez, /readyz, /health and the status, without a certificate and without a user",
+        help: "Extra listener for /metrics, /livez, /readyz, /health and the status (unauthenticated, no client certificate)",
     },
     Setting {
         group: NODE,
@@ -114,7 +114,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BOOL",
         kind: Kind::Switch,
         default: None,
-        help: "Stop checking rights in the whole cluster, once, for those who have lost the tokens of all operators",
+        help: "Disable authentication for the whole cluster, once, to recover from losing all operator tokens",
     },
     Setting {
         group: CLUSTER,
@@ -122,7 +122,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "URLS",
         kind: Kind::List,
         default: None,
-        help: "How the other nodes reach this one, never 0.0.0.0; a new one moves the member there at any start [default: this node's URL in --initial-cluster, else --listen-peer-urls]",
+        help: "Peer URL to advertise; must not be 0.0.0.0. Changing it on a later start updates the member's peer URL [default: this node's URL in --initial-cluster, else --listen-peer-urls]",
     },
     Setting {
         group: CLUSTER,
@@ -130,7 +130,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "MEMBERS",
         kind: Kind::List,
         default: None,
-        help: "All initial members, the same on every node: n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,… Later, where the members are now [default: this node alone]",
+        help: "All initial members, the same on every node: n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,… On later starts, the members' current peer URLs [default: this node alone]",
     },
     Setting {
         group: CLUSTER,
@@ -138,7 +138,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "TOKEN",
         kind: Kind::Text,
         default: Some("lograft-cluster"),
-        help: "Part of the cluster's id: tells clusters with the same members apart",
+        help: "Token included in the cluster ID, to distinguish clusters with the same initial members",
     },
     Setting {
         group: CLUSTER,
@@ -146,7 +146,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "STATE",
         kind: Kind::Text,
         default: Some("new"),
-        help: "What a new data directory may do. new: found the cluster, once all initial members have said that there is none yet, or join it; existing: only join a cluster that waits for this node (`lograft member add`)",
+        help: "Startup mode for a new data directory. new: bootstrap the cluster once all initial members confirm that none exists, or else join it; existing: only join a cluster to which this node was added (`lograft member add`)",
     },
     Setting {
         group: TLS,
@@ -154,7 +154,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         kind: Kind::Text,
         default: None,
-        help: "The node's certificate in PEM, with those between it and its authority. The files may be replaced at any time",
+        help: "Server certificate chain (PEM). The TLS files can be replaced without a restart",
     },
     Setting {
         group: TLS,
@@ -162,7 +162,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         kind: Kind::Text,
         default: None,
-        help: "The key of that certificate, in PEM",
+        help: "Private key of the certificate (PEM)",
     },
     Setting {
         group: TLS,
@@ -170,7 +170,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         kind: Kind::Text,
         default: None,
-        help: "Clients must show a certificate of these authorities (in PEM)",
+        help: "Require client certificates signed by one of these CAs (PEM)",
     },
     Setting {
         group: TLS,
@@ -178,7 +178,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BOOL",
         kind: Kind::Switch,
         default: None,
-        help: "The same as --trusted-ca-file, which it needs",
+        help: "Require client certificates; needs --trusted-ca-file, which already implies it",
     },
     Setting {
         group: PEER_TLS,
@@ -186,7 +186,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         kind: Kind::Text,
         default: None,
-        help: "The node's certificate in PEM, with those between it and its authority. One of its names must be --name. The files may be replaced at any time",
+        help: "Peer certificate chain (PEM); one of its names must equal --name. The TLS files can be replaced without a restart",
     },
     Setting {
         group: PEER_TLS,
@@ -194,7 +194,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         kind: Kind::Text,
         default: None,
-        help: "The key of that certificate, in PEM",
+        help: "Private key of the certificate (PEM)",
     },
     Setting {
         group: PEER_TLS,
@@ -202,7 +202,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         kind: Kind::Text,
         default: None,
-        help: "The other nodes must show a certificate of these authorities (in PEM)",
+        help: "Require peer certificates signed by one of these CAs (PEM)",
     },
     Setting {
         group: PEER_TLS,
@@ -210,7 +210,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BOOL",
         kind: Kind::Switch,
         default: None,
-        help: "Always so: nodes show each other certificates",
+        help: "Require peer certificates; always on when peers use TLS",
     },
     Setting {
         group: TIMING,
@@ -226,7 +226,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Milliseconds,
         default: Some("1s"),
-        help: "How long a follower trusts a leader without heartbeats; one from which no bytes arrive is suspected after two fifths of it, but not before 400ms (50ms to 50s, at least five heartbeats; a bare number is milliseconds)",
+        help: "How long a follower waits for a heartbeat before starting an election; a leader that sends no data at all is suspected after 40% of this, but at least 400ms (50ms to 50s, at least five heartbeats; a bare number is milliseconds)",
     },
     Setting {
         group: LOGGING,
@@ -234,7 +234,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "LEVEL",
         kind: Kind::Text,
         default: Some("info"),
-        help: "error, warn, info, debug or trace",
+        help: "Log level: error, warn, info, debug or trace",
     },
     Setting {
         group: LOGGING,
@@ -242,7 +242,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FORMAT",
         kind: Kind::Text,
         default: Some("console"),
-        help: "console (for people) or json (one object per line); the log goes to stderr",
+        help: "Log format: console (human-readable) or json (one object per line); the log goes to stderr",
     },
     Setting {
         group: LOGGING,
@@ -250,7 +250,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Duration,
         default: Some("100ms"),
-        help: "A request that takes longer is logged with what took so long (1ms to 1h)",
+        help: "Log requests slower than this, with a breakdown of their latency (1ms to 1h)",
     },
     Setting {
         group: LOGGING,
@@ -258,7 +258,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "URL",
         kind: Kind::Text,
         default: None,
-        help: "Send traces to this OpenTelemetry collector over gRPC, for example http://127.0.0.1:4317: of requests whose header traceparent asks for it, and now and then of another",
+        help: "Send traces to this OpenTelemetry collector over gRPC, for example http://127.0.0.1:4317. Traces requests whose traceparent header is sampled, and a small sample of the others",
     },
     Setting {
         group: LOGGING,
@@ -266,7 +266,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         kind: Kind::Text,
         default: None,
-        help: "Write a line here for everything that a client changes through this node, for backups, logins and refusals: who, what, which keys, when, from where. The file may be renamed at any time",
+        help: "Audit log of client changes through this node, backups, logins and denied requests, with user, operation, keys, time and address. The file can be rotated by renaming it",
     },
     Setting {
         group: LOGGING,
@@ -274,7 +274,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BOOL",
         kind: Kind::Switch,
         default: None,
-        help: "Refuse changes and backups that cannot be noted in --audit-log. Each is then noted before it is made, too",
+        help: "Reject changes and backups that cannot be recorded in --audit-log; each is then also recorded before it runs",
     },
     Setting {
         group: LIMITS,
@@ -282,7 +282,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BYTES",
         kind: Kind::Number,
         default: Some("4KiB"),
-        help: "The longest key",
+        help: "Maximum key size",
     },
     Setting {
         group: LIMITS,
@@ -290,7 +290,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BYTES",
         kind: Kind::Number,
         default: Some("1MiB"),
-        help: "The longest value",
+        help: "Maximum value size",
     },
     Setting {
         group: LIMITS,
@@ -298,7 +298,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BYTES",
         kind: Kind::Number,
         default: Some("1536KiB"),
-        help: "The largest client request on the wire",
+        help: "Maximum encoded size of a client request",
     },
     Setting {
         group: LIMITS,
@@ -306,7 +306,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "REQUESTS",
         kind: Kind::Number,
         default: Some("4096"),
-        help: "How many client requests may wait at a time; the next one is refused at once",
+        help: "Maximum number of pending client requests; further requests are rejected immediately",
     },
     Setting {
         group: LIMITS,
@@ -314,7 +314,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BYTES",
         kind: Kind::Number,
         default: Some("64MiB"),
-        help: "How many bytes of client requests may wait at a time",
+        help: "Maximum total size of pending client requests",
     },
     Setting {
         group: LIMITS,
@@ -322,7 +322,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "CONNECTIONS",
         kind: Kind::Number,
         default: Some("auto"),
-        help: "How many connections clients may have; auto: half of the file descriptors that the process may open, at most 10000",
+        help: "Maximum number of client connections; auto: half of the file descriptor limit, at most 10000",
     },
     Setting {
         group: LIMITS,
@@ -330,7 +330,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Duration,
         default: Some("5s"),
-        help: "How long a request may wait for its response (1ms to 1h)",
+        help: "Server-side timeout for client requests (1ms to 1h)",
     },
     Setting {
         group: LIMITS,
@@ -338,7 +338,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Duration,
         default: Some("1d"),
-        help: "The longest time to live of a lease: so long a lock may be lost if its holder dies",
+        help: "Maximum lease TTL, which bounds how long a lock stays held after its holder dies",
     },
     Setting {
         group: LIMITS,
@@ -346,7 +346,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "ENTRIES",
         kind: Kind::Number,
         default: Some("100000"),
-        help: "The map is written to a database file after this many entries, once the log has grown by a quarter of the map (at least 16MiB); with 64MiB of log it is written anyway",
+        help: "Take a snapshot after this many entries, once the log has grown by a quarter of the state size (at least 16MiB); with 64MiB of log, the entry count is ignored",
     },
     Setting {
         group: LIMITS,
@@ -354,6 +354,6 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BYTES",
         kind: Kind::Number,
         default: Some("64MiB"),
-        help: "Where the log's segments stop doubling, a power of two (128KiB to 1GiB); the disk needs room for three. A larger entry gets a larger segment",
+        help: "Maximum size of a log segment, a power of two (128KiB to 1GiB); segments double up to this size, and the disk needs space for three. A larger entry gets a larger segment",
     },
 ];

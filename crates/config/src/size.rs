@@ -1,12 +1,12 @@
-//! Sizes as people write them: `1000000`, `64MiB`, `1GiB`.
+//! Parses human-readable sizes: `1000000`, `64MiB`, `1GiB`.
 
-/// Reads a whole number; with KiB, MiB or GiB after it, that many bytes. `None`: it is neither, or too large.
+/// Parses an integer with an optional KiB, MiB or GiB suffix. Returns `None` if the text is invalid or overflows.
 pub fn parse_size(text: &str) -> Option<u64> {
     const UNITS: [(&str, u64); 3] = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
     let text = text.trim();
     let sized = UNITS.iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?.trim_end(), *factor)));
     let (digits, factor) = sized.unwrap_or((text, 1));
-    // `parse` alone would take a sign.
+    // `parse` alone would accept a leading `+`.
     let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| digits.parse::<u64>().ok())??.checked_mul(factor)
 }

@@ -1,4 +1,4 @@
-//! The nodes of one cluster, and what is wrong with them.
+//! The checks that apply to the nodes of one cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use lograft_types::HttpUrl;
 /// A member that lags by more entries may be too slow, or cut off.
 const MAX_LAG_ENTRIES: u64 = 10_000;
 
-/// Clocks that differ by more are reported. A node asks the others at the same time, and waits less than a second.
+/// Larger clock skew is reported. A node queries its peers concurrently and waits under a second, so this is not noise.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 
 /// Advice for members that run but cannot reach each other. Without a leader, `lograft member update` does not work.
@@ -22,20 +22,20 @@ const ADDRESSES_CHANGED: &str = "if their addresses have changed, restart each m
 /// The nodes of one cluster.
 #[derive(Default)]
 pub(super) struct Cluster<'a> {
-    /// Those that have answered, and where.
+    /// The endpoint and status of each node that responded.
     pub(super) answers: Vec<(&'a str, &'a v1::StatusResponse)>,
-    /// Everybody who was asked.
+    /// Every query that was made, including failed ones.
     pub(super) asked: Vec<Inquiry<'a>>,
 }
 
 impl<'a> Cluster<'a> {
-    /// Every status that is known. What nodes say themselves comes first.
+    /// All known statuses: those returned directly first, then those relayed by other members.
     fn statuses(&self) -> impl Iterator<Item = &'a v1::StatusResponse> {
         let own = self.answers.iter().map(|(_, status)| *status);
         own.chain(self.others().filter_map(|(_, other)| other.status.as_ref()))
     }
 
-    /// How members have answered others, with the name of who asked.
+    /// The results of members querying their peers, each with the name of the querying member.
     fn others(&self) -> impl Iterator<Item = (&'a str, &'a v1::OtherMember)> {
         let reported_by = |(_, status): &(&str, &'a v1::StatusResponse)| {
             let status: &'a v1::StatusResponse = status;
@@ -63,14 +63,14 @@ impl<'a> Cluster<'a> {
         member.map_or_else(|| id.to_string(), |member| member.name.clone())
     }
 
-    /// Where clients reach a member, as far as any node knows.
+    /// All client endpoints that any node lists for the member.
     pub(super) fn member_endpoints(&self, id: u64) -> BTreeSet<String> {
         let known = self.statuses().flat_map(|status| &status.members).filter(|member| member.id == id);
         let urls = known.flat_map(|member| &member.client_urls);
         urls.filter_map(|url| Some(HttpUrl::parse_endpoint(url).ok()?.endpoint())).collect()
     }
 
-    /// Which member gives this address to its clients, or has this name.
+    /// Finds the member whose client address or name is `at`.
     pub(super) fn member_at(&self, at: &str) -> Option<&'a v1::Member> {
         let at = HttpUrl::parse_endpoint(at).map_or_else(|_| at.to_owned(), |url| url.endpoint());
         self.members()
@@ -78,7 +78,7 @@ impl<'a> Cluster<'a> {
             .find(|member| member.name == at || self.member_endpoints(member.id).contains(&at))
     }
 
-    /// The members that do not answer, and nobody knows where clients reach them.
+    /// The names of members that did not respond and have no known client URL.
     pub(super) fn without_address(&self) -> Vec<&'a str> {
         let is_hidden = |member: &&'a v1::Member| {
             self.member_status(member.id).is_none() && self.member_endpoints(member.id).is_empty()
@@ -91,14 +91,14 @@ impl<'a> Cluster<'a> {
         self.members().iter().any(|member| member.name == name && has_not_run(member))
     }
 
-    /// The leader of the latest term, and that term. One of an earlier term does not know yet that it was replaced.
+    /// The leader's ID and term, from the latest term reported. A leader of an earlier term has been deposed.
     pub(super) fn leader(&self) -> Option<(u64, u64)> {
         let known = self.statuses().filter(|status| status.leader_id != 0);
         let latest = known.max_by_key(|status| (term(status), status.role == "leader"))?;
         Some((latest.leader_id, term(latest)))
     }
 
-    /// Whether all members that answer agree who leads, and so does the leader, who has a majority.
+    /// Whether the leader has a quorum and all responding members, including the leader itself, agree on it.
     pub(super) fn is_settled(&self) -> bool {
         let Some((leader, _)) = self.leader() else { return false };
         let leads = self.member_status(leader).is_some_and(|status| status.role == "leader");
@@ -106,7 +106,8 @@ impl<'a> Cluster<'a> {
         leads && !self.voters().is_lost() && running.all(|status| status.leader_id == leader)
     }
 
-    /// In the middle of a change, those who stay need a majority of their own. If they lack it, only they count.
+    /// Returns the voters. During a membership change the remaining voters need their own majority; if they lack it,
+    /// only they are returned.
     fn voters(&self) -> Voters<'a> {
         let staying = self.voters_among(|member| !member.leaving);
         if staying.is_lost() { staying } else { self.voters_among(|_| true) }
@@ -123,7 +124,7 @@ impl<'a> Cluster<'a> {
         Voters { count: all.len(), running, silent }
     }
 
-    /// Everything that is found, in the order of the members.
+    /// Runs all checks. Findings about individual members are in member order.
     pub(super) fn run_checks(&self) -> Vec<Finding> {
         let (members, voters, leader) = (self.members(), self.voters(), self.leader());
         let mut findings = vec![self.check_leader(&voters, leader)];
@@ -139,14 +140,14 @@ impl<'a> Cluster<'a> {
             if self.statuses().any(reports_data_loss) {
                 let name = &member.name;
                 let text = format!(
-                    "the disk of {name} has lost data: give it another disk, and `lograft member replace {name}`"
+                    "the disk of {name} has lost data: replace the disk, then run `lograft member replace {name}`"
                 );
                 findings.push(Finding::wrong(text).for_member(name));
             }
         }
         if voters.count > 0 && voters.count % 2 == 0 {
             findings.push(Finding::warning(format!(
-                "{} voters bear no more failures than {}: add a member, or remove one",
+                "{} voters tolerate no more failures than {}: add a member, or remove one",
                 voters.count,
                 voters.count - 1
             )));
@@ -162,31 +163,33 @@ impl<'a> Cluster<'a> {
         findings
     }
 
-    /// Whether writes are served, and by whom.
+    /// Checks that the cluster has a leader and a quorum.
     fn check_leader(&self, voters: &Voters<'_>, leader: Option<(u64, u64)>) -> Finding {
         let (count, majority, running) = (voters.count, voters.majority(), voters.running.len());
         let silent: Vec<_> = voters.silent.iter().map(|member| member.name.as_str()).collect();
         let silent = silent.join(" or ");
         if voters.is_lost() {
-            // Who answers only here may be cut off from others that run.
+            // If only its peer probes failed, the responding node may be partitioned from members that are running.
             let is_alone = voters
                 .silent
                 .iter()
                 .all(|member| matches!(self.probe_failure(member), Some(ProbeFailure::ViaPeer(..))));
             let text = match (leader, voters.running.as_slice()) {
                 (Some((leader, _)), _) => format!(
-                    "{} leads, but only {running} of {count} voters answered, and {majority} must run: bring back {silent}",
+                    "{} leads, but only {running} of {count} voters answered, and a quorum needs {majority}: bring \
+                     back {silent}",
                     self.name(leader)
                 ),
                 (None, [one]) if is_alone => format!(
-                    "{} reaches no majority of the {count} voters, so it knows no leader and takes no writes: start {silent}, \
-                     or, if they run, look at the network and the certificates between them",
+                    "{} cannot reach a majority of the {count} voters, so it has no leader and rejects writes: \
+                     start {silent}, or, if they are running, check the network and the peer certificates",
                     one.name
                 ),
                 (None, _) => format!(
-                    "no majority runs, so there is no leader and nothing is written: {majority} of {count} voters must run, \
-                     and {running} answered: bring back {silent}, and all goes on where it was; only if their disks are lost \
-                     for good, `lograft backup --serializable FILE` takes what is left"
+                    "quorum is lost, so there is no leader and writes fail: {majority} of {count} voters must run, \
+                     and {running} answered: bring back {silent}, and the cluster resumes without data loss; only \
+                     if their disks are permanently lost, save the remaining data with `lograft backup \
+                     --serializable FILE`"
                 ),
             };
             let moved = if is_alone { format!("; {ADDRESSES_CHANGED}") } else { String::new() };
@@ -199,8 +202,9 @@ impl<'a> Cluster<'a> {
             let answering: BTreeSet<_> =
                 self.answers.iter().map(|(_, status)| status.name.as_str()).collect();
             return Finding::wrong(format!(
-                "{}: no leader is known, so no write is taken: {majority} of {count} voters must run and reach each other; \
-                 `lograft doctor` asks all of them",
+                "{}: no leader is known, so writes are \
+                 rejected: {majority} of {count} voters must run and reach each other; \
+                 run `lograft doctor` to check all members",
                 answering.into_iter().collect::<Vec<_>>().join(" and "),
             ));
         }
@@ -210,12 +214,12 @@ impl<'a> Cluster<'a> {
         };
         Finding::wrong(format!(
             "there is no leader, although {running} of {count} voters run: they must reach each other at their peer ports; \
-             {ADDRESSES_CHANGED}; their logs say more{}",
+             {ADDRESSES_CHANGED}; see their logs for details{}",
             in_brackets(&voters.running.iter().flat_map(link_errors).collect::<Vec<_>>())
         ))
     }
 
-    /// Why nobody got an answer from a member; `None` if nobody has asked it.
+    /// Why the member's status could not be fetched; `None` if no query to it failed.
     fn probe_failure(&self, member: &v1::Member) -> Option<ProbeFailure<'a>> {
         let mut failed = self.asked.iter().filter_map(failure);
         let here = failed.find(|(at, _)| self.member_at(at).is_some_and(|found| found.id == member.id));
@@ -231,29 +235,30 @@ impl<'a> Cluster<'a> {
         let (probe_failure, name) = (self.probe_failure(member)?, &member.name);
         let text = if has_not_run(member) {
             format!(
-                "{name} was added, and has not run yet: start it with the command that `lograft member add` or `replace` \
+                "{name} was added, but has not started \
+                 yet: start it with the command that `lograft member add` or `replace` \
                  printed, and a new data directory ({})",
                 probe_failure.why()
             )
         } else {
-            // Without a majority, the members cannot change.
+            // Do not suggest a replacement without a quorum, because membership cannot change then.
             probe_failure.describe(name, !is_lost)
         };
         let text = match self.known_to_leader(member).filter(|_| member.learner) {
-            Some((_, lag)) => format!("{text}; it is a learner without a vote, and lags by {lag} entries"),
+            Some((_, lag)) => format!("{text}; it is a non-voting learner, and lags by {lag} entries"),
             None => text,
         };
         Some(Finding::wrong(text).for_member(name))
     }
 
-    /// What the leader knows of a member, and by how many entries its log lags.
+    /// The leader's record of a member, and the member's replication lag in entries.
     fn known_to_leader(&self, member: &v1::Member) -> Option<(&'a v1::Member, u64)> {
         let leader = self.statuses().find(|status| status.role == "leader")?;
         let known = leader.members.iter().find(|known| known.id == member.id)?;
         Some((known, leader.last_index.saturating_sub(known.match_index)))
     }
 
-    /// A member that runs. `leader`: who leads, and in which term.
+    /// Checks a running member. `leader` is the current leader's ID and term.
     fn check_running(
         &self,
         member: &v1::Member,
@@ -268,15 +273,15 @@ impl<'a> Cluster<'a> {
         findings.into_iter().map(|finding| finding.for_member(&member.name)).collect()
     }
 
-    /// Where a member that runs answers, and where it does not.
+    /// Reports the addresses at which a running member is and is not reachable.
     fn check_reachability(&self, member: &v1::Member) -> Vec<Finding> {
         let name = &member.name;
         let mut findings = Vec::new();
         match self.answers.iter().find(|(_, status)| node_id(status) == member.id) {
-            // A member's name is no address.
+            // The member was queried by name, so there is no address to show.
             Some((at, _)) if at == name => findings.push(Finding::ok(format!("{name} answers"))),
             Some((at, _)) => findings.push(Finding::ok(format!("{name} answers at {at}"))),
-            None => findings.push(Finding::ok(format!("{name} runs, as another member says"))),
+            None => findings.push(Finding::ok(format!("{name} is running, according to another member"))),
         }
         for asked in &self.asked {
             let Some((at, error)) = failure(asked) else { continue };
@@ -288,31 +293,31 @@ impl<'a> Cluster<'a> {
                 ProbeFailure::Direct(error).describe(name, false)
             } else {
                 format!(
-                    "{name} runs, but does not answer here at {at} ({error}): is that its address, and does the network let \
-                     you through?"
+                    "{name} is running, but is unreachable from here at {at} ({error}): check the address and any firewall"
                 )
             };
-            // A member that was only found may be in a network of its own.
+            // A discovered address may be on a private network, so a failure there is only a warning.
             let grade = if asked.is_named || has_expired { Grade::Wrong } else { Grade::Warning };
             findings.push(Finding { grade, member: None, text });
         }
         findings
     }
 
-    /// A member that was started with an older version than the cluster needs.
+    /// Reports a member whose version is too old for the cluster's feature level.
     fn check_feature_level(&self, status: &v1::StatusResponse) -> Option<Finding> {
         let own = status.members.iter().find(|member| member.id == node_id(status))?.feature_level;
         let needed = self.statuses().map(|status| status.feature_level).max()?;
         (own < needed).then(|| {
             Finding::wrong(format!(
-                "{} runs version {} with feature level {own}, and the cluster uses {needed}, so the others refuse it: start it \
+                "{} runs version {} with feature level {own}, and the cluster uses {needed}, so the other members \
+                 reject it: start it \
                  with a newer version",
                 status.name, status.version
             ))
         })
     }
 
-    /// Whether a member that runs follows the leader.
+    /// Checks that a running member follows the current leader.
     fn check_follower(
         &self,
         member: &v1::Member,
@@ -321,7 +326,7 @@ impl<'a> Cluster<'a> {
     ) -> Option<Finding> {
         let name = &member.name;
         match leader {
-            // Nobody obeys the copy, and it needs no advice but to go.
+            // A duplicate process is rejected by the cluster, and is already reported by `check_duplicate_process`.
             _ if !self.copy_urls(member.id).is_empty() => None,
             Some((leader, term)) if status.leader_id != leader => {
                 let leader = self.name(leader);
@@ -331,8 +336,9 @@ impl<'a> Cluster<'a> {
                 };
                 let reasons = [self.between(name, &leader), self.between(&leader, name)];
                 Some(Finding::wrong(format!(
-                    "{name} {knows}, so it takes no writes: {leader} leads in term {term}, and both must reach each other at \
-                     their peer ports: look at the addresses, the network and the certificates between them, and at the log of \
+                    "{name} {knows}, so it rejects writes: \
+                     {leader} leads in term {term}, and both must reach each other at \
+                     their peer ports: check the peer URLs, the network, the peer certificates and the log of \
                      {name}{}{}",
                     in_brackets(&reasons.into_iter().flatten().collect::<Vec<_>>()),
                     see(NO_LEADER)
@@ -342,7 +348,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// What a node says about its own disk and settings.
+    /// Checks the write blockers, warnings and flush latency that a node reports about itself.
     fn check_host(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
         let mut findings = super::write_blockers::findings(name, status);
         for warning in &status.warnings {
@@ -351,18 +357,18 @@ impl<'a> Cluster<'a> {
         }
         let flushes = status.latencies.iter().find(|latency| latency.stage == "flush");
         let flushes = Duration::from_micros(flushes.map_or(0, |latency| latency.p99_us));
-        // Nodes measure to the next power of two.
+        // Nodes round latencies up to the next power of two.
         if flushes / 2 > SLOW_FLUSH {
             findings.push(Finding::warning(format!(
-                "the disk of {name} is slow, a flush takes up to {flushes:?}: `lograft doctor --data-dir DIR` on its machine \
-                 shows more{}",
+                "the disk of {name} is slow, p99 flush latency is up to {flushes:?}: run `lograft doctor --data-dir \
+                 DIR` on its machine for details{}",
                 see(DISK_SLOW)
             )));
         }
         findings
     }
 
-    /// How far a member that runs lags, and when a learner gets its vote.
+    /// Reports a running member's lag and, for a learner, when it will be promoted.
     fn check_progress(&self, member: &v1::Member, status: &v1::StatusResponse) -> Vec<Finding> {
         let name = &member.name;
         let mut findings = Vec::new();
@@ -370,27 +376,27 @@ impl<'a> Cluster<'a> {
         let lag = committed.max(status.last_index).saturating_sub(status.applied_index);
         if lag > MAX_LAG_ENTRIES {
             findings.push(Finding::warning(format!(
-                "{name} lags by {lag} entries: is its disk, its processor or its network slow?"
+                "{name} lags by {lag} entries: check its disk, CPU and network"
             )));
         }
         if member.learner {
             let vote = if member.no_auto_promote {
-                format!("`lograft member promote {name}` gives it one")
+                format!("promote it with `lograft member promote {name}`")
             } else {
-                "it gets one when it has caught up".to_owned()
+                "it will be promoted once it has caught up".to_owned()
             };
-            let text = format!("{name} is a learner without a vote, and lags by {lag} entries: {vote}");
+            let text = format!("{name} is a non-voting learner, and lags by {lag} entries: {vote}");
             let known = self.known_to_leader(member);
             findings.push(if known.is_none_or(|(known, _)| known.progress == "replicate") {
                 Finding::ok(text)
             } else {
-                Finding::warning(text + "; if that takes long, the log of the leader says why")
+                Finding::warning(text + "; if that takes long, check the log of the leader")
             });
         }
         findings
     }
 
-    /// What one member got instead of the status of another one, and where it asked.
+    /// Describes the error and peer URL of a failed status query from member `one` to member `other`.
     fn between(&self, one: &str, other: &str) -> Option<String> {
         let found =
             self.others().find(|(by, asked)| *by == one && asked.name == other && !asked.error.is_empty())?;
@@ -400,19 +406,18 @@ impl<'a> Cluster<'a> {
         Some(format!("{one} does not reach {other}{at}: {}", found.1.error))
     }
 
-    /// A member that runs and follows the leader, and is not where the configuration says: others find it only as long as
-    /// they remember where else to look.
+    /// Reports a healthy follower that is unreachable at its configured peer URL. Its peers can reach it only while
+    /// they remember its actual address.
     fn check_peer_address(&self, member: &v1::Member) -> Option<Finding> {
         let name = &member.name;
         let (by, _) = self.others().find(|(_, other)| other.name == *name && !other.error.is_empty())?;
         Some(Finding::warning(format!(
-            "{name} runs, and {}: this is where the cluster looks for it; if {name} is somewhere else now, `lograft member \
-             update {name} URL` says so",
+            "{name} is running, but {}: if its peer URL has changed, run `lograft member update {name} URL`",
             self.between(by, name)?
         )))
     }
 
-    /// Where a process is refused that runs with a copy of a member's data directory.
+    /// The client URLs of rejected processes that run with a copy of the member's data directory.
     fn copy_urls(&self, id: u64) -> BTreeSet<&'a str> {
         let known = self.statuses().flat_map(|status| &status.members).filter(|member| member.id == id);
         known.flat_map(|member| &member.copy_urls).map(String::as_str).collect()
@@ -423,16 +428,16 @@ impl<'a> Cluster<'a> {
         let copies = copies.into_iter().collect::<Vec<_>>().join(" and ");
         (!copies.is_empty()).then(|| {
             let text = format!(
-                "two processes run as {name}, with copies of one data directory: the cluster goes on with one, and refuses the \
-                 one that serves clients at {copies}: stop that one for good, and delete its directory; but if it has just \
-                 started again, ask again in a minute"
+                "two processes run as {name}, with copies of one data directory: the cluster accepts one and \
+                 rejects the one that serves clients at {copies}: stop that one permanently and delete its \
+                 directory; if it has only just restarted, check again in a minute first"
             );
             Finding::wrong(text).for_member(name)
         })
     }
 
-    /// A cluster that is founded or restored again with the same flags has the same id, but its first members have other data
-    /// directories.
+    /// Detects a cluster that was bootstrapped or restored twice with the same flags. Both instances have the same
+    /// cluster ID, but their initial members have different incarnations.
     pub(super) fn check_double_bootstrap(&self) -> Option<Finding> {
         let initial_members = |status: &'a v1::StatusResponse| {
             status.members.iter().filter(|member| member.pinned && member.added_index == 0)
@@ -447,16 +452,17 @@ impl<'a> Cluster<'a> {
             .statuses()
             .find_map(|first| Some((first, self.statuses().find(|other| differ(first, other))?)))?;
         Some(Finding::wrong(format!(
-            "{} and {} are of two lives of the cluster, which share no keys: it was founded or restored twice with the same \
-             flags: look which one has your keys (`lograft list --count-only --serializable`), stop the nodes of the other, and \
-             ask again{}",
+            "{} and {} belong to two separate instances of the cluster, which was bootstrapped or restored twice \
+             with the same flags: find the instance that has your keys (`lograft list --count-only \
+             --serializable`), stop the nodes of the other, and check again{}",
             first.name,
             other.name,
             see(super::TWO_CLUSTERS)
         )))
     }
 
-    /// Nodes that are missing from the newest configuration: they were removed, or have not heard yet that they were added.
+    /// Checks nodes that are missing from the newest configuration: they were removed, or have not yet applied their
+    /// addition.
     fn check_non_members(&self, leader: Option<(u64, u64)>) -> Vec<Finding> {
         let newest = self.newest().map_or(0, |status| status.configuration_index);
         let is_member = |id| self.members().iter().any(|member| member.id == id);
@@ -465,7 +471,8 @@ impl<'a> Cluster<'a> {
             let name = status.name.clone();
             if newest > status.configuration_index {
                 let text = format!(
-                    "{name} at {at} was removed from the cluster, and still runs: stop it, and take its address from your clients"
+                    "{name} at {at} was removed from the cluster, but is still running: stop it, and remove it from \
+                     your clients' endpoints"
                 );
                 return vec![Finding::wrong(text).for_member(&name)];
             }
@@ -474,7 +481,7 @@ impl<'a> Cluster<'a> {
         findings.collect()
     }
 
-    /// Whoever has applied the same entries must have the same state.
+    /// Checks that nodes with the same applied index have the same state hash.
     fn check_state_hashes(&self) -> Vec<Finding> {
         let mut states = BTreeMap::new();
         let mut findings = Vec::new();
@@ -483,7 +490,7 @@ impl<'a> Cluster<'a> {
                 *states.entry(status.applied_index).or_insert((&status.name, &status.state_hash));
             if *hash != status.state_hash {
                 findings.push(Finding::wrong(format!(
-                    "{name} and {} differ at entry {}: take a backup of each, and report it",
+                    "{name} and {} differ in their state hash at index {}: take a backup of each, and report this as a bug",
                     status.name, status.applied_index
                 )));
             }
@@ -491,7 +498,7 @@ impl<'a> Cluster<'a> {
         findings
     }
 
-    /// Only clocks that one node has looked at together can be compared.
+    /// Checks for clock skew. Only timestamps that one node collected at the same time are compared.
     fn check_clock_skew(&self) -> Option<Finding> {
         self.answers.iter().find_map(|(_, status)| {
             let others = status.others.iter().filter_map(|other| other.status.as_ref());
@@ -501,7 +508,8 @@ impl<'a> Cluster<'a> {
             let apart = Duration::from_millis(early.clock_ms - late.clock_ms);
             (apart > MAX_CLOCK_SKEW).then(|| {
                 Finding::warning(format!(
-                    "the clock of {} is {:?} behind that of {}: certificates and the times in logs depend on it; let NTP set it",
+                    "the clock of {} is {:?} behind that of {}: this affects certificate validation and log \
+                     timestamps; synchronize the clocks with NTP",
                     late.name,
                     Duration::from_secs(apart.as_secs()),
                     early.name
@@ -511,11 +519,11 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// The members that have a vote.
+/// The voting members, by reachability.
 struct Voters<'a> {
     count: usize,
     running: Vec<&'a v1::Member>,
-    /// They were asked, and did not answer.
+    /// The voters that were queried and did not respond.
     silent: Vec<&'a v1::Member>,
 }
 
@@ -524,18 +532,18 @@ impl Voters<'_> {
         self.count / 2 + 1
     }
 
-    /// Whether too few are left. A leader takes a moment to notice that.
+    /// Whether quorum is lost. The leader may not have noticed yet.
     fn is_lost(&self) -> bool {
         !self.silent.is_empty() && self.count - self.silent.len() < self.majority()
     }
 }
 
-/// Why there is no status of a node.
+/// Why a node's status could not be fetched.
 #[derive(Clone, Copy)]
 pub(super) enum ProbeFailure<'a> {
-    /// It was asked from here.
+    /// A direct query failed.
     Direct(&'a Error),
-    /// The member with this name has asked it, and got this error.
+    /// A query by another member failed. Holds that member's name and the error.
     ViaPeer(&'a str, &'a str),
 }
 
@@ -543,41 +551,44 @@ impl ProbeFailure<'_> {
     fn why(self) -> String {
         match self {
             Self::Direct(error) => error.to_string(),
-            Self::ViaPeer(by, error) => format!("{by} says: {error}"),
+            Self::ViaPeer(by, error) => format!("{by} reports: {error}"),
         }
     }
 
-    /// Whether the node may be down. Otherwise it has answered with a refusal.
+    /// Whether the node may be down, as opposed to having responded with an error.
     fn is_down(self) -> bool {
         matches!(self, Self::ViaPeer(..) | Self::Direct(Error::BadConnection(_)))
     }
 
-    /// What to say about the node, and what to do. `is_replaceable`: it is a member that could be replaced.
+    /// Describes the failure and its remedy. If `is_replaceable`, `member replace` is suggested as a last resort.
     pub(super) fn describe(self, who: &str, is_replaceable: bool) -> String {
         let why = self.why();
-        let last = format!("; only if its data directory is lost or damaged, `lograft member replace {who}`");
+        let last =
+            format!("; only if its data directory is lost or corrupt, run `lograft member replace {who}`");
         let last = if is_replaceable { &last } else { "" };
         match self {
             _ if why.contains(EXPIRED) => format!(
-                "{who} cannot be reached, because its certificate has expired: make a new one (`lograft cert node`), and \
-                 replace its files while it runs{}",
+                "{who} cannot be reached, because its certificate has expired: issue a new one (`lograft cert \
+                 node`) and replace the files; no restart is needed{}",
                 see(CERTIFICATE_EXPIRED)
             ),
             Self::Direct(Error::Denied(_)) => {
-                format!("{who} runs, but does not show its status ({why}): ask as an observer or an operator")
+                format!(
+                    "{who} runs, but denied the status request ({why}): authenticate as an observer or an operator"
+                )
             }
             Self::Direct(Error::BadConnection(_)) if why.contains("certificate") || why.contains("TLS") => {
-                format!("{who} runs, but there is no connection to it ({why})")
+                format!("{who} runs, but the TLS connection failed ({why})")
             }
             Self::Direct(Error::BadConnection(_)) => {
                 format!(
-                    "{who} does not answer ({why}): start it, or restart it if it hangs; its log says why it has ended{last}"
+                    "{who} does not answer ({why}): start it, or restart it if it hangs; check its log for the cause{last}"
                 )
             }
-            Self::Direct(_) => format!("{who} runs, but gives no status: {why}"),
+            Self::Direct(_) => format!("{who} runs, but its status request failed: {why}"),
             Self::ViaPeer(by, error) => format!(
-                "{who} does not answer {by} ({error}): start it, or, if it runs, look at the network and the certificates \
-                 between them{last}"
+                "{who} does not answer {by} ({error}): start it, or, if it is running, check the network and the \
+                 peer certificates{last}"
             ),
         }
     }

@@ -1,12 +1,12 @@
-//! What is wrong with a cluster, judged from what its nodes say.
+//! Diagnoses cluster problems from the statuses of the nodes.
 //!
-//! `lograft doctor`, `status` and `top`, `/readyz?verbose`, and the page of a node all judge here. They differ only in whom
-//! they ask: the doctor asks everybody, and a node also says how the other members have answered it. Nothing is said of a
-//! member that nobody has asked.
+//! `lograft doctor`, `status`, `top`, `/readyz?verbose` and the web console all use this crate. They differ only in
+//! which nodes they query: `doctor` queries every member, and a node's status can also include the results of its own
+//! peer queries. Members that were not queried are not reported on.
 //!
-//! Each finding names what is wrong, and then the least harmful thing to do.
+//! Each finding states the problem, followed by the least destructive remedy.
 //!
-//! Caveat: an election takes a moment, and looks like a fault meanwhile. See [`is_settled`].
+//! Caveat: an election in progress looks like a fault. See [`is_settled`].
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "only the program uses it")]
@@ -31,18 +31,18 @@ pub const NO_MAJORITY: &str = "No majority answers";
 pub const NO_LEADER: &str = "A member knows no leader";
 pub const COMMIT_STALLED: &str = "The leader commits nothing";
 pub const TWO_CLUSTERS: &str = "There are two clusters";
-pub const LOG_CORRUPT: &str = "A log is damaged";
+pub const LOG_CORRUPT: &str = "A log is corrupt";
 pub const DISK_FULL: &str = "A disk is full";
 pub const AUDIT_LOG: &str = "The audit log cannot be written";
 pub const DISK_SLOW: &str = "A disk is slow";
 pub const CERTIFICATE_EXPIRED: &str = "A certificate has expired";
 
-/// Where to read more, in brackets.
+/// Formats a parenthesized reference to a section of the operations guide.
 pub fn see(section: &str) -> String {
     format!(" (docs/OPERATIONS.md, \"{section}\")")
 }
 
-/// What is found, the worst last in this order.
+/// The severity of a finding, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Grade {
@@ -51,14 +51,14 @@ pub enum Grade {
     Wrong,
 }
 
-/// One thing that was found.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub grade: Grade,
-    /// The member that it is about; absent if it is about several, or none.
+    /// The affected member; `None` if the finding concerns several members or none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
-    /// What it is, and what to do if it is not good.
+    /// The description, followed by the remedy if there is a problem.
     pub text: String,
 }
 
@@ -75,7 +75,7 @@ impl Finding {
         Self { grade: Grade::Wrong, ..Self::ok(text) }
     }
 
-    /// The same about this member.
+    /// Attributes the finding to `member`.
     fn for_member(self, member: &str) -> Self {
         Self { member: Some(member.to_owned()), ..self }
     }
@@ -98,21 +98,21 @@ pub enum Error {
 /// A node that was asked for its status.
 #[derive(Clone, Copy, Debug)]
 pub struct Inquiry<'a> {
-    /// Where it was asked.
+    /// The endpoint or member name that was queried.
     pub at: &'a str,
-    /// Somebody has named this address, so a node must answer there. Otherwise a member gives it to its clients.
+    /// Whether the user gave this address, so that a node must respond there. If false, it came from the member list.
     pub is_named: bool,
     pub answer: &'a Result<v1::StatusResponse, Error>,
 }
 
 impl<'a> Inquiry<'a> {
-    /// The nodes at these addresses, which somebody has named.
+    /// Wraps the responses from endpoints that the user gave explicitly.
     pub fn named(answers: &'a [(String, Result<v1::StatusResponse, Error>)]) -> Vec<Self> {
         answers.iter().map(|(at, answer)| Self { at, is_named: true, answer }).collect()
     }
 }
 
-/// All findings, the worst first.
+/// Runs all checks and returns the findings, most severe first.
 pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
     let clusters = clusters(asked);
     let mut findings = Vec::new();
@@ -120,7 +120,7 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
         findings.push(multiple_clusters_finding(&clusters));
     }
     for (id, cluster) in &clusters {
-        // Whatever else could be said would mix them up.
+        // After a double bootstrap, skip the other checks, which would mix up the two cluster instances.
         for mut finding in
             cluster.check_double_bootstrap().map_or_else(|| cluster.run_checks(), |finding| vec![finding])
         {
@@ -134,7 +134,7 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
         if clusters.values().any(|cluster| cluster.member_at(at).is_some()) {
             continue;
         }
-        // A node that has just started does not know yet where clients reach the others.
+        // A node that has just started does not have the other members' client URLs yet.
         let hidden: Vec<_> = clusters.values().flat_map(Cluster::without_address).collect();
         let is_reported =
             |name: &str| findings.iter().any(|found: &Finding| found.member.as_deref() == Some(name));
@@ -142,12 +142,12 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
             && clusters.values().any(|cluster| cluster.awaits(one))
             && is_reported(one)
         {
-            // It has not run yet, which is said already.
+            // The address probably belongs to the added member that has not started yet, which is already reported.
             continue;
         }
         let whose = match hidden.as_slice() {
             _ if clusters.is_empty() => String::new(),
-            [] => "; no member gives this address to its clients: is it right?".to_owned(),
+            [] => "; no member advertises this client address: check that it is correct".to_owned(),
             hidden => format!("; it may be {}", hidden.join(" or ")),
         };
         findings.push(Finding::wrong(ProbeFailure::Direct(error).describe(at, false) + &whose));
@@ -157,8 +157,8 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
     findings
 }
 
-/// What the cluster of a data directory says about it, if one of its nodes has answered: another directory may have taken its
-/// place. `added_index`: the entry that added its node.
+/// Checks that a data directory is the one its cluster has on record for the member. Returns `None` if no node
+/// responded. `added_index` is the index of the entry that added the directory's node.
 pub fn check_data_dir(
     asked: &[Inquiry<'_>],
     dir: &str,
@@ -169,49 +169,50 @@ pub fn check_data_dir(
 ) -> Option<Finding> {
     if cluster_id == 0 {
         return Some(Finding::warning(format!(
-            "{dir} belongs to no cluster yet: its node joins as soon as `lograft member add NAME URL` has told the members of it"
+            "{dir} belongs to no cluster yet: its node will join once it is added with `lograft member add NAME URL`"
         )));
     }
     let clusters = clusters(asked);
     let Some(cluster) = clusters.get(&cluster_id) else {
         let other = clusters.keys().next()?;
         let text =
-            format!("{dir} is of cluster {cluster_id}, and the nodes that were asked are of cluster {other}");
+            format!("{dir} belongs to cluster {cluster_id}, but the queried nodes belong to cluster {other}");
         return Some(Finding::warning(text + &see(TWO_CLUSTERS)));
     };
     let Some(member) = cluster.members().iter().find(|member| member.id == node_id) else {
         if cluster.newest().is_none_or(|status| status.configuration_index < added_index) {
             return Some(Finding::warning(format!(
-                "the nodes that have answered do not know yet that the node of {dir} was added: keep the directory, and \
+                "the responding nodes have not yet applied the entry that added the node of {dir}: keep the directory, and \
                  start the other members"
             )));
         }
-        let text = format!("the node of {dir} is no member of its cluster any more: delete the directory");
+        let text = format!("the node of {dir} is no longer a member of its cluster: delete the directory");
         return Some(Finding::wrong(text));
     };
     let name = &member.name;
     Some(if member.incarnation == 0 || member.incarnation == incarnation {
-        Finding::ok(format!("{dir} is the directory by which the cluster knows {name}"))
+        Finding::ok(format!("{dir} is the data directory that the cluster has on record for {name}"))
     } else {
         Finding::wrong(format!(
-            "the cluster knows {name} by another data directory than {dir}: start that one"
+            "{dir} is not the data directory that the cluster has on record for {name}: start {name} with its \
+             original directory"
         ))
     })
 }
 
-/// Who leads, and in which term.
+/// Returns the leader's name and term.
 pub fn leader(asked: &[Inquiry<'_>]) -> Option<(String, u64)> {
     let clusters = clusters(asked);
     let found = clusters.values().find_map(|cluster| Some((cluster, cluster.leader()?)));
     found.map(|(cluster, (id, term))| (cluster.name(id), term))
 }
 
-/// Whether no election is going on: in each cluster, all members that answer agree who leads, and so does the leader.
+/// Whether no election is in progress: in each cluster, all responding members agree on a leader that has a quorum.
 pub fn is_settled(asked: &[Inquiry<'_>]) -> bool {
     clusters(asked).values().all(Cluster::is_settled)
 }
 
-/// Where clients reach the members that have not been asked.
+/// Returns the client endpoints of members that have not been queried yet.
 pub fn unasked(asked: &[Inquiry<'_>]) -> Vec<String> {
     let urls = clusters(asked).into_values().flat_map(|cluster| {
         let answers = |id| cluster.answers.iter().any(|(_, status)| node_id(status) == id);
@@ -221,7 +222,7 @@ pub fn unasked(asked: &[Inquiry<'_>]) -> Vec<String> {
     urls.filter(|url| !asked.iter().any(|asked| asked.at == url)).collect()
 }
 
-/// Those that have answered, by their cluster.
+/// Groups the responding nodes by cluster ID.
 fn clusters<'a>(asked: &[Inquiry<'a>]) -> BTreeMap<u64, Cluster<'a>> {
     let mut clusters: BTreeMap<u64, Cluster<'a>> = BTreeMap::new();
     for asked in asked {
@@ -236,15 +237,15 @@ fn clusters<'a>(asked: &[Inquiry<'a>]) -> BTreeMap<u64, Cluster<'a>> {
     clusters
 }
 
-/// Nodes of different clusters were taken for one.
+/// The finding for endpoints that belong to different clusters.
 fn multiple_clusters_finding(clusters: &BTreeMap<u64, Cluster<'_>>) -> Finding {
     let each = clusters.iter().map(|(id, cluster)| {
         let nodes = cluster.answers.iter().map(|(at, status)| format!("{} at {at}", status.name));
         format!("cluster {id} has {}", nodes.collect::<Vec<_>>().join(", "))
     });
     Finding::wrong(format!(
-        "these nodes are of {} clusters, which share no keys: {}: let clients use the nodes of one only, and look which \
-         one has your keys (`lograft list --count-only`); take a backup of the other before you give it up{}",
+        "these nodes belong to {} clusters with separate data: {}: find the cluster that has your keys (`lograft \
+         list --count-only`), and point all clients at it; back up the other before decommissioning it{}",
         clusters.len(),
         each.collect::<Vec<_>>().join("; "),
         see(TWO_CLUSTERS)

@@ -1,7 +1,7 @@
 use super::*;
 use crate::v1::write_blocker::Reason;
 
-/// A cluster of three that is well, as n1 leads it.
+/// The status of node `id` in a healthy three-node cluster led by n1.
 fn node(id: u64) -> v1::StatusResponse {
     let member = |id: u64| v1::Member {
         id,
@@ -40,7 +40,7 @@ fn refused(at: &str) -> Answer {
     (at.to_owned(), Err(Error::BadConnection(format!("{at}: Connection refused"))))
 }
 
-/// What is not as it should be, each in a line that begins with its grade.
+/// Returns the warnings and errors, one per line, each prefixed with its grade.
 fn found(answers: &[Answer]) -> String {
     let findings = diagnose(&Inquiry::named(answers)).into_iter().filter(|finding| finding.grade > Grade::Ok);
     findings.map(|finding| format!("{:?} {}\n", finding.grade, finding.text)).collect()
@@ -80,7 +80,7 @@ fn a_double_bootstrap_is_not_mistaken_for_a_removal() {
     let mut earlier = v1::StatusResponse { configuration_index: 9, ..without_leader(3) };
     earlier.members.remove(1);
     let answers = [with_incarnation(2, node(1)), with_incarnation(2, node(2)), with_incarnation(1, earlier)];
-    assert_found(&answers, &["Wrong n1 and n3 are of two lives"]);
+    assert_found(&answers, &["Wrong n1 and n3 belong to two separate instances"]);
     assert!(!found(&answers).contains("removed"));
 }
 
@@ -109,21 +109,24 @@ fn a_leader_that_was_replaced_and_does_not_know_it_is_cut_off() {
 fn a_voter_that_is_down_is_started_before_it_is_replaced() {
     let answers = [at_home(node(1)), at_home(node(2)), refused("n3:2379")];
     assert_found(&answers, &["Wrong n3 does not answer", "start it", "`lograft member replace n3`"]);
-    // The same if only another member has asked it.
+    // The voter is also reported as down if only another member queried it.
     let error = "Connection refused".to_owned();
     let others = vec![v1::OtherMember { name: "n3".to_owned(), status: None, error }];
     let answers = [at_home(v1::StatusResponse { others, ..node(1) })];
-    assert_found(&answers, &["Wrong n3 does not answer n1 (Connection refused): start it, or, if it runs"]);
-    // Nobody has asked n2.
+    assert_found(
+        &answers,
+        &["Wrong n3 does not answer n1 (Connection refused): start it, or, if it is running"],
+    );
+    // n2 was not queried.
     assert!(!found(&answers).contains("n2"), "{}", found(&answers));
 }
 
 #[test]
 fn no_replacement_is_advised_without_a_quorum() {
     let answers = [at_home(without_leader(1)), refused("n2:2379"), refused("n3:2379")];
-    assert_found(&answers, &["Wrong no majority runs", "there is no leader", "bring back n2 or n3"]);
+    assert_found(&answers, &["Wrong quorum is lost", "there is no leader", "bring back n2 or n3"]);
     assert!(!found(&answers).contains("member replace"), "the members cannot change");
-    // The leader does not know it yet.
+    // The leader has not noticed the loss of quorum yet.
     let answers = [at_home(node(1)), refused("n2:2379"), refused("n3:2379")];
     assert_found(&answers, &["Wrong n1 leads, but only 1 of 3 voters answered", "bring back n2 or n3"]);
     assert!(!is_settled(&Inquiry::named(&answers)));
@@ -140,7 +143,7 @@ fn a_node_that_reaches_no_peer_may_be_partitioned() {
     };
     cut_off.others = vec![silent("n1"), silent("n2")];
     let answers = [at_home(cut_off), refused("n1:2379")];
-    assert_found(&answers, &["Wrong n3 reaches no majority", "start n1 or n2, or, if they run"]);
+    assert_found(&answers, &["Wrong n3 cannot reach a majority", "start n1 or n2, or, if they are running"]);
     assert_found(&answers, &["Wrong n1:2379 does not answer", "it may be n1 or n2"]);
 }
 
@@ -166,14 +169,14 @@ fn an_unreachable_address_is_an_error_only_if_the_user_gave_it() {
     let others = vec![v1::OtherMember { name: "n2".to_owned(), status: Some(node(2)), error: String::new() }];
     let n1 = at_home(v1::StatusResponse { others, ..node(1) });
     let answers = [n1.clone(), refused("n2:2379")];
-    assert_found(&answers, &["Wrong n2 runs, but does not answer here at n2:2379"]);
+    assert_found(&answers, &["Wrong n2 is running, but is unreachable from here at n2:2379"]);
     let mut asked = Inquiry::named(&answers);
     asked[1].is_named = false;
     let grades: Vec<_> = diagnose(&asked).into_iter().map(|finding| finding.grade).collect();
     assert_eq!(grades.first(), Some(&Grade::Warning), "it may be in a network of its own");
     assert_found(
         &[n1, refused("mistyped:2379")],
-        &["Wrong mistyped:2379 does not answer", "no member gives this address"],
+        &["Wrong mistyped:2379 does not answer", "no member advertises this client address"],
     );
 }
 
@@ -222,19 +225,19 @@ fn a_learner_that_lags_or_does_not_run_is_named() {
     let new = v1::StatusResponse { members: leader.members.clone(), commit_index: 0, ..node(4) };
     assert_found(
         &[at_home(leader.clone()), at_home(new)],
-        &["Warning n4 is a learner", "the log of the leader"],
+        &["Warning n4 is a non-voting learner", "the log of the leader"],
     );
     assert_found(
         &[at_home(leader.clone()), refused("n4:2379")],
-        &["Wrong n4 does not answer", "start it", "a learner"],
+        &["Wrong n4 does not answer", "start it", "a non-voting learner"],
     );
     leader.members[3] = learner(0);
-    assert_found(&[at_home(leader), refused("n4:2379")], &["Wrong n4 was added, and has not run yet"]);
+    assert_found(&[at_home(leader), refused("n4:2379")], &["Wrong n4 was added, but has not started yet"]);
 }
 
 #[test]
 fn a_node_that_answers_with_a_refusal_runs() {
-    let denied = ("n2:2379".to_owned(), Err(Error::Denied("the user has no right to do that".to_owned())));
+    let denied = ("n2:2379".to_owned(), Err(Error::Denied("permission denied".to_owned())));
     assert_found(&[denied], &["Wrong n2:2379 runs", "as an observer or an operator"]);
     let new = ("n2:2379".to_owned(), Err(Error::Failed("this node is new, and waits for n1".to_owned())));
     assert_found(&[new], &["Wrong n2:2379 runs", "waits for n1"]);
@@ -292,7 +295,7 @@ fn problems_in_the_status_of_a_node_become_findings() {
     assert_found(&[at_home(leader)], &["Wrong the disk of n3 has lost data", "`lograft member replace n3`"]);
     let mut even = node(1);
     even.members.pop();
-    assert_found(&[at_home(even)], &["Warning 2 voters bear no more failures than 1"]);
+    assert_found(&[at_home(even)], &["Warning 2 voters tolerate no more failures than 1"]);
 }
 
 #[test]
@@ -307,7 +310,7 @@ fn clocks_are_compared_as_one_node_has_seen_them() {
     let answers = [seen(vec![other(at(2, 100_900)), other(at(3, 42_000))])];
     assert_found(&answers, &["Warning the clock of n3 is 58s behind that of n2"]);
     assert_eq!(found(&[seen(vec![other(at(2, 100_900))])]), "");
-    // The second one may have been asked much later.
+    // Separate queries are not compared, because the second may have been made much later.
     assert_eq!(found(&[at_home(at(1, 100_000)), at_home(at(2, 105_000))]), "");
 }
 
@@ -320,7 +323,10 @@ fn a_member_that_is_not_where_the_cluster_looks_for_it_is_named_with_the_address
     let answers = [at_home(leader.clone()), at_home(node(2)), at_home(node(3))];
     assert_found(
         &answers,
-        &["Warning n3 runs, and n1 does not reach n3 at http://old:2380", "`lograft member update n3 URL`"],
+        &[
+            "Warning n3 is running, but n1 does not reach n3 at http://old:2380",
+            "`lograft member update n3 URL`",
+        ],
     );
     let answers = [at_home(leader), at_home(node(2)), at_home(without_leader(3))];
     assert_found(&answers, &["Wrong n3 knows no leader", "n1 does not reach n3 at http://old:2380"]);
@@ -332,7 +338,10 @@ fn stopping_the_rejected_duplicate_process_is_advised() {
     leader.members[2].copy_urls = vec!["http://copy:2379".to_owned()];
     let copy = ("copy:2379".to_owned(), Ok(without_leader(3)));
     let answers = [copy, at_home(leader), at_home(node(2))];
-    assert_found(&answers, &["Wrong two processes run as n3", "at http://copy:2379: stop that one for good"]);
+    assert_found(
+        &answers,
+        &["Wrong two processes run as n3", "at http://copy:2379: stop that one permanently"],
+    );
     assert_eq!(found(&answers).lines().count(), 1, "{}", found(&answers));
 }
 
@@ -348,12 +357,19 @@ fn a_data_directory_is_compared_with_what_its_cluster_knows() {
     let found = |cluster, id, incarnation| added_at(0, cluster, id, incarnation);
     assert_eq!(found(7, 3, 3).0, Grade::Ok);
     let (grade, text) = found(7, 3, 33);
-    assert!(grade == Grade::Wrong && text.contains("knows n3 by another data directory"), "{text}");
+    assert!(
+        grade == Grade::Wrong
+            && text.contains(
+                "not the data directory that the cluster has on record for \
+    n3"
+            ),
+        "{text}"
+    );
     let (grade, text) = found(7, 4, 4);
-    assert!(grade == Grade::Wrong && text.contains("no member of its cluster any more"), "{text}");
+    assert!(grade == Grade::Wrong && text.contains("no longer a member of its cluster"), "{text}");
     let (grade, text) = added_at(120, 7, 4, 4);
     assert!(grade == Grade::Warning && text.contains("keep the directory"), "they may lag: {text}");
-    assert!(found(8, 3, 3).1.contains("of cluster 8"));
+    assert!(found(8, 3, 3).1.contains("belongs to cluster 8"));
     assert_eq!(check_data_dir(&[], "DIR", 7, 3, 3, 0), None);
 }
 
@@ -368,7 +384,7 @@ fn a_replacement_that_has_not_run_yet_is_named_once() {
     let answers = [at_home(leader), at_home(node(2)), refused("n3:2379")];
     assert_found(
         &answers,
-        &["Wrong n3 was added, and has not run yet", "`replace` printed", "a new data directory"],
+        &["Wrong n3 was added, but has not started yet", "`replace` printed", "a new data directory"],
     );
     assert_eq!(found(&answers).matches("Wrong").count(), 1, "{}", found(&answers));
 }
@@ -410,6 +426,6 @@ fn in_the_middle_of_a_removal_the_voters_that_stay_need_a_majority_of_their_own(
         at_home(status)
     };
     let answers = [removing_n3(1), refused("n2:2379"), removing_n3(3)];
-    assert_found(&answers, &["Wrong no majority runs", "2 of 2 voters must run", "bring back n2"]);
+    assert_found(&answers, &["Wrong quorum is lost", "2 of 2 voters must run", "bring back n2"]);
     assert!(!found(&answers).contains("member replace"), "the members cannot change");
 }

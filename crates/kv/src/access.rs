@@ -1,20 +1,20 @@
-//! Who may do what, as a part of the replicated state.
+//! Role-based access control (RBAC), as part of the replicated state.
 //!
-//! Rights are checked where a command is applied, so they hold on every node from the same entry on. Whoever answers a
-//! read checks it by the [`Access`] of the same store.
+//! Permissions are checked when a command is applied, so a change takes effect at the same entry on every node. Reads
+//! are checked against the [`Access`] of the store that serves them.
 //!
-//! A user has roles. A role has rights over keys: reading and writing, each for those that begin with a prefix. Whoever may
-//! write a key may know everything about it but its value. Apart from them, an operator may change the cluster, and an
-//! observer may see how it fares; see [`Privilege`].
+//! A user has roles. A role grants read or write permission on key prefixes. Write permission on a key also allows
+//! reading its metadata, but not its value. In addition, an operator may reconfigure the cluster, and an observer may
+//! view its status; see [`Privilege`].
 //!
-//! What users make belongs to them: their leases, and the ids of their requests. For anybody but its owner and operators, a
-//! lease is as if it did not exist. The id of a new lease is the one thing that tells on it: no two may have the same.
+//! Leases and request ids belong to the user who created them. A lease is invisible to everyone but its owner and
+//! operators. Its existence leaks only when a new lease asks for the same id, because ids are unique.
 //!
-//! A role may have a quota: its users then add nothing to what it covers once that much is there. Whoever else may write the
-//! same keys is not bound by it, but what they write counts.
+//! A role may have a quota: once it is reached, the role's users cannot add to the resources that it covers. Other
+//! users who may write the same keys are not limited by the quota, but their writes count towards it.
 //!
-//! Nobody here knows a secret: a user is named by a certificate, or by a token of which only the SHA-256 is kept. Nobody
-//! here knows the time either: whoever lets a user in looks whether their token has expired.
+//! The state holds no secrets: a user authenticates with a certificate, or with a token of which only the SHA-256 is
+//! stored. The state machine has no clock either, so the node that authenticates a request checks token expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,13 +26,13 @@ use crate::base64_bytes;
 use crate::effect::Refusal;
 use crate::selection::{KeyRange, joined};
 
-/// The most bytes of all roles and users, as a database file holds them. The same on every node, for ever: nodes that
-/// disagreed would diverge.
+/// The maximum size of all roles and users in a snapshot, in bytes. Must never change: nodes with different limits
+/// would diverge.
 ///
 /// 256 KiB: about a thousand users with a token each.
 pub const MAX_ACCESS_BYTES: u64 = 256 << 10;
 
-/// What a lease says about its owner: the XXH3-64 of the user's name. The same in every version, for ever.
+/// Returns the owner id that a lease stores: the XXH3-64 of the user's name. Must never change between versions.
 pub fn owner_id(user: &str) -> u64 {
     XxHash3_64::oneshot(user.as_bytes())
 }
@@ -41,7 +41,7 @@ pub fn owner_id(user: &str) -> u64 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Access {
-    /// Rights are checked. If not, everybody may do everything.
+    /// Whether auth is enabled. If not, every client may do everything.
     pub enabled: bool,
     /// The roles by name.
     pub roles: BTreeMap<String, Role>,
@@ -49,92 +49,92 @@ pub struct Access {
     pub users: BTreeMap<String, User>,
 }
 
-/// What users with this role may do.
+/// A set of permissions that can be granted to users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Role {
-    /// Its rights over keys.
+    /// The role's permissions on key prefixes.
     pub keys: Vec<KeyPermission>,
-    /// Change the members, the rights and the leader, and do what the other switches allow.
+    /// Allows changing membership, auth settings and the leader. Implies `observer`, `backup` and `lease`.
     pub operator: bool,
-    /// See the state of the cluster.
+    /// Allows viewing the cluster's status.
     pub observer: bool,
-    /// Take backups, which hold all keys.
+    /// Allows taking backups, which contain all keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backup: bool,
-    /// Grant leases. Whoever may write a key may do that, too.
+    /// Allows granting leases. Write permission on any key implies this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lease: bool,
-    /// How much there may be for its users to add to it; 0: as much as they like.
+    /// The resource limits for the role's users; 0 means unlimited.
     #[serde(default, skip_serializing_if = "Resources::is_zero")]
     pub quota: Resources,
 }
 
-/// What a role can have a quota of.
+/// Amounts of the resources that a role's quota can limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Resources {
-    /// The keys that the role may write.
+    /// The number of keys under the prefixes that the role may write.
     #[serde(skip_serializing_if = "is_zero")]
     pub keys: u64,
-    /// The bytes of these keys and their values.
+    /// The bytes of keys and values under the prefixes that the role may write.
     #[serde(skip_serializing_if = "is_zero")]
     pub bytes: u64,
-    /// The leases of the role's users.
+    /// The number of leases owned by the role's users.
     #[serde(skip_serializing_if = "is_zero")]
     pub leases: u64,
-    /// The watches of the role's users, on each node. A node counts them by itself.
+    /// The number of watches of the role's users. Each node counts its own.
     #[serde(skip_serializing_if = "is_zero")]
     pub watches: u64,
 }
 
 impl Resources {
-    /// Whether there is none of them.
+    /// Whether all amounts are 0.
     pub fn is_zero(&self) -> bool {
         *self == Self::default()
     }
 
-    /// All of them by name.
+    /// Returns each amount with the name of its resource.
     pub const fn parts(self) -> [(&'static str, u64); 4] {
         [("keys", self.keys), ("bytes", self.bytes), ("leases", self.leases), ("watches", self.watches)]
     }
 }
 
-/// A right over all keys that begin with a prefix.
+/// A permission on all keys that begin with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyPermission {
-    /// The prefix. Every key begins with the empty one.
+    /// The key prefix. The empty prefix matches every key.
     #[serde(rename = "prefix64", with = "base64_bytes")]
     pub prefix: Bytes,
-    /// Read them.
+    /// Allows reading the keys.
     pub read: bool,
-    /// Write and delete them.
+    /// Allows writing and deleting the keys.
     pub write: bool,
 }
 
-/// Somebody with roles.
+/// A user's roles and tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct User {
     /// The names of the roles.
     pub roles: BTreeSet<String>,
-    /// Their tokens, by the SHA-256 in hexadecimal.
+    /// The user's tokens, keyed by their SHA-256 in hexadecimal.
     #[serde(with = "stored_tokens")]
     pub tokens: BTreeMap<String, Token>,
 }
 
-/// What is known of a token, in seconds since 1970.
+/// The creation and expiry times of a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Token {
-    /// When it was made; 0: nobody knows.
+    /// The creation time in Unix seconds; 0 if unknown.
     pub created_s: u64,
-    /// From then on, it names nobody; 0: it does not expire.
+    /// The expiry time in Unix seconds; 0 if the token never expires.
     pub expires_s: u64,
 }
 
 impl Token {
-    /// When it ends, in seconds since 1970.
+    /// Returns the expiry time in Unix seconds, or `u64::MAX` if the token never expires.
     pub const fn end_s(&self) -> u64 {
         if self.expires_s == 0 { u64::MAX } else { self.expires_s }
     }
@@ -144,57 +144,57 @@ impl Token {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum AccessChange {
-    /// Check rights from now on.
+    /// Enables auth.
     Enable,
-    /// Let everybody do everything.
+    /// Disables auth: every client may do everything.
     Disable,
     /// Adds a role, or replaces it.
     SetRole {
-        /// Its name.
+        /// The role's name.
         name: String,
-        /// What it allows.
+        /// The role's permissions and quota.
         role: Role,
     },
     /// Removes a role, also from its users.
     RemoveRole {
-        /// Its name.
+        /// The role's name.
         name: String,
     },
-    /// Adds a user, or replaces their roles. Their tokens stay.
+    /// Adds a user, or replaces an existing user's roles and keeps their tokens.
     SetUser {
-        /// Their name.
+        /// The user's name.
         name: String,
-        /// Their roles, which exist.
+        /// The user's roles, all of which must exist.
         roles: BTreeSet<String>,
     },
     /// Removes a user.
     RemoveUser {
-        /// Their name.
+        /// The user's name.
         name: String,
     },
     /// Adds a token.
     AddToken {
-        /// Whose it is.
+        /// The user who owns the token.
         user: String,
-        /// Its SHA-256, in hexadecimal.
+        /// The token's SHA-256, in hexadecimal.
         sha256: String,
-        /// [`Token::created_s`]
+        /// The creation time in Unix seconds; 0 if unknown.
         #[serde(default, skip_serializing_if = "is_zero")]
         created_s: u64,
-        /// [`Token::expires_s`]
+        /// The expiry time in Unix seconds; 0 if the token never expires.
         #[serde(default, skip_serializing_if = "is_zero")]
         expires_s: u64,
     },
     /// Removes a token.
     RemoveToken {
-        /// Whose it is.
+        /// The user who owns the token.
         user: String,
-        /// Its SHA-256, in hexadecimal.
+        /// The token's SHA-256, in hexadecimal.
         sha256: String,
     },
 }
 
-/// What a user may have the right to do.
+/// An action that requires permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Privilege {
     /// Read these keys.
@@ -205,14 +205,14 @@ pub enum Privilege {
     Lease,
     /// Take backups.
     Backup,
-    /// See the state of the cluster.
+    /// View the cluster's status.
     Observe,
-    /// Change the members, the leader and the rights.
+    /// Change membership, the leader and auth settings.
     Operate,
 }
 
 impl Access {
-    /// Whether a user has a right.
+    /// Whether the user holds the privilege.
     pub fn has(&self, user: &str, privilege: &Privilege) -> bool {
         let mut roles = self.roles_of(user);
         match privilege {
@@ -227,17 +227,17 @@ impl Access {
         }
     }
 
-    /// A right, if a user lacks it.
+    /// Returns `privilege` if the user lacks it.
     pub fn missing_privilege(&self, user: &str, privilege: Privilege) -> Option<Privilege> {
         (!self.has(user, &privilege)).then_some(privilege)
     }
 
-    /// Whether a user has rights of this kind over all keys of a range.
+    /// Whether the user's permissions that match `is_granted` cover the whole range.
     fn covers(&self, user: &str, is_granted: impl Fn(&KeyPermission) -> bool, range: &KeyRange) -> bool {
         range.is_empty() || self.granted(user, is_granted).iter().any(|granted| granted.covers(range))
     }
 
-    /// The keys over which a user has rights of this kind: ranges in order, none of which touches another one.
+    /// Returns the keys covered by the user's permissions that match `is_granted`, as sorted, non-adjacent ranges.
     pub(crate) fn granted(&self, user: &str, is_granted: impl Fn(&KeyPermission) -> bool) -> Vec<KeyRange> {
         let permissions = self.roles_of(user).flat_map(|role| &role.keys);
         joined(prefixes(permissions.filter(|keys| is_granted(keys))))
@@ -256,23 +256,23 @@ impl Access {
         self.users.iter().filter(has).map(|(name, _)| name.as_str())
     }
 
-    /// Whether a user may change the cluster.
+    /// Whether the user has an operator role.
     pub fn is_operator(&self, user: &str) -> bool {
         self.has(user, &Privilege::Operate)
     }
 
-    /// The users who may change the cluster.
+    /// Returns the users who have an operator role.
     pub fn operators(&self) -> impl Iterator<Item = (&String, &User)> {
         self.users.iter().filter(|(name, _)| self.is_operator(name))
     }
 
-    /// Whether a user may know all about a key but its value.
+    /// Whether the user may read a key's metadata (everything but its value).
     pub fn can_read_metadata(&self, user: &str, key: &Bytes) -> bool {
         let key = KeyRange::only(key);
         self.has(user, &Privilege::Write(key.clone())) || self.has(user, &Privilege::Read(key))
     }
 
-    /// The token with this SHA-256, and whose it is.
+    /// Looks up a token by its SHA-256, and returns its owner's name with it.
     pub fn token(&self, sha256: &str) -> Option<(&str, Token)> {
         self.users.iter().find_map(|(name, user)| Some((name.as_str(), *user.tokens.get(sha256)?)))
     }
@@ -282,10 +282,11 @@ impl Access {
         roles.filter_map(|role| self.roles.get(role))
     }
 
-    /// This with a change.
+    /// Returns the roles and users with `change` applied.
     ///
     /// # Errors
-    /// Why the change is refused.
+    /// Fails if the change names an unknown role, user or token, adds another user's token, or would leave auth enabled
+    /// without an operator.
     pub(crate) fn with(mut self, change: &AccessChange) -> Result<Self, Refusal> {
         let no_user = |name: &String| Refusal::NoUser(name.clone());
         match change {
@@ -321,7 +322,7 @@ impl Access {
                 tokens.remove(sha256).ok_or(Refusal::NoToken)?;
             }
         }
-        // Nobody could change the rights back.
+        // Without an operator, the auth settings could never be changed again.
         if self.enabled && self.operators().next().is_none() {
             return Err(Refusal::NoOperator);
         }
@@ -330,14 +331,14 @@ impl Access {
 }
 
 impl Role {
-    /// The keys that its users may write: ranges in order, none of which touches another one.
+    /// Returns the keys that the role may write, as sorted, non-adjacent ranges.
     pub(crate) fn writable(&self) -> Vec<KeyRange> {
         joined(prefixes(self.keys.iter().filter(|keys| keys.write)))
     }
 }
 
 /// For `skip_serializing_if`.
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
 pub(crate) const fn is_zero(number: &u64) -> bool {
     *number == 0
 }

@@ -1,4 +1,4 @@
-//! The roles and users of a store, with what is derived from them once for each change.
+//! A store's roles and users, with derived data that is recomputed on each change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use crate::effect::Refusal;
 use crate::line::{BorrowedLine, Line};
 use crate::selection::KeyRange;
 
-/// The access of a store. Cloning is O(1).
+/// The auth state of a store. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AuthState {
     access: Arc<Access>,
-    /// Of its line; 0 if there is none.
+    /// The hash of the `access` snapshot line; 0 if there is no such line.
     hash: u128,
-    /// At most [`MAX_ACCESS_BYTES`], unless it is refused.
+    /// The length of the `access` snapshot line. A change that takes it above [`MAX_ACCESS_BYTES`] is refused.
     size_bytes: u32,
     /// The roles with a quota, by name.
     quotas: Arc<BTreeMap<String, Quota>>,
@@ -40,7 +40,7 @@ impl AuthState {
         self.size_bytes as u64
     }
 
-    /// What its line says, if it has one: a store without any roles and users has none.
+    /// Returns the content of the `access` snapshot line; `None` if the store has no roles and no users.
     pub(crate) fn line(&self) -> Option<&Access> {
         (*self.access != Access::default()).then_some(&*self.access)
     }
@@ -57,23 +57,23 @@ impl AuthState {
         auth
     }
 
-    /// This with a change.
+    /// Returns the auth state with `change` applied.
     ///
     /// # Errors
-    /// Why the change is refused.
+    /// Fails if the change is invalid, or if the result exceeds [`MAX_ACCESS_BYTES`].
     pub(crate) fn changed(&self, change: &AccessChange) -> Result<Self, Refusal> {
         let changed = Self::new(Access::clone(&self.access).with(change)?);
         if changed.size_bytes() > MAX_ACCESS_BYTES { Err(Refusal::AccessFull) } else { Ok(changed) }
     }
 }
 
-/// What is to be known of a role to judge a command.
+/// The precomputed data needed to check a command against a role's quota.
 #[derive(Debug)]
 pub(crate) struct Quota {
     pub(crate) limit: Resources,
-    /// The keys that its users may write: ranges in order, none of which touches another one.
+    /// The keys that the role may write, as sorted, non-adjacent ranges.
     pub(crate) writable: Vec<KeyRange>,
-    /// Its users, as leases name them.
+    /// The lease owner ids of the role's users.
     pub(crate) owners: Vec<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Bytes in documents, in base64.
+//! Serde adapter that encodes bytes as base64.
 
 use std::borrow::Cow;
 

@@ -22,73 +22,73 @@ pub enum Command {
         key: Bytes,
         /// The value.
         value: Bytes,
-        /// Set only if the key's mod_revision is this; 0: only if the key does not exist.
+        /// Set only if the key has this mod_revision; 0: only if the key does not exist.
         if_mod_revision: Option<Revision>,
     },
     /// Removes a key.
     Delete {
         /// The key; not empty.
         key: Bytes,
-        /// Delete only if the key's mod_revision is this; 0: only if the key does not exist.
+        /// Delete only if the key has this mod_revision; 0: only if the key does not exist.
         if_mod_revision: Option<Revision>,
     },
-    /// Several operations that take effect together.
+    /// A transaction: several operations that apply atomically.
     Txn(Txn),
-    /// Forgets which keys were deleted up to this revision. Leaders propose it.
+    /// Compacts the tombstones up to a revision. Proposed by the leader.
     CompactTombstones {
-        /// The revision.
+        /// The last revision to compact (inclusive).
         through: Revision,
     },
-    /// Raises the revision, and forgets what was changed and deleted before. The first leader of a restored cluster proposes
-    /// it: no revision of the life that was lost may come again, because clients may still know it.
+    /// Raises the revision and compacts all earlier history. The first leader of a restored cluster proposes it, so
+    /// that revisions which clients saw before the restore are never reused.
     Bump {
-        /// The new revision. A lower one than the present changes nothing.
+        /// The new revision. The store's revision never decreases.
         revision: Revision,
     },
     /// Grants a lease.
     Grant {
-        /// Its id; not 0.
+        /// The lease id; not 0.
         lease: LeaseId,
-        /// How long it lives after it was granted or kept alive, in milliseconds.
+        /// The lease's TTL in milliseconds, counted from the grant or the last keep-alive.
         ttl_ms: u64,
-        /// What it tells people.
+        /// An optional human-readable description of the lease.
         label: Option<Label>,
     },
-    /// Ends a lease, and deletes the keys that are attached to it.
+    /// Revokes a lease and deletes its attached keys.
     Revoke {
         /// The lease.
         lease: LeaseId,
-        /// Only the one that this entry has granted. Leaders, which end leases whose time is over, say which one they mean.
+        /// Revoke only if the lease was granted at this log index. The leader sets it when it expires a lease.
         granted: Option<LogIndex>,
     },
     /// Records the lease clock and deadlines for the next leader. Leaders propose it.
     Checkpoint(Checkpoint),
-    /// Changes who may do what.
+    /// Changes roles, users or whether auth is enabled.
     Access(AccessChange),
-    /// A command on a single key or a transaction, once.
+    /// A single-key command or a transaction that is applied at most once.
     Idempotent(RequestId, Box<Command>),
-    /// Any of the above, on behalf of this user.
+    /// Any other command, proposed on behalf of an authenticated user.
     Authenticated(UserRef, Box<Command>),
 }
 
-/// Marks a command that takes effect once, however often it is in the log.
+/// An idempotency key: the command is applied at most once, however often it appears in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestId {
     /// The request's id. The client chooses it, and uses it for no other request.
     pub id: String,
-    /// The store was at this revision when the client first sent the request, or later.
+    /// A lower bound on the store's revision when the client first sent the request.
     pub issued: Option<Revision>,
 }
 
-/// The user on whose behalf a command is, and what has named them.
+/// The user on whose behalf a command runs, and how they authenticated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
 pub enum UserRef {
-    /// A client certificate.
+    /// A user who authenticated with a client certificate.
     User(String),
-    /// A token. They must still have it when the command is applied.
+    /// A user who authenticated with a token. The token must still exist when the command is applied.
     Token {
-        /// Their name.
+        /// The user's name.
         user: String,
         /// The first digits of the token's SHA-256.
         token: String,
@@ -105,10 +105,10 @@ impl UserRef {
 }
 
 impl Command {
-    /// Changes nothing. A leader appends it to see who writes.
+    /// A command that changes nothing. A leader appends it to probe which members can write to their logs.
     pub const NOOP: Self = Self::CompactTombstones { through: Revision::new(0) };
 
-    /// The user on whose behalf it is, and what they want done.
+    /// Splits the command into its user, if any, and the inner command.
     pub fn split_user(&self) -> (Option<&UserRef>, &Self) {
         match self {
             Self::Authenticated(user_ref, command) => (Some(user_ref), command),
@@ -116,7 +116,7 @@ impl Command {
         }
     }
 
-    /// The key that it changes, if it is a command on a single key, without a user and without a request's id.
+    /// Returns the key of a bare `Set` or `Delete`; `None` for other commands, including wrapped ones.
     pub const fn single_key(&self) -> Option<&Bytes> {
         match self {
             Self::Set { key, .. } | Self::Delete { key, .. } => Some(key),
@@ -132,11 +132,11 @@ impl Command {
         }
     }
 
-    /// Whether only leaders propose it, on behalf of nobody.
+    /// Whether the command is internal: proposed only by the leader, without a user.
     pub const fn is_leader_only(&self) -> bool {
         match self {
             Self::CompactTombstones { .. } | Self::Bump { .. } | Self::Checkpoint(_) => true,
-            // Only leaders say which entry has granted the lease.
+            // Only the leader sets `granted`.
             Self::Revoke { granted, .. } => granted.is_some(),
             Self::Set { .. }
             | Self::Delete { .. }
@@ -148,13 +148,13 @@ impl Command {
         }
     }
 
-    /// Whether it changes nothing but to make the state smaller.
+    /// Whether the command can only shrink the state.
     pub fn only_deletes(&self) -> bool {
         match self {
             Self::Delete { .. } | Self::Revoke { .. } | Self::CompactTombstones { .. } => true,
             Self::Txn(txn) => txn.only_deletes(),
             Self::Authenticated(_, command) | Self::Idempotent(_, command) => command.only_deletes(),
-            // A token that has leaked cannot wait until there is room.
+            // A leaked token must be revocable even when the store is full.
             Self::Access(
                 AccessChange::RemoveToken { .. }
                 | AccessChange::RemoveUser { .. }
@@ -168,7 +168,7 @@ impl Command {
         }
     }
 
-    /// The bytes of its keys and values.
+    /// Returns the total size of the command's keys and values, in bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Set { key, value, .. } => key.len() + value.len(),
@@ -189,21 +189,21 @@ impl Command {
 /// Why a payload is not a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    /// Most likely a newer version's command. The node must stop: if it skipped a command that other nodes apply, the
-    /// replicas would diverge.
+    /// The command is unknown, most likely from a newer version. The node must stop: skipping a command that other
+    /// nodes apply would make the replicas diverge.
     #[error("unknown command {name:?}: written by a newer version of the program?")]
     Unknown {
         /// The value of `command`.
         name: String,
     },
     /// Not JSON, not an object, or an object with fields that no command has.
-    #[error("not a command: {reason}")]
+    #[error("malformed command: {reason}")]
     Malformed {
         /// The parser's message.
         reason: String,
     },
     /// A field is missing.
-    #[error("{command} lacks the field {field:?}")]
+    #[error("{command} is missing the field {field:?}")]
     Missing {
         /// The command.
         command: &'static str,
@@ -219,14 +219,14 @@ pub enum CommandError {
         field: &'static str,
     },
     /// A field that this command does not have.
-    #[error("{command} has the field {field:?}, which it must not have")]
+    #[error("{command} has the unexpected field {field:?}")]
     Unexpected {
         /// The command.
         command: &'static str,
         /// The field.
         field: &'static str,
     },
-    /// A field that should be base64 is not.
+    /// A base64 field contains invalid base64.
     #[error("\"{field}64\" is not base64: {reason}")]
     Base64 {
         /// The field's name in its text form.
@@ -237,13 +237,13 @@ pub enum CommandError {
     /// The key is empty.
     #[error("the key is empty")]
     EmptyKey,
-    /// Keys are to be sorted by something unknown.
-    #[error("nothing can be sorted by {name:?}")]
+    /// The sort order is unknown.
+    #[error("unknown sort order {name:?}")]
     Order {
         /// The value of `sort`.
         name: String,
     },
-    /// A comparison does not have exactly one thing to compare, one operand, and a known result.
-    #[error("not a comparison: it needs one of key and prefix, a result, and one operand")]
+    /// A comparison lacks exactly one target, exactly one operand, or a known result.
+    #[error("invalid comparison: expected either key or prefix, a result, and exactly one operand")]
     Comparison,
 }

@@ -1,4 +1,4 @@
-//! What commands do: the outcomes that clients are told, and that the state keeps of requests with an id.
+//! The results of commands: returned to clients, and stored to deduplicate requests that have an id.
 
 use std::sync::Arc;
 
@@ -8,10 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base64_bytes;
 
-/// The longest effect that is remembered for a request that may come again, in bytes of its JSON. The same on every node, for
-/// ever.
+/// The maximum JSON size of an effect that is stored for request deduplication, in bytes. Must never change.
 ///
-/// 4 KiB: the memory has room for 65,000 such requests at least, and hardly any client asks for more and loses the response.
+/// 4 KiB: at least 65,000 such records fit into the table, and larger responses rarely need a retry.
 const MAX_REMEMBERED_BYTES: usize = 4 << 10;
 
 /// The outcome of a command.
@@ -19,7 +18,7 @@ const MAX_REMEMBERED_BYTES: usize = 4 << 10;
 pub struct Outcome {
     /// The store's revision after the command.
     pub revision: Revision,
-    /// What it did.
+    /// What the command did.
     pub effect: Effect,
 }
 
@@ -29,7 +28,7 @@ pub struct Outcome {
 pub enum Effect {
     /// A value was stored.
     Set {
-        /// The key's previous value. It is shared, because hardly anybody looks at it.
+        /// The key's previous value. Shared rather than copied, because it is rarely read.
         prev: Option<Arc<VersionedValue>>,
     },
     /// The key was deleted, or did not exist.
@@ -42,55 +41,55 @@ pub enum Effect {
         /// The key's mod_revision; 0 if there is no such key.
         found: Revision,
     },
-    /// A transaction was carried out.
+    /// A transaction was executed.
     Txn(TxnEffect),
     /// The command was refused: nothing changed.
     Refused(Refusal),
     /// A lease was granted.
     Granted {
-        /// Its id.
+        /// The lease id.
         lease: LeaseId,
     },
-    /// A lease has ended.
+    /// A lease was revoked.
     Revoked {
-        /// Its id.
+        /// The lease id.
         lease: LeaseId,
-        /// How many keys went with it.
+        /// The number of attached keys that were deleted.
         deleted: u64,
     },
-    /// Roles or users have changed; or old deletions were forgotten, or leases were checkpointed, which no
-    /// client asks for.
+    /// The command has no result to return: an auth change, or an internal command such as a tombstone compaction or a
+    /// lease checkpoint.
     Noted,
 }
 
-/// Why a command is refused. Nothing changes then.
+/// The reason why a command was refused. A refused command changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Refusal {
     /// A transaction would touch too many keys or return too much. See
     /// [`MAX_TOUCHED_KEYS`](super::MAX_TOUCHED_KEYS) and [`MAX_RETURNED_BYTES`](super::MAX_RETURNED_BYTES).
     TooLarge,
-    /// The lease has ended, or was never granted.
+    /// The lease has expired, was revoked, or was never granted.
     NoLease(LeaseId),
     /// A lease with this id exists already.
     LeaseExists(LeaseId),
     /// No more keys can be attached to the lease. See [`MAX_LEASE_KEYS`](crate::MAX_LEASE_KEYS).
     LeaseFull(LeaseId),
-    /// The value or the lease of a key is to be kept, but there is no such key.
+    /// `keep_value` or `keep_lease` was set, but the key does not exist.
     NoKey(#[serde(with = "base64_bytes")] Bytes),
-    /// Another request had the same id.
+    /// The request id was already used for a different request.
     OtherRequest,
-    /// The request may have been carried out before, or was: the requests up to this revision are forgotten, or what this
-    /// one did was too long to be remembered.
+    /// The request may already have been applied, but its outcome is unavailable: its deduplication record may have
+    /// expired, or its response was too large to store.
     TooOld {
-        /// The revision.
+        /// Deduplication records up to this revision may have expired.
         #[serde(rename = "forgotten")]
         expired_through: Revision,
     },
-    /// Rights are checked, and no user was named.
+    /// Auth is enabled, and the command has no valid user.
     #[serde(rename = "nobody")]
     Unauthenticated,
-    /// The user lacks a right.
+    /// The user lacks a required permission.
     Forbidden,
     /// There is no such role.
     NoRole(String),
@@ -100,13 +99,13 @@ pub enum Refusal {
     NoToken,
     /// The token is another user's.
     OtherToken,
-    /// Nobody would be left who may change the rights.
+    /// The change would leave auth enabled without any operator.
     NoOperator,
-    /// A role of the user has a quota that this would exceed.
+    /// The command would exceed the quota of one of the user's roles.
     OverQuota {
         /// The role.
         role: String,
-        /// Of what: the name of a field of [`Resources`](crate::Resources).
+        /// The exhausted resource: the name of a field of [`Resources`](crate::Resources).
         #[serde(rename = "what")]
         resource: String,
         /// The quota.
@@ -132,8 +131,8 @@ impl Effect {
         }
     }
 
-    /// The same without what a key held before a SET or a DELETE, but for whether it existed. Only a transaction can ask for
-    /// that.
+    /// Drops the previous value from the effect of a SET or DELETE; a DELETE still records whether the key existed.
+    /// Only transactions can ask for previous values.
     #[must_use]
     pub fn without_prev_value(self) -> Self {
         match self {
@@ -143,11 +142,11 @@ impl Effect {
         }
     }
 
-    /// Whether it is too long to be remembered for a request that may come again.
+    /// Whether the effect is too large to store for request deduplication.
     pub fn is_too_long(&self) -> bool {
         let Self::Txn(_) = self else { return false };
-        let json_bytes = || serde_json::to_vec(self).expect("an effect is JSON").len();
-        // Its JSON is longer than its keys and values.
+        let json_bytes = || serde_json::to_vec(self).expect("an effect serializes to JSON").len();
+        // The raw size is a cheap lower bound on the JSON size.
         self.size_bytes() > MAX_REMEMBERED_BYTES || json_bytes() > MAX_REMEMBERED_BYTES
     }
 
@@ -167,44 +166,44 @@ impl Effect {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub struct TxnEffect {
-    /// Whether its comparisons held.
+    /// Whether all of the transaction's comparisons held.
     pub succeeded: bool,
-    /// What each operation did that was carried out.
+    /// The effect of each executed operation, in order.
     pub effects: Vec<OpEffect>,
 }
 
-/// What an operation of a transaction did. What a key held before is there only if the operation asks for it.
+/// The effect of one operation of a transaction. Previous values are included only if `prev_kv` was set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum OpEffect {
     /// A value was stored.
     Set {
-        /// What the key held before.
+        /// The previous key-value pair.
         prev: Option<KeyValue>,
     },
-    /// The key does not exist any more.
+    /// A key was deleted, or did not exist.
     Deleted {
-        /// Whether it existed.
+        /// Whether the key existed.
         existed: bool,
-        /// What it held before.
+        /// The previous key-value pair.
         prev: Option<KeyValue>,
     },
     /// A range was deleted.
     RangeDeleted {
-        /// The number of keys.
+        /// The number of deleted keys.
         deleted: u64,
-        /// What they held before.
+        /// The deleted key-value pairs.
         prev: Vec<KeyValue>,
     },
     /// A key was read; `None`: there is no such key.
     Got(Option<KeyValue>),
     /// Keys were listed.
     Listed(Page),
-    /// Another transaction was carried out.
+    /// A nested transaction was executed.
     Txn(TxnEffect),
 }
 
-/// A value and its history, in etcd's terms.
+/// A value with its revisions, version and lease, as in etcd.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub struct VersionedValue {
@@ -217,25 +216,25 @@ pub struct VersionedValue {
     pub mod_revision: Revision,
     /// The number of Sets since the key was created, including the first.
     pub version: u64,
-    /// The lease that the key is attached to, and goes with; 0: none.
+    /// The lease that the key is attached to; 0: none.
     pub lease: LeaseId,
 }
 
 impl VersionedValue {
-    /// This as what a key holds.
+    /// Combines the value with its key into a [`KeyValue`].
     pub fn with_key(self, key: &Bytes) -> KeyValue {
         KeyValue { key: key.clone(), stored: self }
     }
 }
 
-/// A key with its value and history.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub struct KeyValue {
     /// The key.
     #[serde(rename = "key64", with = "base64_bytes")]
     pub key: Bytes,
-    /// The value and its history.
+    /// The value and its metadata.
     pub stored: VersionedValue,
 }
 
@@ -252,14 +251,14 @@ impl KeyValue {
 pub struct Page {
     /// The keys.
     pub items: Vec<KeyValue>,
-    /// Whether there are more keys after these.
+    /// Whether more keys follow this page.
     pub more: bool,
-    /// If the keys are only counted: how many there are.
+    /// The number of matching keys, for a count-only read.
     pub count: Option<u64>,
 }
 
 impl Page {
-    /// The bytes of its keys and values.
+    /// Returns the total size of the page's keys and values, in bytes.
     pub fn size_bytes(&self) -> usize {
         self.items.iter().map(KeyValue::size_bytes).sum()
     }

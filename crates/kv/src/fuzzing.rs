@@ -1,4 +1,4 @@
-//! For `testing/fuzz`: applies arbitrary bytes to the map as the entries of a log, and reads them as its lines.
+//! Fuzz targets for `testing/fuzz`: apply arbitrary bytes as log entries, and parse them as snapshot lines.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,8 @@ use super::{
 /// Applies payloads, one per line. A line that does not begin with a brace is a command in shorthand: `key=value`
 /// sets the key and `key` deletes it; a prefix of `@` and one byte adds a condition on that revision.
 ///
-/// Checks that a payload that is not a command changes nothing, that commands survive their encoding within the
-/// promised size, that the store behaves like a plain model, that its hash matches its contents, and that someone who
-/// watches it ends up with a copy.
+/// Checks that an invalid payload changes nothing, that commands round-trip within the promised size, that the store
+/// matches a simple model, that its hash matches its contents, and that a watcher ends up with an exact copy.
 pub fn command(bytes: &[u8]) -> &'static str {
     let mut store = Store::new();
     store.enable_tombstones();
@@ -36,7 +35,7 @@ pub fn command(bytes: &[u8]) -> &'static str {
                 assert_eq!(outcome, model.run(&command));
                 let all = store.list(b"", b"", u32::MAX, usize::MAX, false);
                 assert_eq!(all, model.list(b"", b"", u32::MAX, usize::MAX));
-                assert!(model.has_same_leases_as(&store), "the leases and their keys");
+                assert!(model.has_same_leases_as(&store), "leases and attached keys match the model");
                 watch.window.extend(store.take_changes());
                 if line.len() % 3 == 0 {
                     watch.poll(&store);
@@ -62,7 +61,7 @@ pub fn command(bytes: &[u8]) -> &'static str {
     reached
 }
 
-/// Someone who keeps a copy of a store by watching it.
+/// A client that mirrors a store by watching it.
 struct Watch {
     window: Window,
     watcher: Watcher,
@@ -79,7 +78,7 @@ impl Watch {
         }
     }
 
-    /// Hears the next news. Returns whether there was any.
+    /// Applies the next batch of changes to the copy. Returns `false` once the watcher is up to date.
     fn poll(&mut self, store: &Store) -> bool {
         let batch = match self.watcher.read(&self.window, 20) {
             WindowRead::ChangeBatch(batch) => Some(batch),
@@ -122,10 +121,10 @@ fn shorthand(line: &[u8]) -> Option<Command> {
     })
 }
 
-/// Asserts that a command survives its encoding, within the promised size.
+/// Asserts that a command round-trips through its encoding, within the promised size.
 fn survives(command: &Command) {
     let encoded = command.encode();
-    assert_eq!(Command::decode(&encoded).as_ref(), Ok(command), "a command survives its encoding");
+    assert_eq!(Command::decode(&encoded).as_ref(), Ok(command), "a command round-trips through its encoding");
     let max_bytes = match command {
         Command::Set { key, value, .. } => Command::max_encoded_bytes(key.len(), value.len()),
         Command::Delete { key, .. } => Command::max_encoded_bytes(key.len(), 0),
@@ -134,11 +133,11 @@ fn survives(command: &Command) {
     assert!(encoded.len() <= max_bytes);
 }
 
-/// Reads bytes as the lines of a database file. Bytes that do not begin with a brace are commands in shorthand, one per
-/// line: they fill a store, and its lines are read instead.
+/// Parses bytes as snapshot lines. Input that does not begin with a brace holds commands in shorthand, one per line:
+/// they fill a store, whose snapshot lines are parsed instead.
 ///
-/// Checks that accepted lines are written again byte for byte, that a store survives its lines however they are cut
-/// into blocks, and that a changed byte is refused or changes the state.
+/// Checks that accepted lines are rewritten byte for byte, that a store round-trips however its lines are split into
+/// blocks, and that a changed byte is rejected or changes the state.
 pub fn lines(bytes: &[u8]) -> &'static str {
     if bytes.first().is_none_or(|byte| *byte == b'{') {
         return read(bytes, Revision::new(u64::MAX)).map_or_else(
@@ -157,8 +156,8 @@ pub fn lines(bytes: &[u8]) -> &'static str {
         store.apply_command(LogIndex::new(store.applied().get() + 1), &command);
     }
     let mut written = all_lines(&store);
-    let again = read(&written, store.revision()).expect("its own lines");
-    assert_eq!(again.state_hash(), store.state_hash(), "a store survives its lines");
+    let again = read(&written, store.revision()).expect("a store's own snapshot lines are valid");
+    assert_eq!(again.state_hash(), store.state_hash(), "a store round-trips through its snapshot lines");
     assert_eq!(again.recompute_hash(), store.state_hash(), "the running hash matches the map");
     let Some(at) = bytes.len().checked_rem(written.len()) else { return "empty store" };
     written[at] = written[at].wrapping_add(bytes[0].max(1));
@@ -175,16 +174,16 @@ fn all_lines(store: &Store) -> Vec<u8> {
     out
 }
 
-/// Reads lines as one block, and as one block for each line.
+/// Parses snapshot lines both as one block and as one block per line, and checks that the results agree.
 fn read(bytes: &[u8], revision: Revision) -> Result<Store, LineError> {
     let assemble = |blocks: Vec<StoreBlock>| Store::assemble(blocks, LogIndex::ZERO, revision);
     let whole = StoreBlock::parse(bytes).and_then(|block| assemble(vec![block]));
     let split: Result<Vec<_>, _> =
         bytes.split_inclusive(|byte| *byte == b'\n').map(StoreBlock::parse).collect();
     let split = split.and_then(assemble);
-    assert_eq!(whole.is_ok(), split.is_ok(), "blocks may end anywhere");
+    assert_eq!(whole.is_ok(), split.is_ok(), "block boundaries do not affect validity");
     if let (Ok(whole), Ok(split)) = (&whole, &split) {
-        assert_eq!(all_lines(whole), bytes, "what is read is written again");
+        assert_eq!(all_lines(whole), bytes, "parsed lines are rewritten byte for byte");
         assert_eq!((whole.state_hash(), whole.len()), (split.state_hash(), split.len()));
     }
     whole

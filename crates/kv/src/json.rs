@@ -15,12 +15,12 @@
 //! {"command":"BUMP","revision":1099511627776}
 //! ```
 //!
-//! A GRANT may tell people more: `"label":{"name":"cleanup, web1:4711","since_s":1798761600}`.
+//! A GRANT may carry a label: `"label":{"name":"cleanup, web1:4711","since_s":1798761600}`.
 //!
-//! A change of the rights is nested: `{"command":"ACCESS","change":{"set_user":{"name":"ann","roles":["app"]}}}`.
+//! An auth change is nested: `{"command":"ACCESS","change":{"set_user":{"name":"ann","roles":["app"]}}}`.
 //!
-//! A SET, a DELETE or a TXN that may come again ends with `"request_id":"…"` and, if its client said so, with the revision
-//! at which it was made: `"issued_revision":7`. Any command on behalf of a user has them at its very end: `"user":"ann"`.
+//! An idempotent SET, DELETE or TXN ends with `"request_id":"…"` and, if the client supplied it, the revision at which
+//! the request was first sent: `"issued_revision":7`. The user, if any, is always the last field: `"user":"ann"`.
 //!
 //! - Fields are written in this order, without whitespace. They are read in any order. A field that no command has is
 //!   an error, and so is a repeated field.
@@ -75,7 +75,7 @@ const ESCAPES: [u8; 256] = {
 };
 
 impl Command {
-    /// The most bytes that [`Self::encode`] returns for a command with a key and value of these lengths in bytes.
+    /// Returns the maximum length of [`Self::encode`]'s output for a key and value of these lengths in bytes.
     pub const fn max_encoded_bytes(key_len: usize, value_len: usize) -> usize {
         LONGEST_FRAME.len() + base64_len(key_len) + base64_len(value_len)
     }
@@ -123,11 +123,11 @@ impl Command {
         Bytes::from(json)
     }
 
-    /// Decodes what [`Self::encode`] wrote, or what a person or another program wrote in the same format.
+    /// Decodes a command from JSON, whether written by [`Self::encode`], by hand or by another program.
     ///
     /// # Errors
-    /// If the bytes are not a known command. [`CommandError::Unknown`] takes precedence over errors in other fields:
-    /// only a version that knows the command can judge them.
+    /// Fails if the bytes are not a known command. [`CommandError::Unknown`] takes precedence over errors in other
+    /// fields, which only a version that supports the command can validate.
     pub fn decode(json: &[u8]) -> Result<Self, CommandError> {
         decode_plain_set(json).map_or_else(|| Self::decode_any(json), Ok)
     }
@@ -165,49 +165,49 @@ impl Command {
     }
 }
 
-/// Adds the user at the end of a command.
+/// Encodes a command with the `user` field appended.
 fn encode_with_user(user_ref: &UserRef, command: &Command) -> Bytes {
     let mut json = Vec::from(command.encode());
     json.pop();
     json.extend_from_slice(b",\"user\":");
-    serde_json::to_writer(&mut json, user_ref).expect("a vector takes everything");
+    serde_json::to_writer(&mut json, user_ref).expect("writing to a Vec cannot fail");
     json.push(b'}');
     json.into()
 }
 
-/// The command, on behalf of its user if it has one.
+/// Wraps the command in `Command::Authenticated` if there is a user.
 fn with_user(command: Command, user_ref: Option<UserRef>) -> Result<Command, CommandError> {
     match user_ref {
         Some(user_ref) if user_ref.user().is_empty() => {
-            Err(CommandError::Malformed { reason: "the user has no name".to_owned() })
+            Err(CommandError::Malformed { reason: "the user name is empty".to_owned() })
         }
         Some(user_ref) => Ok(Command::Authenticated(user_ref, Box::new(command))),
         None => Ok(command),
     }
 }
 
-/// Adds the request's id at the end of a command.
+/// Encodes a command with the `request_id` field appended.
 fn encode_with_request_id(request_id: &RequestId, command: &Command) -> Bytes {
     let mut json = Vec::from(command.encode());
     json.pop();
     json.extend_from_slice(b",\"request_id\":");
-    serde_json::to_writer(&mut json, &request_id.id).expect("a vector takes everything");
+    serde_json::to_writer(&mut json, &request_id.id).expect("writing to a Vec cannot fail");
     json.extend_from_slice(request_id_suffix(request_id.issued, None).as_bytes());
     json.into()
 }
 
-/// How a command with a request's id ends: with all that may differ when the request comes again.
+/// Returns the JSON that follows `request_id`: the fields that may differ between retries, and the closing brace.
 pub(super) fn request_id_suffix(issued: Option<Revision>, user_ref: Option<&UserRef>) -> Cow<'static, str> {
     if issued.is_none() && user_ref.is_none() {
         return Cow::Borrowed("}");
     }
     let issued = issued.map_or_else(String::new, |issued| format!(",\"issued_revision\":{issued}"));
-    let user = user_ref.map(|user_ref| serde_json::to_string(user_ref).expect("its parts are text"));
+    let user = user_ref.map(|user_ref| serde_json::to_string(user_ref).expect("a user serializes to JSON"));
     let user = user.map_or_else(String::new, |user| format!(",\"user\":{user}"));
     format!("{issued}{user}}}").into()
 }
 
-/// The command, marked if it has a request's id.
+/// Wraps the command in `Command::Idempotent` if there is a request id.
 fn with_request_id(
     command: Command,
     id: Option<Text<'_>>,
@@ -227,7 +227,7 @@ fn with_request_id(
     }
 }
 
-/// A key or value to be written as JSON: in a command, and in a line of a database file.
+/// A key or value to be written as JSON, in a command or a snapshot line.
 pub(super) struct Field<'a> {
     name: &'static str,
     bytes: &'a [u8],
@@ -238,7 +238,7 @@ pub(super) struct Field<'a> {
 enum Form {
     /// Text without escapes.
     Plain,
-    /// Text that is this long with its escapes.
+    /// Text with escapes; `len` is the escaped length.
     Escaped {
         len: usize,
     },
@@ -298,11 +298,11 @@ impl<'a> Field<'a> {
     }
 }
 
-/// How a SET and a DELETE begin, as [`Command::encode`] spells them.
+/// The prefixes of a SET and a DELETE as [`Command::encode`] writes them.
 pub(super) const SET_START: &[u8] = br#"{"command":"SET","#;
 pub(super) const DELETE_START: &[u8] = br#"{"command":"DELETE","#;
 
-/// The key of a SET, if it is spelled as [`Command::encode`] spells text without escapes.
+/// Returns the key of a SET in the canonical encoding, if the key is text without escapes.
 pub(super) fn plain_key_of_set(mut json: &[u8]) -> Option<&[u8]> {
     take_key_of_set(&mut json)
 }
@@ -314,7 +314,7 @@ fn take_key_of_set<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     skip(rest, br#"","#).map(|()| key)
 }
 
-/// Decodes the most frequent command: a SET of such text, with nothing else but the id of its request.
+/// Fast path for the most frequent command: a SET of unescaped text, with at most a request id.
 fn decode_plain_set(mut rest: &[u8]) -> Option<Command> {
     let key = take_key_of_set(&mut rest)?;
     skip(&mut rest, br#""value":""#)?;
@@ -331,13 +331,14 @@ fn decode_plain_set(mut rest: &[u8]) -> Option<Command> {
     with_request_id(set, request_id.map(|id| Text(id.into())), None).ok()
 }
 
-/// Passes over these bytes, if they come next.
+/// Consumes `expected` from the input; `None` if the input does not start with it.
 pub(super) fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
     *rest = rest.strip_prefix(expected)?;
     Some(())
 }
 
-/// Takes text up to the next quote. `None`: there is none, or the text has or needs an escape, or is not UTF-8.
+/// Consumes text up to the next quote. `None` if there is no quote, or the text has or needs an escape, or is not
+/// UTF-8.
 pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (text, after) = rest.split_at(memchr::memchr(b'"', rest)?);
     *rest = after;
@@ -407,7 +408,7 @@ struct RawCommand<'a> {
 #[derive(Deserialize)]
 pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
 
-/// Only the name of a command whose other fields are unknown here.
+/// Deserializes only the name of a command, ignoring its other fields.
 #[derive(Deserialize)]
 struct CommandName<'a> {
     #[serde(borrow)]
@@ -450,10 +451,10 @@ enum Plain {
 
 impl Plain {
     fn encode(&self) -> Bytes {
-        serde_json::to_vec(self).expect("its maps have text for keys").into()
+        serde_json::to_vec(self).expect("all map keys in a command are strings").into()
     }
 
-    /// The command, and on whose behalf it is.
+    /// Converts the parsed JSON into the command and its user.
     fn command(self) -> (Command, Option<UserRef>) {
         match self {
             Self::CompactTombstones { revision } => (Command::CompactTombstones { through: revision }, None),
@@ -476,7 +477,7 @@ fn decode_other(name: &str, json: &[u8]) -> Result<Command, CommandError> {
     }
     match serde_json::from_slice(json).map_err(|error| malformed(&error))? {
         Plain::Grant { lease: LeaseId::NONE, .. } => {
-            Err(CommandError::Malformed { reason: "no lease has the id 0".to_owned() })
+            Err(CommandError::Malformed { reason: "lease id must not be 0".to_owned() })
         }
         plain => {
             let (command, user_ref) = plain.command();
@@ -497,13 +498,13 @@ fn malformed(error: &serde_json::Error) -> CommandError {
     CommandError::Malformed { reason: error.to_string() }
 }
 
-/// The name of a command whose fields cannot be read.
+/// Extracts the name of a command whose other fields cannot be parsed.
 fn command_name(json: &[u8]) -> Option<Text<'_>> {
     let named: CommandName<'_> = serde_json::from_slice(json).ok()?;
     Some(named.command)
 }
 
-/// A field's bytes, from whichever form is present, in an allocation of exactly their size: the store keeps it.
+/// Decodes a field from its text or base64 form. The allocation has no spare capacity, because the store keeps it.
 fn decode_bytes(
     command: &'static str,
     field: &'static str,

@@ -1,4 +1,4 @@
-//! A key as the nodes of a map hold it.
+//! The key type stored in the nodes of the ordered map.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -12,8 +12,8 @@ const INLINE_BYTES: usize = 30;
 
 /// The bytes of a key. A clone never allocates.
 ///
-/// A search compares some forty keys, and in a large map each one behind a pointer is a cache miss. So a short key is in the
-/// node itself.
+/// Short keys are stored inline: a search compares about forty keys, and in a large map each pointer dereference is a
+/// cache miss.
 #[derive(Clone)]
 pub struct Key(Storage);
 

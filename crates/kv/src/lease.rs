@@ -1,41 +1,41 @@
-//! A lease, as commands and lines name it.
+//! Lease types used in commands and snapshot lines.
 
 use std::sync::Arc;
 
 use lograft_types::{LeaseId, LogIndex};
 
-/// A lease, as all nodes know it.
+/// The replicated state of a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
-    /// The entry that granted it. It tells this lease from an earlier one with the same id.
+    /// The log index of the grant. Distinguishes this lease from an earlier one with the same id.
     pub granted: LogIndex,
-    /// How long it lives after it was granted or kept alive, in milliseconds.
+    /// The TTL in milliseconds, counted from the grant or the last keep-alive.
     pub ttl_ms: u64,
-    /// How much of that remained at `measured_at_ms`. A full TTL unless it [is checkpointed](Self::is_checkpointed).
+    /// The remaining TTL at `measured_at_ms`. The full TTL unless the lease [is checkpointed](Self::is_checkpointed).
     pub left_ms: u64,
     /// The [lease clock](crate::Store::lease_clock_ms) at which `left_ms` was measured.
     pub measured_at_ms: u64,
-    /// Whose it is: the [`owner_id`](crate::owner_id) of the user to whom it was granted. 0: nobody's.
+    /// The [`owner_id`](crate::owner_id) of the user to whom the lease was granted; 0: no owner.
     pub owner: u64,
-    /// What it tells people; `None`: nothing.
+    /// An optional human-readable description.
     pub label: Option<Arc<Label>>,
 }
 
 impl Lease {
-    /// Whether `left_ms` and `measured_at_ms` give it a deadline. If not, the leader renews it in memory, and the next
-    /// leader gives it a full TTL.
+    /// Whether `left_ms` and `measured_at_ms` give the lease a deadline. If not, the leader renews the lease in memory,
+    /// and the next leader gives it a full TTL.
     pub const fn is_checkpointed(&self) -> bool {
         self.left_ms < self.ttl_ms || self.measured_at_ms > 0
     }
 }
 
-/// What a lease tells people. The cluster never looks at it.
+/// A human-readable description of a lease. The cluster does not interpret it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Label {
-    /// What it is for, and who holds it. May be empty.
+    /// The purpose and holder of the lease. May be empty.
     pub name: String,
-    /// When it was granted, in seconds since 1970, as the clock of the node went that was asked.
+    /// The time of the grant in Unix seconds, by the clock of the node that received the request.
     pub since_s: u64,
 }
 
@@ -43,8 +43,8 @@ pub struct Label {
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Checkpoint {
-    /// The [lease clock](crate::Store::lease_clock_ms) at which `leases` were measured. The store's clock advances to it,
-    /// but never goes back.
+    /// The [lease clock](crate::Store::lease_clock_ms) at which `leases` were measured. The store's clock advances to
+    /// this value, but never decreases.
     #[serde(default, skip_serializing_if = "crate::access::is_zero")]
     pub clock_ms: u64,
     /// The leases to update. Others keep their deadlines.
@@ -52,7 +52,7 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// The checkpoint that clears the deadline of a lease: it restores the values that the lease had when it was granted.
+    /// Returns a checkpoint that clears a lease's deadline, by restoring the values from when it was granted.
     pub fn renewal(lease: LeaseId, granted: LogIndex, ttl_ms: u64) -> Self {
         Self { clock_ms: 0, leases: vec![RemainingTtl { lease, granted, left_ms: ttl_ms }] }
     }
@@ -69,20 +69,20 @@ impl Checkpoint {
 pub struct RemainingTtl {
     /// The lease.
     pub lease: LeaseId,
-    /// [`Lease::granted`]. If another lease has the id now, nothing happens.
+    /// The lease's [`Lease::granted`] index. The update is ignored if the id has since been reused.
     pub granted: LogIndex,
     /// The new [`Lease::left_ms`]; capped at the TTL.
     pub left_ms: u64,
 }
 
-/// What becomes of the lease that a key is attached to when the key is set.
+/// How a Set changes the key's lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Attachment {
-    /// The key is attached to none any more.
+    /// Detaches the key from its lease, if any.
     #[default]
     None,
-    /// The key stays attached as it is.
+    /// Keeps the key's current lease.
     Kept,
-    /// The key is attached to this one, and to no other.
+    /// Attaches the key to this lease, replacing any other.
     To(LeaseId),
 }

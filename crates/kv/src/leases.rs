@@ -1,7 +1,7 @@
-//! Leases: keys that are attached to one go with it.
+//! The lease table. Revoking a lease deletes its attached keys.
 //!
-//! A lease ends by an entry of the log, like everything else here: nothing in the state machine has a clock. The leader
-//! measures the time, and proposes that entry.
+//! The state machine has no clock, so a lease expires through a log entry: the leader tracks the time and proposes the
+//! revocation.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,24 +16,24 @@ use crate::line::{Line, lease_line_bytes};
 use crate::ordered_map::{MapValue, OrderedMap};
 use crate::state_hash::lease_hash;
 
-/// The most keys that can be attached to a lease; one transaction may attach a few more. The same on every node, for
-/// ever: nodes that disagreed would diverge.
+/// The maximum number of keys attached to a lease; one transaction may exceed it slightly. Must never change: nodes
+/// with different limits would diverge.
 ///
-/// 100,000: their removal takes a node some tenths of a second at most, and heartbeats wait meanwhile.
+/// 100,000: deleting that many keys takes a few tenths of a second at most, and delays heartbeats meanwhile.
 pub const MAX_LEASE_KEYS: usize = 100_000;
 
 /// The leases of a store. Cloning is O(1).
 ///
 /// # Invariants
-/// - A key is attached here to the lease that its value names, and to no other. That lease exists.
-/// - `hash_sum` and `size_bytes` are the sums over the lines of the leases and of the clock.
+/// - `attached` lists each key under exactly the lease that its value refers to, and that lease exists.
+/// - `hash_sum` and `size_bytes` are the sums over the snapshot lines of the leases and of the clock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
-    /// Under the id in big-endian bytes.
+    /// The leases, keyed by big-endian id.
     by_id: OrderedMap<LeaseRecord>,
-    /// The attached keys, each under its lease's id in big-endian bytes and the key.
+    /// The attached keys, each prefixed with its lease's big-endian id.
     attached: OrderedMap<()>,
-    /// How many leases each owner has; nobody has none here.
+    /// The number of leases per owner id. Leases without an owner are not counted.
     owners: Arc<BTreeMap<u64, u64>>,
     /// See [`Store::lease_clock_ms`](crate::Store::lease_clock_ms).
     clock_ms: u64,
@@ -113,7 +113,7 @@ impl Leases {
         }
     }
 
-    /// The leases after an id, in order. 0 is before all of them.
+    /// Returns the leases with an id above `id`, in order. Pass 0 for all leases.
     pub(crate) fn after(&self, id: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
         let leases = self.by_id.range_from(Bound::Excluded(&id.get().to_be_bytes()));
         leases.map(|(id, entry)| (LeaseId::new(first_number(id)), &entry.lease))
@@ -124,7 +124,7 @@ impl Leases {
         self.keys_after(id, b"")
     }
 
-    /// Those of them that sort after a key.
+    /// Returns the lease's attached keys that sort after `key`, in order.
     pub(crate) fn keys_after<'a>(
         &'a self,
         id: LeaseId,
@@ -137,7 +137,7 @@ impl Leases {
             .map(|attachment_key| &attachment_key[size_of::<u64>()..])
     }
 
-    /// Adds a lease, or replaces what is known of it.
+    /// Inserts or replaces a lease, keeping its attached keys.
     pub(crate) fn put(&mut self, id: LeaseId, lease: Lease) {
         let keys = self.unlink(id);
         if lease.owner != 0 {
@@ -151,10 +151,10 @@ impl Leases {
     /// Removes a lease to which no key is attached.
     pub(crate) fn remove(&mut self, id: LeaseId) {
         let keys = self.unlink(id);
-        assert_eq!(keys, 0, "its keys go first");
+        assert_eq!(keys, 0, "attached keys are deleted before their lease");
     }
 
-    /// Returns how many keys are attached to it.
+    /// Removes a lease from `by_id` and from the totals. Returns its number of attached keys.
     fn unlink(&mut self, id: LeaseId) -> usize {
         let Some(LeaseRecord { lease, keys }) = self.by_id.remove(&id.get().to_be_bytes()) else { return 0 };
         if let Entry::Occupied(mut leases) = Arc::make_mut(&mut self.owners).entry(lease.owner) {
@@ -168,7 +168,7 @@ impl Leases {
         keys
     }
 
-    /// A key leaves one lease and joins another one, which exists; 0 stands for none.
+    /// Moves a key from one lease to another, which must exist; 0 means no lease.
     pub(crate) fn move_key(&mut self, key: &[u8], from: LeaseId, to: LeaseId) {
         if from == to {
             return;
@@ -191,7 +191,7 @@ impl Leases {
     }
 }
 
-/// The hash and the length of the clock's line. A clock at 0 has no line.
+/// Returns the hash and length of the lease clock's snapshot line. A clock at 0 has no line.
 fn clock_line(clock_ms: u64) -> (u128, u64) {
     if clock_ms == 0 {
         return (0, 0);
@@ -206,7 +206,7 @@ fn attachment_key(id: LeaseId, key: &[u8]) -> Vec<u8> {
 }
 
 fn first_number(attachment_key: &[u8]) -> u64 {
-    u64::from_be_bytes(attachment_key[..size_of::<u64>()].try_into().expect("it begins with an id"))
+    u64::from_be_bytes(attachment_key[..size_of::<u64>()].try_into().expect("the key begins with a lease id"))
 }
 
 #[cfg(test)]

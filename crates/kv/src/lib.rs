@@ -1,13 +1,13 @@
 //! The key-value state machine: the commands in log entries ([`Command`]), the map that they change ([`Store`]), and
-//! the map as the lines of a database file ([`StoreLines`], [`StoreBlock`]). [`Watcher`] decides what to tell someone who
-//! watches keys, from the latest changes ([`Window`]) or from the map.
+//! its snapshot encoding ([`StoreLines`], [`StoreBlock`]). [`Watcher`] computes the events to send to a watch, from
+//! recent changes ([`Window`]) or from the map.
 //!
 //! Applying is deterministic (Raft §2): the same entries in the same order give the same map, the same revisions and
 //! the same [`Store::state_hash`] on every node. So nothing here depends on time, randomness, or a seeded iteration
 //! order. An entry that cannot be decoded is an error that must stop the node: if one node skipped it and another did
 //! not, their maps would differ.
 //!
-//! Caveats: the sizes of keys and values are checked where requests come in, not here. Everything is held in memory.
+//! Caveats: key and value sizes are checked by the API layer, not here. All data is held in memory.
 
 #![forbid(unsafe_code)]
 

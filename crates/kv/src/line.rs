@@ -1,4 +1,4 @@
-//! One line of a database file: what it says, where it belongs, and how it is written.
+//! One line of a snapshot: its content, its sort order and its encoding.
 
 pub(crate) mod parse;
 
@@ -11,12 +11,12 @@ use crate::json::Field;
 use crate::key::Key;
 use crate::lease::Lease;
 
-/// A line: borrowed from a store to be written, or as it was read.
+/// A snapshot line, either borrowed from a store for writing or owned after parsing.
 #[derive(Clone, Debug)]
 pub(crate) enum Line<K, V, R, A> {
-    /// Who may do what.
+    /// The roles and users.
     Access(A),
-    /// Deletions up to this revision are forgotten.
+    /// Tombstones up to this revision are compacted.
     CompactedThrough(Revision),
     /// A key was deleted at this revision.
     Tombstone(K, Revision),
@@ -24,49 +24,49 @@ pub(crate) enum Line<K, V, R, A> {
     LeaseClock(u64),
     /// A lease.
     Lease(LeaseId, Lease),
-    /// The requests of the user with this hash are forgotten up to this revision; of [`ANY_USER`]: those of all.
+    /// The user with this hash has no request records up to this revision; [`ANY_USER`] applies to all users.
     ExpiredRequests(u64, Revision),
-    /// A request that was carried out.
+    /// The deduplication record of an applied request.
     Request(R),
     /// A key and its value.
     Pair(K, V),
 }
 
-/// A line as it was read.
+/// A parsed snapshot line.
 pub(crate) type OwnedLine = Line<Key, VersionedValue, RequestRecord, Access>;
 
-/// A line of a store.
+/// A snapshot line that borrows from a store.
 pub(crate) type BorrowedLine<'a> = Line<&'a [u8], &'a VersionedValue, &'a RequestRecord, &'a Access>;
 
-/// No request was forgotten yet.
+/// The `expired_through` revision while no request record has expired.
 pub(crate) const NEVER: Revision = Revision::new(0);
 
-/// In the place of a user's hash: no user, or any.
+/// The user hash that stands for no user, or for all users.
 pub(crate) const ANY_USER: u64 = 0;
 
-/// A request that was carried out.
+/// The deduplication record of an applied request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RequestRecord {
     #[serde(rename = "request")]
     pub(crate) id: Box<str>,
-    /// The entry that held it.
+    /// The log index of the request.
     pub(crate) index: LogIndex,
     /// See [`RequestId::digest`](crate::RequestId::digest).
     pub(crate) digest: u64,
-    /// Of the store after it.
+    /// The store's revision after the request.
     pub(crate) revision: Revision,
-    /// `None`: a value was stored, as by most requests.
+    /// The request's effect; `None` stands for the most common one, a successful Set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) effect: Option<Box<Effect>>,
 }
 
-/// Where a line belongs among all others: the lines of a store rise strictly.
+/// The sort key of a snapshot line. The lines of a snapshot are strictly ascending.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SortKey<K> {
-    /// Who may do what.
+    /// The roles and users.
     Access,
-    /// Up to which revision deletions are forgotten.
+    /// The tombstone compaction revision.
     CompactedThrough,
     /// A deleted key.
     Tombstone(K),
@@ -74,7 +74,7 @@ pub(crate) enum SortKey<K> {
     LeaseClock,
     /// A lease.
     Lease(LeaseId),
-    /// Up to which revision the requests of a user are forgotten.
+    /// The revision up to which a user's request records have expired.
     ExpiredRequests(u64),
     /// A request.
     Request(LogIndex),
@@ -134,7 +134,7 @@ impl<'a> BorrowedLine<'a> {
         }
     }
 
-    /// When the store had what it says; 0 for a lease, and for who may do what.
+    /// Returns the revision that the line refers to; 0 for lease, lease clock and access lines.
     pub(crate) fn revision(&self) -> Revision {
         match self {
             Self::CompactedThrough(revision)
@@ -150,7 +150,7 @@ impl<'a> BorrowedLine<'a> {
         match self {
             Self::Access(access) => {
                 out.extend_from_slice(b"{\"access\":");
-                serde_json::to_writer(&mut *out, access).expect("a vector takes everything");
+                serde_json::to_writer(&mut *out, access).expect("writing to a Vec cannot fail");
             }
             Self::CompactedThrough(revision) => append_number("{\"forgotten\":", revision.get(), out),
             Self::Tombstone(key, revision) => {
@@ -172,7 +172,7 @@ impl<'a> BorrowedLine<'a> {
                 }
                 if let Some(label) = &lease.label {
                     out.extend_from_slice(b",\"label\":");
-                    serde_json::to_writer(&mut *out, &**label).expect("a vector takes everything");
+                    serde_json::to_writer(&mut *out, &**label).expect("writing to a Vec cannot fail");
                 }
             }
             Self::ExpiredRequests(user, revision) => {
@@ -182,7 +182,7 @@ impl<'a> BorrowedLine<'a> {
                 }
             }
             Self::Request(record) => {
-                serde_json::to_writer(&mut *out, record).expect("a vector takes everything");
+                serde_json::to_writer(&mut *out, record).expect("writing to a Vec cannot fail");
                 out.pop();
             }
             Self::Pair(key, versioned) => {
@@ -202,7 +202,7 @@ impl<'a> BorrowedLine<'a> {
     }
 }
 
-/// The length of a key's line in bytes, with its newline.
+/// Returns the length of a key's snapshot line in bytes, including the newline.
 pub(crate) fn line_bytes(key: &[u8], versioned: &VersionedValue) -> u64 {
     let names = r#"{,,"create_revision":,"mod_revision":,"version":}"#.len() + "\n".len();
     let fields = Field::new("key", key).encoded_len() + Field::new("value", &versioned.value).encoded_len();
@@ -214,7 +214,7 @@ pub(crate) fn line_bytes(key: &[u8], versioned: &VersionedValue) -> u64 {
     (names + fields) as u64 + numbers.into_iter().map(digits).sum::<u64>() + lease
 }
 
-/// The same for a lease.
+/// Returns the length of a lease's snapshot line in bytes, including the newline.
 pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
     let names = r#"{"lease":,"granted":,"ttl_ms":,"left_ms":}"#.len() + "\n".len();
     let numbers = [id.get(), lease.granted.get(), lease.ttl_ms, lease.left_ms];
@@ -227,19 +227,19 @@ pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
         owner => r#","owner":"#.len() as u64 + digits(owner),
     };
     let label = lease.label.as_ref().map_or(0, |label| {
-        let label = serde_json::to_vec(&**label).expect("a vector takes everything");
+        let label = serde_json::to_vec(&**label).expect("writing to a Vec cannot fail");
         (r#","label":"#.len() + label.len()) as u64
     });
     names as u64 + numbers.into_iter().map(digits).sum::<u64>() + measured_at + owner + label
 }
 
-/// The same for a deletion.
+/// Returns the length of a tombstone's snapshot line in bytes, including the newline.
 pub(crate) fn tombstone_line_bytes(key: &[u8], revision: Revision) -> u64 {
     let names = r#"{,"revision":}"#.len() + "\n".len();
     (names + Field::new("deleted", key).encoded_len()) as u64 + digits(revision.get())
 }
 
-/// The same for the revision up to which deletions are forgotten.
+/// Returns the length of the compaction revision's snapshot line in bytes, including the newline.
 pub(crate) fn compacted_through_line_bytes(revision: Revision) -> u64 {
     (r#"{"forgotten":}"#.len() + "\n".len()) as u64 + digits(revision.get())
 }

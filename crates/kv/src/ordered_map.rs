@@ -5,17 +5,17 @@
 //! at the same depth, and a node holds up to [`MAX_SLOTS`] slots. The measurements that led to this choice are in
 //! `docs/decisions/ordered-map.md`.
 //!
-//! Each slot of an inner node knows how new the values below it are, at most. So a search for what has changed since a
-//! revision ([`OrderedMap::range_since`]) passes over everything older. It also knows how many keys are below it and how large
-//! they are, so a range is counted without looking at it ([`OrderedMap::usage`]).
+//! Each slot of an inner node stores an upper bound on the revisions in its subtree, so a search for changes since a
+//! revision ([`OrderedMap::range_since`]) skips older subtrees. It also stores the subtree's key count and size, so a
+//! range can be counted without scanning it ([`OrderedMap::usage`]).
 //!
 //! Invariants:
-//! - The keys of a node rise. The key of a slot of an inner node is at most the smallest key below the slot, and
-//!   above every key below the previous slot. The first slot repeats the bound of the node's own slot (empty on the
-//!   left edge of the tree) and is never compared with.
+//! - The keys of a node are ascending. The key of an inner slot is at most the smallest key in its subtree, and greater
+//!   than every key in the previous slot's subtree. The first slot repeats the bound of the node's own slot (empty on
+//!   the left edge of the tree) and is never compared with.
 //! - Every node but the root has at least [`MIN_SLOTS`] slots; an inner root has at least two.
-//! - No value below a slot is newer than the slot says. Removed values still count, so the slot may say too much.
-//! - The usage of a slot is that of the pairs below it.
+//! - A slot's `newest` is an upper bound on the revisions in its subtree. It is not lowered when a value is removed.
+//! - A slot's `usage` is the total of the pairs in its subtree.
 //!
 //! Caveats: a long-lived clone keeps old nodes and values in memory while the map changes. Dropping the last clone of a
 //! large map takes as long as walking through it.
@@ -39,12 +39,12 @@ const MAX_SLOTS: usize = 16;
 /// just split is not soon joined again.
 const MIN_SLOTS: usize = MAX_SLOTS / 4;
 
-/// A value that knows when it was last changed, and how large it is.
+/// A map value with a modification revision and a size.
 pub trait MapValue {
     /// The revision of the last change.
     fn revised_at(&self) -> Revision;
 
-    /// How many bytes it adds to those of its key.
+    /// The size of the value in bytes, excluding its key.
     fn size_bytes(&self) -> usize {
         0
     }
@@ -66,17 +66,17 @@ impl MapValue for Revision {
     }
 }
 
-/// How many keys there are, and how many bytes they and their values have.
+/// A count of keys and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The keys.
+    /// The number of keys.
     pub keys: u64,
-    /// Their bytes, with those of their values.
+    /// The total bytes of the keys and their values.
     pub bytes: u64,
 }
 
 impl Usage {
-    /// One key, with a value of so many bytes.
+    /// Returns the usage of one key with a value of `value_bytes` bytes.
     pub(super) const fn for_pair(key: &[u8], value_bytes: usize) -> Self {
         Self { keys: 1, bytes: (key.len() + value_bytes) as u64 }
     }
@@ -112,9 +112,9 @@ pub struct OrderedMap<V> {
     len: usize,
 }
 
-/// The keys of the pairs do not rise strictly.
+/// The keys are not strictly ascending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a key is not above the one before it")]
+#[error("keys are not in strictly ascending order")]
 pub struct OrderError;
 
 #[derive(Clone, Debug)]
@@ -130,7 +130,7 @@ type Child<V> = (Key, Branch<V>);
 #[derive(Clone, Debug)]
 struct Branch<V> {
     node: Arc<Node<V>>,
-    /// No value in it is newer.
+    /// An upper bound on the revisions in the subtree.
     newest: Revision,
     usage: Usage,
 }
@@ -162,8 +162,8 @@ impl<V> OrderedMap<V> {
         self.range_since(start, Revision::new(0))
     }
 
-    /// The same pairs, but without most of those that were last changed before `since`. The caller must leave out the
-    /// others.
+    /// Like [`Self::range_from`], but skips most pairs last changed before `since`. The caller must filter out the
+    /// rest.
     pub fn range_since<'a>(&'a self, start: Bound<&[u8]>, since: Revision) -> Range<'a, V> {
         let mut inner = Vec::new();
         let mut node = &*self.root;
@@ -211,10 +211,10 @@ impl<V> OrderedMap<V> {
 }
 
 impl<V: MapValue> OrderedMap<V> {
-    /// Brings into the processor's cache what searches for these keys will read.
+    /// Loads the nodes that lookups of these keys will read into the CPU cache.
     ///
-    /// In a large map, a search waits for memory about ten times, one after the other. Here all searches go down together,
-    /// level by level. The reads of a level do not depend on each other, so the processor waits for many of them at once.
+    /// In a large map, one lookup incurs about ten sequential cache misses. Here all lookups descend together, level by
+    /// level. The reads within a level are independent, so the CPU overlaps their misses.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let mut searches: Vec<_> = keys.map(|key| (key, &*self.root)).collect();
         while let Some((_, Node::Inner(_))) = searches.first() {
@@ -229,7 +229,7 @@ impl<V: MapValue> OrderedMap<V> {
         black_box(values.into_iter().map(|value| value.size_bytes()).sum::<usize>());
     }
 
-    /// What there is from a key on, up to but not including `end`; `None`: to the last key. O(log n).
+    /// Returns the usage of the keys from `start` up to but excluding `end` (`None`: unbounded). O(log n).
     pub fn usage(&self, start: &[u8], end: Option<&[u8]>) -> Usage {
         if end.is_some_and(|end| end <= start) {
             return Usage::default();
@@ -254,10 +254,10 @@ impl<V: MapValue> OrderedMap<V> {
         }
     }
 
-    /// A map of pairs whose keys rise strictly. Takes O(n), and fills every node.
+    /// Builds a map from strictly ascending pairs in O(n), filling every node.
     ///
     /// # Errors
-    /// If a key is not above the one before it.
+    /// Fails if the keys are not strictly ascending.
     pub fn from_sorted(pairs: impl IntoIterator<Item = (Key, V)>) -> Result<Self, OrderError> {
         let mut leaves = Level::default();
         let mut len = 0;
@@ -330,7 +330,7 @@ impl<V: Clone + MapValue> OrderedMap<V> {
         self.update(key, |_| value)
     }
 
-    /// The same for a value that is made from the previous one. The key is searched for once.
+    /// Stores a value computed from the previous one, with a single lookup. Returns the previous value.
     pub fn update(&mut self, key: &[u8], make: impl FnOnce(Option<&V>) -> V) -> Option<V> {
         let Insertion { old, sibling, .. } = insert(&mut self.root, key, make);
         if let Some(sibling) = sibling {
@@ -369,7 +369,7 @@ impl<V> Node<V> {
         }
     }
 
-    /// The length of the keys of its slots.
+    /// Returns the total length of the keys in the node's slots.
     fn key_bytes(&self) -> usize {
         match self {
             Self::Leaf(pairs) => pairs.iter().map(|(key, _)| key.len()).sum(),
@@ -386,7 +386,7 @@ impl<V> Node<V> {
 }
 
 impl<V: MapValue> Node<V> {
-    /// No value in it is newer.
+    /// Returns an upper bound on the revisions in the subtree.
     fn newest(&self) -> Revision {
         let newest = match self {
             Self::Leaf(pairs) => pairs.iter().map(|(_, value)| value.revised_at()).max(),
@@ -395,7 +395,7 @@ impl<V: MapValue> Node<V> {
         newest.unwrap_or(Revision::new(0))
     }
 
-    /// What its first slots hold.
+    /// Returns the total usage of the node's first `slots` slots.
     fn usage_of_first(&self, slots: usize) -> Usage {
         match self {
             Self::Leaf(pairs) => {
@@ -415,7 +415,7 @@ impl<V: MapValue> Branch<V> {
         Self { newest: node.newest(), usage: node.usage_of_first(node.slots()), node }
     }
 
-    /// The slots of its node are others now.
+    /// Recomputes `newest` and `usage` after the node's slots have changed.
     fn measure(&mut self) {
         self.newest = self.node.newest();
         self.usage = self.node.usage_of_first(self.node.slots());
@@ -424,9 +424,8 @@ impl<V: MapValue> Branch<V> {
 
 /// The position of a key in a leaf, or where to insert it.
 ///
-/// Here and in [`child_index`] the search is linear: each comparison of a long key reads memory that is cold in a large map. A
-/// binary search must wait for one comparison before it knows the next, but in a linear scan the processor reads
-/// ahead.
+/// Here and in [`child_index`] the search is linear: in a large map, each comparison of a long key reads cold memory. A
+/// binary search must finish one comparison before starting the next, but a linear scan lets the CPU read ahead.
 fn find<V>(pairs: &[(Key, V)], key: &[u8]) -> Result<usize, usize> {
     for (at, (other, _)) in pairs.iter().enumerate() {
         match (**other).cmp(key) {
@@ -443,18 +442,18 @@ fn child_index<V>(children: &[Child<V>], key: &[u8]) -> usize {
     children[1..].iter().take_while(|(bound, _)| **bound <= *key).count()
 }
 
-/// What an insertion below a node means for the node's parent.
+/// The result of an insertion into a subtree, which the parent uses to update its slot.
 struct Insertion<V> {
     /// The key's previous value.
     old: Option<V>,
-    /// Of the new value.
+    /// The revision of the new value.
     revised_at: Revision,
     usage: Usage,
     /// The node's new right sibling, if it had to be split.
     sibling: Option<Child<V>>,
 }
 
-/// Inserts below a node.
+/// Inserts into a subtree.
 fn insert<V: Clone + MapValue>(
     node: &mut Arc<Node<V>>,
     key: &[u8],
@@ -489,14 +488,14 @@ fn insert<V: Clone + MapValue>(
     }
 }
 
-/// Adds a slot to those of a node. Returns the node's new right sibling if it had to be split.
+/// Inserts a slot into a node. Returns the node's new right sibling if the node was split.
 fn add_slot<V: MapValue, T>(
     slots: &mut Vec<(Key, T)>,
     at: usize,
     slot: (Key, T),
     node: fn(Vec<(Key, T)>) -> Node<V>,
 ) -> Option<Child<V>> {
-    // A vector that doubles would leave a third of the map's nodes empty.
+    // Grow in small steps: doubling would leave a third of the nodes' capacity unused.
     if slots.len() == slots.capacity() {
         slots.reserve_exact(MIN_SLOTS);
     }
@@ -504,7 +503,7 @@ fn add_slot<V: MapValue, T>(
     split(slots, node)
 }
 
-/// Removes a key that is below the node.
+/// Removes a key from a subtree, which must contain it.
 fn remove<V: Clone + MapValue>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
     match Arc::make_mut(node) {
         Node::Leaf(pairs) => {
@@ -546,7 +545,7 @@ fn join<V: Clone + MapValue>(children: &mut Vec<Child<V>>, left: usize) {
             split(pairs, Node::Leaf)
         }
         (Node::Inner(slots), Node::Inner(more)) => {
-            // Its first slot repeats the bound that was just removed, so it is correct to compare with from now on.
+            // The right node's first slot repeats the bound just removed from the parent, so it is a valid separator.
             slots.extend(more);
             split(slots, Node::Inner)
         }
@@ -567,7 +566,7 @@ pub struct Range<'a, V> {
     inner: Vec<slice::Iter<'a, Child<V>>>,
     leaf: slice::Iter<'a, (Key, V)>,
     is_reversed: bool,
-    /// Children without anything as new as this are passed over.
+    /// Subtrees whose values are all older than this revision are skipped.
     since: Revision,
 }
 

@@ -1,37 +1,37 @@
-//! How far someone who watches keys has come.
+//! The resume position of a watch.
 
 use std::fmt;
 
 use lograft_types::Revision;
 
-/// What a client has been told of the keys that it watches.
+/// How much of a watched range a client has received.
 ///
-/// As text, the client gives it back to go on, at any node:
+/// The client sends the text form back to resume the watch at any node:
 ///
-/// - `523`: it knows everything up to revision 523.
-/// - `100-523`: it knows everything up to revision 100, and parts of it as of later revisions, up to 523. Only what is
-///   there at 523 or later may follow: older changes would undo newer ones.
-/// - `0-523`: the same, but it does not know all that is there, and has to start over.
+/// - `523`: the client has all changes up to revision 523.
+/// - `100-523`: the client has all changes up to revision 100, and parts of the range as of later revisions, up to 523.
+///   Only state at revision 523 or later may follow, because older changes would undo newer ones.
+/// - `0-523`: the client has only part of the initial state, as of revisions up to 523, and must start over.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Everything up to this revision was told; 0: not all that is there was told.
+    /// All changes up to this revision were delivered; 0: the initial state is incomplete.
     pub complete: Revision,
-    /// Nothing that was told is newer than this. It is not below `complete`.
+    /// An upper bound on the revisions delivered so far. At least `complete`.
     pub newest: Revision,
 }
 
 impl Position {
-    /// Everything up to this revision is known, and nothing else; with 0, nothing is.
+    /// Returns the position of a client that has exactly the changes up to `revision`; 0: the client has nothing.
     pub const fn at(revision: Revision) -> Self {
         Self { complete: revision, newest: revision }
     }
 
-    /// Whether everything is known as of one revision.
+    /// Whether the client has the whole range as of a single revision.
     pub fn is_whole(self) -> bool {
         self.complete == self.newest && self.complete > Revision::new(0)
     }
 
-    /// Reads the text of a position; `None` if it is none.
+    /// Parses the text form of a position; `None` if it is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let revision = |digits: &str| {
             let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());

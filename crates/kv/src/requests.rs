@@ -1,15 +1,14 @@
-//! What the latest requests did that had an id, so that a client can send them again.
+//! The request deduplication table: the outcomes of recent requests that had an id, so that clients can retry safely.
 //!
-//! A client that loses the response to a write does not know whether it was applied. With an id, it sends the same request
-//! again: if it was applied, it gets the response that was lost. This memory is a part of the replicated state, so it
-//! survives whatever the map survives.
+//! A client that loses the response to a write cannot tell whether the write was applied. It retries with the same id,
+//! and gets the original response if it was. The table is part of the replicated state, so it is as durable as the
+//! keys.
 //!
-//! An id belongs to the user who has sent it: nobody takes it from them by using it first.
+//! Ids are scoped to their user, so one user cannot claim another's id by using it first.
 //!
-//! The oldest are forgotten when there are too many, except those of users who have no more than their share ([`Reservations`]).
-//! A request that may be older than the memory can say so with the
-//! revision that its client knew when it was first sent. It is refused if the memory does not reach back: a request is
-//! never applied twice.
+//! When the table is full, the oldest records expire, except those of users within their reservation
+//! ([`Reservations`]). A request may carry the revision that its client had seen when it first sent the request. If
+//! records from that time may have expired, the request is refused, so that it is never applied twice.
 
 mod reservations;
 
@@ -28,85 +27,84 @@ use crate::json::request_id_suffix;
 use crate::line::{ANY_USER, BorrowedLine, Line, NEVER, RequestRecord};
 use crate::ordered_map::{MapValue, OrderedMap};
 
-/// How many requests a store remembers. The same on every node, for ever: nodes that disagreed would diverge.
+/// The maximum number of request records. Must never change: nodes with different limits would diverge.
 ///
-/// 2^20: a cluster that is as busy as it can be takes more than half a minute to write as much.
+/// 2^20: a cluster at full load takes more than half a minute to write that many.
 pub const MAX_REQUESTS: usize = 1 << 20;
 
-/// The most bytes of their lines in a database file, whatever their number. The same on every node, for ever.
+/// The maximum total size of the request records' snapshot lines, in bytes. Must never change.
 pub const MAX_REQUESTS_BYTES: u64 = 256 << 20;
 
-/// The requests of this many entries are forgotten together. The same on every node, for ever.
+/// Request records expire in blocks of this many log entries. Must never change.
 ///
-/// 32: enough that a block costs little beside its requests. The largest responses of so many are well below
-/// [`MAX_REQUESTS_BYTES`].
+/// 32: large enough to keep the per-block overhead low, and small enough that a block of the largest responses is well
+/// below [`MAX_REQUESTS_BYTES`].
 const BLOCK_ENTRIES: u64 = 32;
 
 impl RequestId {
-    /// Under which id the request is remembered. No name of a user has a NUL in it.
+    /// Returns the id under which the request is recorded: prefixed with the user and a NUL, which no user name
+    /// contains.
     pub(crate) fn scoped_id(&self, user: Option<&str>) -> Cow<'_, str> {
         user.map_or(Cow::Borrowed(&*self.id), |user| Cow::Owned(format!("{user}\0{}", self.id)))
     }
 
-    /// XXH3-64 of the request. When it comes again it has the same, whatever it says about its age then, and whoever its
-    /// user is: they need the same rights.
+    /// Returns the XXH3-64 of the request. The issued revision and the user are excluded, because they may differ
+    /// between retries; a retry needs the same permissions anyway.
     pub(crate) fn digest(&self, user_ref: Option<&UserRef>, payload: &[u8]) -> u64 {
         let end = request_id_suffix(self.issued, user_ref);
         XxHash3_64::oneshot(payload.strip_suffix(end.as_bytes()).unwrap_or(payload))
     }
 }
 
-/// What a request with an id is remembered by, to ask whether it was carried out, in these words or in others.
+/// Identifies a request by its id, regardless of its content, to check whether it may have been applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestMark {
-    /// It may have come with its user, or while rights were not checked.
+    /// The id with and without the user's prefix: the first attempt may have been applied while auth was disabled.
     ids: [String; 2],
     issued: Option<Revision>,
 }
 
 impl RequestMark {
-    /// Of a command of this user; `None`: it has no id.
+    /// Returns the mark for a command of this user; `None` if the command has no request id.
     pub fn for_command(user: &str, command: &Command) -> Option<Self> {
         let Command::Idempotent(request_id, _) = command.split_user().1 else { return None };
         let ids = [request_id.scoped_id(Some(user)).into_owned(), request_id.id.clone()];
         Some(Self { ids, issued: request_id.issued })
     }
 
-    /// The bytes of its ids.
+    /// Returns the total size of the mark's ids, in bytes.
     pub fn size_bytes(&self) -> usize {
         self.ids.iter().map(String::len).sum()
     }
 }
 
-/// Another request has the id already.
+/// The request id was already used for a different request.
 pub(crate) struct OtherRequest;
 
-/// The remembered requests. Cloning is O(1).
+/// The request deduplication table. Cloning is O(1).
 ///
 /// # Invariants
-/// - `hash_sum` and `size_bytes` are the sums over the lines that the store writes for this, and `len` is how many of
-///   them are requests.
+/// - `hash_sum` and `size_bytes` are the sums over the table's snapshot lines, and `len` is the number of records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
     by_id: ById,
-    /// The requests in the order of the log, in blocks of [`BLOCK_ENTRIES`] entries: each under its number, in big-endian
-    /// bytes.
+    /// The records in log order, in blocks of [`BLOCK_ENTRIES`] entries, keyed by big-endian block number.
     blocks: OrderedMap<Arc<[RequestRecord]>>,
-    /// Those of the newest block, which is not among the others yet.
+    /// The records of the newest block, which is not in `blocks` yet.
     newest: Arc<Vec<RequestRecord>>,
     reservations: Arc<Reservations>,
-    /// By user: all of their requests that were carried out after this revision are remembered, unless that of [`ANY_USER`] is
-    /// later.
+    /// By user hash: the revision up to which the user's records may have expired. The entry for [`ANY_USER`] applies
+    /// to all users.
     expired_through: Arc<BTreeMap<u64, Revision>>,
     len: usize,
     hash_sum: u128,
     size_bytes: u64,
 }
 
-/// The entry of each request, by the XXH3-64s of its id and of its user, or 0 if it has none. If two requests have the same
-/// ones, which hardly ever happens, the second is refused as another one with the same id.
+/// The log index of each request, keyed by the XXH3-64s of its id and its user (0 without a user). On a hash collision,
+/// which is very rare, the second request is refused as reusing an id.
 ///
-/// `None`: it has to be put together from the blocks. So it is in a clone, which hardly ever needs it.
+/// `None`: the index must be rebuilt from the blocks. Clones start that way, because they rarely need it.
 #[derive(Debug, Default)]
 struct ById(Option<BTreeMap<IdHash, LogIndex>>);
 
@@ -116,7 +114,7 @@ impl Clone for ById {
     }
 }
 
-/// See [`ById`].
+/// The hashes of a request's id and user; see [`ById`].
 type IdHash = (u64, u64);
 
 impl MapValue for [RequestRecord] {
@@ -131,7 +129,7 @@ impl RequestRecord {
         Outcome { revision: self.revision, effect }
     }
 
-    /// See [`ById`].
+    /// Returns the hash of the request's user; 0 if it has none.
     fn user(&self) -> u64 {
         id_hash(&self.id).1
     }
@@ -142,14 +140,15 @@ impl RequestRecord {
 }
 
 impl Requests {
-    /// What the request with this id did: an error if it was another one.
+    /// Returns the recorded outcome for this id, or an error if the id was used for a different request.
     pub(crate) fn get(&mut self, id: &str, digest: u64) -> Option<Result<Outcome, OtherRequest>> {
         let index = *self.by_id().get(&id_hash(id))?;
-        let record = self.after(LogIndex::new(index.get() - 1)).next().expect("a block has it");
+        let record =
+            self.after(LogIndex::new(index.get() - 1)).next().expect("an indexed request has a record");
         Some(if record.digest == digest { Ok(record.outcome()) } else { Err(OtherRequest) })
     }
 
-    /// What the request with this id did, if any of these users has sent it. `is_user`: whether there is such a user.
+    /// Returns the recorded outcome of this request under any user for whom `is_user` is true.
     pub(crate) fn get_for_any_user(
         &mut self,
         id: &str,
@@ -166,7 +165,7 @@ impl Requests {
         Some(first.outcome())
     }
 
-    /// Whether a request was carried out, or may have been and is forgotten.
+    /// Whether the request was applied, or may have been applied and its record has expired.
     pub(crate) fn may_have_applied(&self, mark: &RequestMark) -> bool {
         let is_done = |id: &String| {
             let found = match &self.by_id.0 {
@@ -181,17 +180,17 @@ impl Requests {
             || mark.issued.is_some_and(|issued| issued <= self.expired_through_for(&mark.ids[0]))
     }
 
-    /// If a request with this id was carried out up to this revision, it may be forgotten.
+    /// Returns the revision up to which a record with this id may have expired.
     pub(crate) fn expired_through_for(&self, id: &str) -> Revision {
         let latest = match id_hash(id).1 {
-            // It may have come with any user before.
+            // A request without a user may have been sent by any user before.
             ANY_USER => self.expired_through.values().max(),
             user => self.expired_through.get(&user).max(self.expired_through.get(&ANY_USER)),
         };
         latest.copied().unwrap_or(NEVER)
     }
 
-    /// Up to which revision the requests of each user may be forgotten, in the order of the users' hashes.
+    /// Returns the revision up to which each user's records may have expired, ordered by user hash.
     pub(crate) fn expired_through(&self) -> impl Iterator<Item = (u64, Revision)> {
         self.expired_through.iter().map(|(user, revision)| (*user, *revision))
     }
@@ -215,7 +214,7 @@ impl Requests {
         blocks.chain(&*self.newest).skip_while(move |record| record.index <= index)
     }
 
-    /// Its lines in a database file.
+    /// Returns the table's snapshot lines.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
         let expired_through =
@@ -228,10 +227,10 @@ impl Requests {
         })
     }
 
-    /// A request was carried out that may come again.
+    /// Records the outcome of an applied request, and expires old records if the table is full.
     pub(crate) fn record_outcome(&mut self, id: &str, index: LogIndex, digest: u64, outcome: &Outcome) {
         let effect = match &outcome.effect {
-            // Most requests are of this kind, and take no memory for it.
+            // Most requests are Sets, so their effect is implied and not stored.
             Effect::Set { .. } => None,
             effect => Some(effect.clone().without_prev_value()),
         };
@@ -245,7 +244,7 @@ impl Requests {
         while (self.len > MAX_REQUESTS || self.size_bytes > MAX_REQUESTS_BYTES) && self.expire_oldest() {}
     }
 
-    /// Adds what a line says, or what was just done: it is newer than all others. Returns whether its id is new.
+    /// Appends a record, which must be newer than all others. Returns whether its id is new.
     pub(crate) fn add(&mut self, record: RequestRecord) -> bool {
         if let Some(first) = self.newest.first()
             && first.block() != record.block()
@@ -262,7 +261,7 @@ impl Requests {
         is_new
     }
 
-    /// Counts what a line says without keeping it, for a check that needs only the sums. Returns whether its id is new.
+    /// Adds a record to the totals without storing it, for snapshot verification. Returns whether its id is new.
     pub(crate) fn tally(&mut self, record: &RequestRecord) -> bool {
         self.count(&Line::Request(record), true);
         self.len += 1;
@@ -281,7 +280,8 @@ impl Requests {
         })
     }
 
-    /// Forgets what is not spared of the oldest block that has such requests, unless that is the newest block.
+    /// Expires the oldest block's records of users who exceed their reservation. Returns `false` if there are none
+    /// outside the newest block.
     fn expire_oldest(&mut self) -> bool {
         let Some(block) = self.reservations.oldest_beyond() else { return false };
         let Some(oldest) = self.blocks.remove(&block.to_be_bytes()) else { return false };
@@ -303,7 +303,7 @@ impl Requests {
         true
     }
 
-    /// The requests of this user may be forgotten up to this revision, at least.
+    /// Raises the revision up to which this user's records may have expired to at least `through`.
     pub(crate) fn set_expired_through(&mut self, user: u64, through: Revision) {
         let before = self.expired_through.get(&user).copied();
         if let Some(before) = before {
@@ -314,7 +314,7 @@ impl Requests {
         Arc::make_mut(&mut self.expired_through).insert(user, through);
     }
 
-    /// Adds a line to the sums, or takes it out of them. Returns its length.
+    /// Adds a snapshot line to the hash and size totals, or subtracts it. Returns the line's length.
     fn count(&mut self, line: &BorrowedLine<'_>, is_there: bool) -> u64 {
         let mut bytes = Vec::with_capacity(256);
         line.append_to(&mut bytes);
@@ -330,7 +330,7 @@ impl Requests {
     }
 }
 
-/// `id`: with its user, if it has one: see [`RequestId::scoped_id`].
+/// Hashes the id and the user of a scoped id; see [`RequestId::scoped_id`].
 fn id_hash(id: &str) -> IdHash {
     let hash = |text: &str| XxHash3_64::oneshot(text.as_bytes());
     id.split_once('\0').map_or_else(|| (hash(id), 0), |(user, id)| (hash(id), hash(user)))

@@ -15,14 +15,14 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
-    /// One key.
+    /// Returns the range that contains only `key`.
     pub fn only(key: &Bytes) -> Self {
         Self { start: key.clone(), end: Some(after(key)) }
     }
 
     /// All keys that begin with `prefix`.
     pub fn prefix(prefix: &Bytes) -> Self {
-        // The first key after them: the prefix without the bytes at its end that cannot rise, and the last one raised.
+        // The end is the prefix without its trailing 0xff bytes, with the last remaining byte incremented.
         let kept = prefix.iter().rposition(|byte| *byte < u8::MAX);
         let end = kept.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat().into());
         Self { start: prefix.clone(), end }
@@ -44,34 +44,34 @@ impl KeyRange {
         if start_after.is_empty() { all } else { all.and(&Self { start: after(start_after), end: None }) }
     }
 
-    /// The only key that can be in it, if it is that of one key.
+    /// Returns the key if the range covers exactly one key.
     pub fn key(&self) -> Option<&Bytes> {
         self.end.as_ref().is_some_and(|end| *end == after(&self.start)).then_some(&self.start)
     }
 
-    /// The bytes of its bounds.
+    /// Returns the total size of the range's bounds, in bytes.
     pub fn size_bytes(&self) -> usize {
         self.start.len() + self.end.as_ref().map_or(0, Bytes::len)
     }
 
-    /// Whether a key is in it.
+    /// Whether the range contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         *key >= *self.start && self.end.as_ref().is_none_or(|end| *key < **end)
     }
 
-    /// Whether all keys of another range are in it.
+    /// Whether the range contains all of `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         let ends_later = |end: &Bytes| other.end.as_ref().is_some_and(|other| other <= end);
         self.start <= other.start && self.end.as_ref().is_none_or(ends_later)
     }
 
-    /// Whether no key can be in it.
+    /// Whether the range is empty.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
 }
 
-/// The first key that sorts after this one.
+/// Returns the smallest key that sorts after `key`.
 fn after(key: &Bytes) -> Bytes {
     [key, &b"\0"[..]].concat().into()
 }
@@ -85,13 +85,13 @@ pub struct Selection {
     pub created: Revisions,
     /// Only keys whose last Set was at these revisions.
     pub modified: Revisions,
-    /// What they are sorted by.
+    /// The sort order.
     pub sort: Sort,
-    /// The last one first.
+    /// Sort in descending order.
     pub reverse: bool,
-    /// The most keys.
+    /// The maximum number of keys.
     pub limit: u32,
-    /// The most bytes of keys and values. At least one key is listed, unless the limit is 0.
+    /// The maximum bytes of keys and values. At least one key is listed, unless `limit` is 0.
     pub max_bytes: usize,
     /// Leave the values out.
     pub keys_only: bool,
@@ -102,13 +102,13 @@ pub struct Selection {
 /// Revisions between two bounds, both included. The default has all revisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Revisions {
-    /// The lowest one; `None`: there is no lower bound.
+    /// The lowest revision; `None`: no lower bound.
     pub min: Option<Revision>,
-    /// The highest one; `None`: there is no upper bound.
+    /// The highest revision; `None`: no upper bound.
     pub max: Option<Revision>,
 }
 
-/// What keys are sorted by. Equal ones are in bytewise order of the keys.
+/// The field that keys are sorted by. Ties are in bytewise key order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sort {
     /// The key itself, bytewise.
@@ -123,18 +123,18 @@ pub enum Sort {
 }
 
 impl Selection {
-    /// Whether it counts as a look at every key of the range, however small the page is. The same in every version, for ever:
-    /// nodes that disagreed about how much a transaction may look at would diverge.
+    /// Whether the selection counts as a scan of the whole range, however small the page is. Must never change between
+    /// versions: nodes that disagreed about a transaction's limits would diverge.
     pub fn is_search(&self) -> bool {
         self.count_only || self.sort != Sort::Key || self.has_bounds()
     }
 
-    /// Whether it only counts the keys of the range, which takes O(log n).
+    /// Whether the selection is an unfiltered count, which takes O(log n).
     pub fn is_plain_count(&self) -> bool {
         self.count_only && !self.has_bounds()
     }
 
-    /// Whether it has bounds on revisions.
+    /// Whether the selection filters by revision.
     pub(crate) fn has_bounds(&self) -> bool {
         [self.created, self.modified].iter().any(|revisions| *revisions != Revisions::default())
     }
@@ -143,7 +143,7 @@ impl Selection {
         self.created.contains(stored.create_revision) && self.modified.contains(stored.mod_revision)
     }
 
-    /// The first of these keys, as many as fit into a page.
+    /// Builds a page from as many leading pairs of `found` as fit.
     pub(crate) fn page<'a>(&self, found: impl Iterator<Item = (&'a [u8], &'a VersionedValue)>) -> Page {
         let mut page = Page::default();
         let mut page_bytes = 0_usize;
@@ -171,7 +171,7 @@ impl Revisions {
     }
 }
 
-/// The keys of all these ranges: ranges in order, none of which touches another one.
+/// Merges ranges into sorted, non-adjacent ranges.
 pub(crate) fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     ranges.sort_unstable_by(|one, other| one.start.cmp(&other.start));
     ranges.dedup_by(|next, range| {
@@ -184,7 +184,7 @@ pub(crate) fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     ranges
 }
 
-/// Whether one of these ranges, which are in order, contains a key.
+/// Whether any of the sorted `ranges` contains `key`.
 pub(crate) fn contains(ranges: &[KeyRange], key: &[u8]) -> bool {
     let after = ranges.partition_point(|range| *range.start <= *key);
     after.checked_sub(1).is_some_and(|at| ranges[at].contains(key))

@@ -3,19 +3,19 @@
 //! Nodes that have applied the same entries have the same hash. If two nodes differ at the same index, one is wrong.
 //!
 //! - A pair's hash is XXH3-128 of 56 bytes: XXH3-128 of the key, XXH3-128 of the value (each 16 bytes),
-//!   create_revision, mod_revision and version (each 8 bytes), all little-endian. If the key is attached to a lease, the
-//!   lease's id follows (8 bytes).
-//! - A remembered deletion's hash is XXH3-128 of 24 bytes: XXH3-128 of the key, and the revision. That of the revision
-//!   up to which deletions are forgotten is XXH3-128 of its 8 bytes. A store that remembers none has neither.
+//!   create_revision, mod_revision and version (each 8 bytes), all little-endian. If the key is attached to a lease,
+//!   the lease's id follows (8 bytes).
+//! - A tombstone's hash is XXH3-128 of 24 bytes: XXH3-128 of the key, and the revision. The compaction revision's hash
+//!   is XXH3-128 of its 8 bytes. A store without tombstones enabled has neither.
 //! - A lease's hash is XXH3-128 of 32 bytes: its id, the entry that granted it, its time to live, and what was left of
 //!   that. If it has an owner, that follows (8 bytes). If it has a `measured_at_ms`, its hash is XXH3-128 of the
 //!   hash without it (16 bytes) and that time (8 bytes). The lease clock's hash is XXH3-128 of its line.
-//! - The sum of these hashes, modulo 2^128, represents the set of pairs, deletions and leases: each is added when it
-//!   appears and subtracted when it goes, in any order.
+//! - The sum of these hashes, modulo 2^128, represents the set of pairs, tombstones and leases: each is added on
+//!   insertion and subtracted on removal, in any order.
 //! - The state's hash is XXH3-128 of the sum (16 bytes) and the store's revision (8 bytes). So even a key that was
 //!   set and deleted again changes the hash.
 //!
-//! `docs/FORMAT.md` has the same for readers of database files, with examples that a test compares.
+//! `docs/FORMAT.md` repeats this definition for readers of snapshots, with examples that a test verifies.
 //!
 //! This definition must never change: nodes of different versions compare their hashes.
 //!
@@ -67,12 +67,12 @@ fn lease_base_hash(id: LeaseId, lease: &Lease) -> u128 {
     XxHash3_128::oneshot(if lease.owner == 0 { &bytes[..32] } else { &bytes[..40] })
 }
 
-/// The hash of a remembered deletion.
+/// The hash of a tombstone.
 pub(crate) fn tombstone_hash(key: &[u8], revision: Revision) -> u128 {
     with_number(XxHash3_128::oneshot(key), revision.get())
 }
 
-/// The hash of the revision up to which deletions are forgotten.
+/// The hash of the tombstone compaction revision.
 pub(crate) fn compacted_through_hash(revision: Revision) -> u128 {
     XxHash3_128::oneshot(&revision.get().to_le_bytes())
 }

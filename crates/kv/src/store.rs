@@ -1,7 +1,7 @@
-//! The store: the map, and the deletions, leases, requests and rights that are replicated with it.
+//! The store: the map, and the tombstones, leases, request records and auth state that are replicated with it.
 //!
-//! This file has the state. The child modules change it (`apply`, after `authorization`, `plan` and `quota` have judged the
-//! command), read it (`reads`, `work`), and turn it into the lines of a database file and back (`lines`).
+//! This file defines the state. The child modules change it (`apply`, after `authorization`, `plan` and `quota` have
+//! checked the command), read it (`reads`, `work`), and convert it to and from snapshot lines (`lines`).
 //!
 //! Caveat: as long as a clone lives, everything that it shares with the original stays in memory.
 
@@ -43,7 +43,7 @@ use crate::window::Change;
 /// - For each key, `create_revision <= mod_revision <= revision` of the store, and `version >= 1`.
 /// - Stored keys and values have their own allocations of exactly their size: they keep no network or log buffer in
 ///   memory.
-/// - No key is both in the map and among the deletions.
+/// - No key is both in the map and among the tombstones.
 /// - A key is attached to a lease that exists, or to none.
 #[derive(Clone, Debug)]
 pub struct Store {
@@ -52,9 +52,9 @@ pub struct Store {
     leases: Leases,
     requests: Requests,
     auth: AuthState,
-    /// What the last command has changed, until somebody takes it.
+    /// The last command's changes, until the caller takes them.
     changes: Vec<Change>,
-    /// How many keys the last command has looked at in ranges.
+    /// The number of keys that the last command scanned in ranges.
     touched_keys: usize,
     applied: LogIndex,
     revision: Revision,
@@ -65,11 +65,11 @@ pub struct Store {
 /// A key of the map and its value.
 pub(crate) type Pair = (Key, StoredValue);
 
-/// A value of the map. The hash and the length of the pair's line are kept so that replacing a value need not read
-/// the old one again.
+/// A value of the map. Caches the pair's hash and snapshot line length, so that replacing a value need not read the old
+/// one again.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredValue {
-    /// Shared with clones of the map, and with the changes that watches are told.
+    /// Shared with clones of the map, and with the changes sent to watches.
     versioned: Arc<VersionedValue>,
     line_bytes: u64,
     hash: u128,
@@ -97,7 +97,7 @@ impl StoredValue {
         Self::with_line(key, versioned, line_bytes)
     }
 
-    /// Like [`Self::new`], for a pair that keeps its value: a long one is not measured again.
+    /// Like [`Self::new`] for a pair whose value is unchanged, which avoids measuring a large value again.
     fn keeping_value(&self, key: &[u8], versioned: VersionedValue) -> Self {
         let without_value = |versioned: &VersionedValue| {
             line_bytes(key, &VersionedValue { value: Bytes::new(), ..versioned.clone() })
@@ -155,7 +155,6 @@ impl Store {
         }
     }
 
-    /// The deletions that are remembered.
     pub(crate) const fn tombstones(&self) -> &Tombstones {
         &self.tombstones
     }
@@ -172,52 +171,53 @@ impl Store {
         self.requests.set_expired_through(crate::line::ANY_USER, through);
     }
 
-    /// Whether a request with an id was carried out, or may have been and is forgotten.
+    /// Whether the request was applied, or may have been applied and its deduplication record has expired.
     pub fn may_have_applied(&self, request: &RequestMark) -> bool {
         self.requests.may_have_applied(request)
     }
 
-    /// Finds the remembered requests again in a clone, which takes a moment, so that the next request need not wait for it.
+    /// Rebuilds a clone's request id index ahead of time, so that the next request need not wait for it.
     pub fn index_requests(&mut self) {
         self.requests.index();
     }
 
-    /// How much work the last command was: the keys that it has changed, or looked at in ranges.
+    /// Returns the cost of the last command, as the number of keys that it changed or scanned.
     pub fn work(&self) -> usize {
         self.changes.len().max(self.touched_keys)
     }
 
-    /// Adds what the last command has changed, in order. It is given once.
+    /// Moves the last command's changes to the end of `to`, in order.
     pub fn move_changes(&mut self, to: &mut Vec<Change>) {
         to.append(&mut self.changes);
     }
 
-    /// What the last command has changed, in order. It is given once.
+    /// Removes and returns the last command's changes, in order.
     pub fn take_changes(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.changes)
     }
 
-    /// Begins to remember deletions, if that has not begun. All nodes must do this at the same entry.
+    /// Starts recording tombstones, if not yet enabled. All nodes must do this at the same entry.
     pub fn enable_tombstones(&mut self) {
         self.tombstones.begin(self.revision);
     }
 
-    /// Deletions up to this revision are forgotten; `None`: this store does not remember any yet.
+    /// Returns the revision up to which tombstones are compacted; `None` if tombstones are not enabled yet.
     pub const fn compacted_through(&self) -> Option<Revision> {
         self.tombstones.compacted_through()
     }
 
-    /// How many deletions of keys in a range are remembered. O(log n).
+    /// Returns the number of tombstones in a range. O(log n).
     pub fn tombstones_in(&self, range: &KeyRange) -> u64 {
         self.tombstones.count_in(range)
     }
 
-    /// Whether a [`Command::CompactTombstones`](crate::Command::CompactTombstones) up to this revision would forget anything.
+    /// Whether a [`Command::CompactTombstones`](crate::Command::CompactTombstones) up to this revision would remove any
+    /// tombstone.
     pub fn has_tombstones_until(&self, through: Revision) -> bool {
         self.tombstones.oldest().is_some_and(|(oldest, _)| oldest <= through)
     }
 
-    /// The value of a key, with its history.
+    /// Returns the value of a key, with its metadata.
     pub fn get(&self, key: &[u8]) -> Option<&VersionedValue> {
         self.map.get(key).map(StoredValue::versioned)
     }
@@ -227,8 +227,8 @@ impl Store {
         self.leases.get(id)
     }
 
-    /// The lease clock at the last [`Checkpoint`](crate::Checkpoint): a lower bound on the milliseconds for which the cluster
-    /// has had a leader. Lease deadlines refer to it.
+    /// The lease clock at the last [`Checkpoint`](crate::Checkpoint): a lower bound on the milliseconds for which the
+    /// cluster has had a leader. Lease deadlines refer to it.
     pub const fn lease_clock_ms(&self) -> u64 {
         self.leases.clock_ms()
     }
@@ -238,12 +238,12 @@ impl Store {
         self.leases.len()
     }
 
-    /// How many of them belong to a user.
+    /// Returns the number of leases that a user owns.
     pub fn lease_count_of(&self, user: &str) -> usize {
         self.leases.count_of(owner_id(user)) as usize
     }
 
-    /// The leases after an id, in order. 0 is before all of them.
+    /// Returns the leases with an id above `id`, in order. Pass 0 for all leases.
     pub fn leases_after(&self, id: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
         self.leases.after(id)
     }
@@ -253,7 +253,7 @@ impl Store {
         self.leases.keys(id)
     }
 
-    /// Those of them that sort after a key.
+    /// Returns the lease's attached keys that sort after `key`, in order.
     pub fn attached_keys_after(&self, id: LeaseId, key: &[u8]) -> impl Iterator<Item = &[u8]> {
         self.leases.keys_after(id, key)
     }
@@ -283,7 +283,7 @@ impl Store {
         self.map.is_empty()
     }
 
-    /// The length in bytes of all lines that [`Self::lines`] gives. O(1).
+    /// Returns the total length in bytes of the snapshot lines from [`Self::lines`]. O(1).
     pub const fn size_bytes(&self) -> u64 {
         let Self { tombstones, leases, requests, auth, .. } = self;
         self.size_bytes
@@ -293,8 +293,8 @@ impl Store {
             + auth.size_bytes()
     }
 
-    /// A hash of the state: all keys with their values, revisions, versions and leases, what the state holds beside them,
-    /// and the store's revision. Two stores with the same state have the same hash, whatever entries produced it. O(1).
+    /// Returns a hash of the whole state: keys with their values and metadata, tombstones, leases, request records,
+    /// auth state and the revision. Equal states have equal hashes, whatever entries produced them. O(1).
     pub fn state_hash(&self) -> u128 {
         let Self { tombstones, leases, requests, auth, .. } = self;
         let sums = [tombstones.hash_sum(), leases.hash_sum(), requests.hash_sum(), auth.hash()];

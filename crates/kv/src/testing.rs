@@ -14,7 +14,7 @@ fn ranges(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = KeyRange> {
     (key.clone(), prop::option::of(key)).prop_map(|(start, end)| KeyRange { start, end })
 }
 
-/// Some selections of these keys.
+/// Generates selections over these keys.
 pub(crate) fn selections(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = Selection> {
     let bound = || prop::option::weighted(0.2, (0..40_u64).prop_map(Revision::new));
     let revisions = || (bound(), bound()).prop_map(|(min, max)| Revisions { min, max });
@@ -36,7 +36,7 @@ pub(crate) fn selections(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = Sel
     )
 }
 
-/// Some leases. Few, so that commands name the same ones.
+/// Generates lease ids from a small set, so that commands often share them.
 fn leases() -> impl Strategy<Value = LeaseId> {
     (1..4_u64).prop_map(LeaseId::new)
 }
@@ -45,7 +45,7 @@ fn labels() -> impl Strategy<Value = Label> {
     ("[a\"é]{0,3}", 0..3_u64).prop_map(|(name, since_s)| Label { name, since_s })
 }
 
-/// Some transactions on these keys. Keys may change twice: the store must not mind.
+/// Generates transactions over these keys. A key may change twice, which the store must tolerate.
 pub(crate) fn transactions(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = Txn> {
     let revision = || (0..40_u64).prop_map(Revision::new);
     let value = || prop::collection::vec(any::<u8>(), 0..4).prop_map(Bytes::from);
@@ -96,7 +96,7 @@ pub(crate) fn transactions(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = T
     txn_of(nested.boxed())
 }
 
-/// The commands that name no keys.
+/// Generates commands that have no keys.
 pub(crate) fn plain_commands() -> impl Strategy<Value = Command> {
     let granted = || (1..30_u64).prop_map(LogIndex::new);
     let time_ms = || prop_oneof![1 => Just(0), 3 => 1..30_000_u64];
@@ -116,7 +116,7 @@ pub(crate) fn plain_commands() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// The users of a history.
+/// Generates user names.
 fn users() -> impl Strategy<Value = String> {
     prop::sample::select(vec!["ann", "bob", "eve"]).prop_map(str::to_owned)
 }
@@ -126,7 +126,7 @@ fn tokens() -> impl Strategy<Value = String> {
     prop::sample::select(vec!["aa", "bb"]).prop_map(str::to_owned)
 }
 
-/// Some changes of the rights over these keys.
+/// Generates auth changes with permissions on these keys.
 fn access_changes(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = AccessChange> {
     let role = || prop::sample::select(vec!["r", "s"]).prop_map(str::to_owned);
     let permission = (prop_oneof![key, Just(Bytes::new())], any::<bool>(), any::<bool>())
@@ -162,7 +162,7 @@ fn access_changes(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = AccessChan
     ]
 }
 
-/// Commands on a few keys, so that they touch the same ones.
+/// Generates command sequences over a small set of keys, so that commands often overlap.
 pub(crate) fn history() -> impl Strategy<Value = Vec<Command>> {
     let key = || {
         prop::sample::select(vec!["a", "a/", "a/b", "ab", "b", "\0", "\u{10ffff}", "zz"])

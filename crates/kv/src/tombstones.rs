@@ -1,10 +1,9 @@
-//! The keys that were deleted lately.
+//! Tombstones: the recently deleted keys.
 //!
-//! A watch that was away for long hears what differs since the revision that it knows. The map tells which keys have
-//! changed, and this tells which are gone. It is a part of the replicated state: every node remembers the same
-//! deletions, so a watch can go on at any of them.
+//! A watch that resumes after a long gap receives a diff against its last revision. The map provides the changed keys,
+//! and the tombstones provide the deleted ones. Tombstones are replicated, so a watch can resume at any node.
 //!
-//! The oldest deletions are forgotten when there are too many, or by an entry of the log once they are a week old.
+//! The oldest tombstones are compacted when there are too many, or by a log entry once they are a week old.
 
 use std::ops::Bound;
 
@@ -15,26 +14,27 @@ use crate::ordered_map::OrderedMap;
 use crate::selection::KeyRange;
 use crate::state_hash::{compacted_through_hash, tombstone_hash};
 
-/// The most deletions that a store remembers. The same on every node, for ever: nodes that disagreed would diverge.
+/// The maximum number of tombstones. Must never change: nodes with different limits would diverge.
 pub const MAX_TOMBSTONES: usize = 100_000;
 
-/// The most bytes of keys in these deletions. The same on every node, for ever.
+/// The maximum total size of the tombstones' keys, in bytes. Must never change.
 pub const MAX_TOMBSTONES_BYTES: usize = 8 << 20;
 
-/// Whoever plans for deletions takes each key for this long: the longest one by default.
+/// The key length assumed when estimating tombstone evictions: the default maximum key size.
 const LONG_KEY_BYTES: usize = 4 << 10;
 
-/// The remembered deletions. Cloning is O(1).
+/// The tombstones of a store. Cloning is O(1).
 ///
 /// # Invariants
-/// - Every deletion after `compacted_through` is here, unless its key exists again. None at or before it is.
-/// - Before `compacted_through` is set, nothing is here: a cluster begins to remember at its first configuration entry.
-/// - `hash_sum` and `size_bytes` are the sums over the lines that the store writes for this.
+/// - Every deletion after `compacted_through` has a tombstone, unless its key exists again. No earlier deletion has
+///   one.
+/// - There are no tombstones until `compacted_through` is set, at the cluster's first configuration entry.
+/// - `hash_sum` and `size_bytes` are the sums over the tombstones' snapshot lines, including the compaction revision.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tombstones {
     compacted_through: Option<Revision>,
     by_key: OrderedMap<Revision>,
-    /// The same, under the revision in big-endian bytes and the key.
+    /// The tombstones ordered by age: keyed by big-endian revision, then key.
     by_revision: OrderedMap<Revision>,
     key_bytes: usize,
     hash_sum: u128,
@@ -42,14 +42,14 @@ pub(crate) struct Tombstones {
 }
 
 impl Tombstones {
-    /// Begins to remember deletions, from the next one on, if that has not begun.
+    /// Starts recording tombstones for deletions after `present`, if not yet enabled.
     pub(crate) fn begin(&mut self, present: Revision) {
         if self.compacted_through.is_none() {
             self.set_compacted_through(present);
         }
     }
 
-    /// Deletions up to this revision are forgotten; `None`: this store remembers none yet.
+    /// Returns the revision up to which tombstones are compacted; `None` if tombstones are not enabled yet.
     pub(crate) const fn compacted_through(&self) -> Option<Revision> {
         self.compacted_through
     }
@@ -66,7 +66,7 @@ impl Tombstones {
         self.size_bytes
     }
 
-    /// A key was deleted at this revision, the newest.
+    /// Records a tombstone, and evicts the oldest ones if a limit is exceeded.
     pub(crate) fn insert(&mut self, key: &[u8], revision: Revision) {
         if self.compacted_through.is_none_or(|compacted_through| revision <= compacted_through) {
             return;
@@ -77,12 +77,12 @@ impl Tombstones {
         self.hash_sum = self.hash_sum.wrapping_add(tombstone_hash(key, revision));
         self.size_bytes += tombstone_line_bytes(key, revision);
         while self.len() > MAX_TOMBSTONES || self.key_bytes > MAX_TOMBSTONES_BYTES {
-            let oldest = self.oldest().expect("there are too many").0;
+            let oldest = self.oldest().expect("a table over its limit is not empty").0;
             self.compact(oldest);
         }
     }
 
-    /// How many deletions so many new ones may push out, counted up to `max_count`: all those of a revision go together.
+    /// Estimates how many tombstones `adding` new ones may evict, up to `max_count`. A revision is evicted as a whole.
     pub(crate) fn count_due(&self, adding: usize, max_count: usize) -> usize {
         let adding_bytes = (adding * LONG_KEY_BYTES).min(MAX_TOMBSTONES_BYTES / 8);
         let is_nearly_full = self.key_bytes + adding_bytes > MAX_TOMBSTONES_BYTES;
@@ -94,13 +94,13 @@ impl Tombstones {
         last.map_or(0, |(_, last)| self.count_until(*last, max_count))
     }
 
-    /// How many deletions there are up to a revision, counted up to `max_count`.
+    /// Counts the tombstones up to a revision, stopping at `max_count`.
     pub(crate) fn count_until(&self, through: Revision, max_count: usize) -> usize {
         let oldest = self.by_revision.range_from(Bound::Unbounded).take(max_count);
         oldest.take_while(|(_, revision)| **revision <= through).count()
     }
 
-    /// A key exists again.
+    /// Removes the tombstone of a key, if any.
     pub(crate) fn remove(&mut self, key: &[u8]) {
         if let Some(revision) = self.by_key.remove(key) {
             self.by_revision.remove(&revision_key(revision, key));
@@ -110,7 +110,7 @@ impl Tombstones {
         }
     }
 
-    /// Forgets the deletions up to a revision.
+    /// Compacts the tombstones up to and including a revision.
     pub(crate) fn compact(&mut self, through: Revision) {
         if self.compacted_through.is_none_or(|compacted_through| through <= compacted_through) {
             return;
@@ -140,12 +140,12 @@ impl Tombstones {
         in_range.map(|(key, revision)| (key, *revision)).filter(move |(_, revision)| *revision > known)
     }
 
-    /// How many keys of a range are deleted. O(log n).
+    /// Returns the number of tombstones in a range. O(log n).
     pub(crate) fn count_in(&self, range: &KeyRange) -> u64 {
         self.by_key.usage(&range.start, range.end.as_deref()).keys
     }
 
-    /// The oldest deletion, and its key.
+    /// Returns the revision and key of the oldest tombstone.
     pub(crate) fn oldest(&self) -> Option<(Revision, Vec<u8>)> {
         let (revision_key, revision) = self.by_revision.range_from(Bound::Unbounded).next()?;
         Some((*revision, revision_key[size_of::<u64>()..].to_vec()))

@@ -12,30 +12,30 @@ use crate::effect::{KeyValue, OpEffect, TxnEffect, VersionedValue};
 use crate::lease::Attachment;
 use crate::selection::{KeyRange, Selection};
 
-/// The most keys that a transaction may remove by ranges, compare by prefixes and search. The same on every node, for
-/// ever: nodes that disagreed would diverge.
+/// The maximum number of keys that a transaction may touch in range deletes, prefix comparisons and scans. Must never
+/// change: nodes with different limits would diverge.
 ///
-/// 100,000: their removal takes a node some tenths of a second at most, and heartbeats wait meanwhile.
+/// 100,000: deleting that many keys takes a few tenths of a second at most, and delays heartbeats meanwhile.
 pub const MAX_TOUCHED_KEYS: usize = 100_000;
 
-/// The most bytes of keys and values that the Gets of a transaction and its previous values may take. A single one may
-/// be larger. The same on every node, for ever.
+/// The maximum bytes that a transaction may return in Gets and previous values. A single pair may be larger. Must never
+/// change.
 ///
-/// 3 MiB, as for a page of a List: gRPC clients accept 4 MiB by default, and a response that is too large for its client
-/// comes too late to refuse the transaction.
+/// 3 MiB, like a List page: gRPC clients accept 4 MiB by default, and by the time a client rejects an oversized
+/// response, the transaction is already applied.
 pub const MAX_RETURNED_BYTES: usize = 3 << 20;
 
-/// Operations that depend on comparisons.
+/// A transaction: comparisons, and the operations to run depending on their result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
-    /// The whole transaction is refused unless this lease exists. Who holds a lock by a lease cannot be late then, whatever
-    /// their clock says.
+    /// The transaction is refused unless this lease exists. Fences the writes of a lock holder whose lease has expired,
+    /// regardless of its clock.
     pub if_lease: Option<LeaseId>,
     /// The transaction succeeds if all of these hold. Without any, it succeeds.
     pub compare: Vec<Compare>,
-    /// The operations if it succeeds.
+    /// The operations to run if all comparisons hold.
     pub success: Vec<Op>,
-    /// The operations if it does not.
+    /// The operations to run if any comparison fails.
     pub failure: Vec<Op>,
 }
 
@@ -46,25 +46,25 @@ pub enum Op {
     Set {
         /// The key; not empty.
         key: Bytes,
-        /// The value; `None`: the one that the key has.
+        /// The new value; `None` keeps the current value.
         value: Option<Bytes>,
         /// The lease that the key is attached to from now on.
         lease: Attachment,
-        /// Return what the key held before.
+        /// Return the previous key-value pair.
         prev_kv: bool,
     },
     /// Removes a key.
     Delete {
         /// The key; not empty.
         key: Bytes,
-        /// Return what the key held before.
+        /// Return the previous key-value pair.
         prev_kv: bool,
     },
     /// Removes all keys of a range.
     DeleteRange {
         /// The range.
         range: KeyRange,
-        /// Return what the keys held before.
+        /// Return the deleted key-value pairs.
         prev_kv: bool,
     },
     /// Reads a key.
@@ -74,44 +74,44 @@ pub enum Op {
     },
     /// Reads a page of keys.
     List(Selection),
-    /// Another transaction.
+    /// A nested transaction.
     Txn(Txn),
 }
 
 /// A comparison of stored keys with what a client expects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
-    /// Which keys.
+    /// The key or prefix to compare.
     pub keys: CompareTarget,
-    /// How what is stored must relate to the operand.
+    /// The required relation between the stored field and the operand.
     pub result: Ordering,
-    /// What it is compared with.
+    /// The field to compare, and the value to compare it with.
     pub operand: Operand,
 }
 
 /// The keys of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompareTarget {
-    /// One key. If it does not exist, its numbers are 0, and no comparison of its value holds.
+    /// One key. If it does not exist, its revisions, version and lease are 0, and every value comparison fails.
     Key(Bytes),
-    /// Every key that begins with this. If there is none, as for a key that does not exist.
+    /// Every key with this prefix. If there is none, the comparison behaves as for a missing key.
     Prefix(Bytes),
 }
 
-/// How what is stored must relate to the operand.
+/// The comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ordering {
-    /// It is the same.
+    /// The stored field equals the operand.
     Equal,
-    /// It is different.
+    /// The stored field differs from the operand.
     NotEqual,
-    /// It is greater.
+    /// The stored field is greater than the operand.
     Greater,
-    /// It is less.
+    /// The stored field is less than the operand.
     Less,
 }
 
-/// What is compared.
+/// The field that a comparison reads, with the value to compare it with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operand {
     /// The value, in bytewise order.
@@ -147,7 +147,7 @@ impl Op {
 }
 
 impl Txn {
-    /// Whether it may change something.
+    /// Whether the transaction may modify the store.
     pub fn is_write(&self) -> bool {
         self.operations().any(|operation| match operation {
             Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => true,
@@ -156,7 +156,7 @@ impl Txn {
         })
     }
 
-    /// Whether it sets no key, whichever comparisons hold.
+    /// Whether neither branch of the transaction sets a key.
     pub fn only_deletes(&self) -> bool {
         self.operations().all(|operation| match operation {
             Op::Set { .. } => false,
@@ -165,7 +165,7 @@ impl Txn {
         })
     }
 
-    /// Whether it looks at no other keys than those that it names.
+    /// Whether the transaction accesses only individual keys, and no ranges or prefixes.
     pub fn names_its_keys(&self) -> bool {
         self.compare.iter().all(|compare| matches!(compare.keys, CompareTarget::Key(_)))
             && self.operations().all(|operation| match operation {
@@ -175,13 +175,13 @@ impl Txn {
             })
     }
 
-    /// The most bytes that it returns if no key or value is longer than this.
+    /// Returns an upper bound on the response size, if no key or value exceeds `longest` bytes.
     pub fn max_returned_bytes(&self, longest: usize) -> usize {
         let (pairs, lists) = self.asked_bytes(longest);
         pairs.min(MAX_RETURNED_BYTES.max(longest)) + lists.min(MAX_RETURNED_BYTES + longest)
     }
 
-    /// The bytes of what it asks for, in pairs and in Lists, as if [`MAX_RETURNED_BYTES`] did not apply.
+    /// Returns upper bounds on the bytes returned as pairs and by Lists, ignoring [`MAX_RETURNED_BYTES`].
     fn asked_bytes(&self, longest: usize) -> (usize, usize) {
         let asked = self.operations().map(|operation| match operation {
             Op::Set { prev_kv: true, .. } | Op::Delete { prev_kv: true, .. } | Op::Get { .. } => (longest, 0),
@@ -197,7 +197,7 @@ impl Txn {
         asked.fold((0, 0), |(pairs, lists), (more, more_lists)| (pairs + more, lists + more_lists))
     }
 
-    /// The bytes of its keys and values.
+    /// Returns the total size of the transaction's keys and values, in bytes.
     pub fn size_bytes(&self) -> usize {
         let compared = self.compare.iter().map(Compare::size_bytes).sum::<usize>();
         compared + self.operations().map(Op::size_bytes).sum::<usize>()
@@ -211,7 +211,7 @@ impl Txn {
     /// are deleted.
     ///
     /// # Errors
-    /// The key.
+    /// Fails with the first key that may change twice.
     pub fn check(&self) -> Result<(), ChangedTwice> {
         self.changes().map(drop)
     }
@@ -224,7 +224,7 @@ impl Txn {
     }
 }
 
-/// A change that an operation may make: what it removes, or the one key that it sets.
+/// A change that an operation may make: deleting a range, or setting one key.
 struct Mutation {
     keys: KeyRange,
     is_removal: bool,
@@ -254,7 +254,7 @@ fn collect_mutations(operations: &[Op]) -> Result<Vec<Mutation>, ChangedTwice> {
 }
 
 impl TxnEffect {
-    /// Whether it changed anything.
+    /// Whether the transaction changed any key.
     pub fn is_change(&self) -> bool {
         self.effects.iter().any(|effect| match effect {
             OpEffect::Set { .. } => true,
@@ -265,7 +265,7 @@ impl TxnEffect {
         })
     }
 
-    /// The bytes of the keys and values that it returns.
+    /// Returns the total size of the returned keys and values, in bytes.
     pub fn size_bytes(&self) -> usize {
         let bytes = self.effects.iter().map(|effect| match effect {
             OpEffect::Set { prev: one } | OpEffect::Deleted { prev: one, .. } | OpEffect::Got(one) => {

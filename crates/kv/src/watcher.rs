@@ -1,14 +1,14 @@
-//! What somebody who watches a range of keys knows, and what to tell them next.
+//! Tracks what a watch on a key range has received, and computes what to send next.
 //!
-//! A watcher is told every change, in order, as long as the [`Window`] reaches back to what it knows. If it was away or
-//! slow for longer, it is told the difference between what it knows and the store: the keys that have changed since, and
-//! those that are gone. That takes no history, however long it was away. Only if the store has forgotten deletions that
-//! the watcher has not heard of, it starts over with everything that is there.
+//! A watcher receives every change, in order, as long as the [`Window`] covers its position. If it falls further
+//! behind, it receives a diff against the store: the keys changed since its position, and the keys deleted. A diff
+//! needs no history, however long the gap. The watcher starts over with the full range only if tombstones that it has
+//! not seen were compacted.
 //!
-//! A difference comes in portions, and the store goes on changing between them. So a watcher may know several parts of
-//! its range, each as of another revision, and is told the difference until all are equal. Only then do changes follow. A
-//! client may leave for another node at any time: its [`Position`] says what it was told. A watcher never holds on to an old
-//! store: a slow one costs nothing but its parts.
+//! A diff is sent in batches, and the store keeps changing between them. A watcher may therefore have several parts of
+//! its range, each as of a different revision; it receives diffs until all parts are at the same revision, and only
+//! then individual changes. A client may resume at another node at any time, using its [`Position`]. A watcher never
+//! retains an old store, so a slow one costs only the memory of its parts.
 
 use std::collections::VecDeque;
 use std::iter;
@@ -23,64 +23,64 @@ use crate::selection::KeyRange;
 use crate::store::Store;
 use crate::window::{Change, Window};
 
-/// Someone who watches a range of keys. See the [module](self).
+/// The state of one watch on a key range. See the [module](self).
 ///
 /// # Invariants
-/// - The parts are the whole range. The one that is told next is the first: none is known as of an older revision.
-/// - Nothing older than `newest` is told any more.
+/// - The parts cover the whole range. The first part has the oldest revision, and is sent next.
+/// - No state older than `newest` is sent any more.
 #[derive(Clone, Debug)]
 pub struct Watcher {
     range: KeyRange,
     parts: VecDeque<Part>,
     newest: Revision,
-    /// The next news must say that nothing said before counts.
+    /// Whether the next batch must instruct the client to discard its copy.
     starts_over: bool,
 }
 
-/// A part of the range.
+/// A subrange of the watched keys, with the revision up to which it is synced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Part {
     range: KeyRange,
-    /// Every change of its keys up to this revision is known; 0: nothing is.
+    /// All changes in the subrange up to this revision were delivered; 0: nothing was.
     known: Revision,
 }
 
-/// What a watcher is told at a time.
+/// One batch of events for a watcher.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeBatch {
-    /// The changes. Those of one revision come together, unless this is a difference.
+    /// The changes. A revision is never split across batches, except in a diff.
     pub changes: Vec<Arc<Change>>,
-    /// This is a part of a difference: changes that did not last are missing, and their order is that of the keys.
+    /// Whether the batch is part of a diff: overwritten changes are omitted, and changes are in key order.
     pub is_diff: bool,
-    /// What was told before does not count any more: everything that is there follows.
+    /// Whether the client must discard its copy: the full contents of the range follow.
     pub starts_over: bool,
-    /// What the watcher knows now.
+    /// The watcher's position after this batch.
     pub position: Position,
 }
 
-/// The result of a look into the window.
+/// The result of [`Watcher::read`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WindowRead {
-    /// There is news.
+    /// New changes to deliver.
     ChangeBatch(ChangeBatch),
-    /// The watcher knows everything.
+    /// The watcher is up to date.
     Nothing,
-    /// The watcher was told something at another node that is as new as this revision, and has to wait for it here.
+    /// The watcher has seen this revision at another node, and must wait until this node reaches it.
     Early(Revision),
-    /// The window does not have what the watcher lacks: see [`Watcher::catch_up`].
+    /// The window lacks changes that the watcher needs; call [`Watcher::catch_up`].
     Behind,
-    /// Nothing was found yet: read on.
+    /// The scan limit was reached without a match; read again.
     Unfinished,
 }
 
 const UNKNOWN: Revision = Revision::new(0);
 
-/// So many revisions are looked at in one reading. The next changes wait until it ends.
+/// The maximum number of revisions scanned per read. New changes are blocked during a read.
 const MAX_REVISIONS: usize = 1000;
 
 impl Watcher {
-    /// Someone who goes on from a position, which may be ahead of this node. If they do not know all that is there, they
-    /// start over.
+    /// Creates a watcher that resumes from a position, which may be ahead of this node. If the position's initial state
+    /// is incomplete, the watcher starts over.
     pub fn new(range: KeyRange, position: Position) -> Self {
         let Position { complete, newest } = position;
         let parts = VecDeque::from([Part { range: range.clone(), known: complete }]);
@@ -92,24 +92,24 @@ impl Watcher {
         &self.range
     }
 
-    /// What was told.
+    /// Returns the position up to which changes were delivered.
     pub fn position(&self) -> Position {
         Position { complete: self.parts[0].known, newest: self.newest }
     }
 
-    /// What was told is of another history: everything that is there is told anew.
+    /// Resets a watcher whose position belongs to a different history, so that the full range is sent again.
     pub fn start_over(&mut self) {
         *self = Self::new(self.range.clone(), Position::default());
     }
 
-    /// Nothing in the range has changed up to this revision since the watcher knew everything.
+    /// Advances a synced watcher to `revision`. The caller guarantees that its range has not changed in between.
     pub fn advance_to(&mut self, revision: Revision) {
         if self.position().is_whole() && revision > self.newest {
             self.set_synced(revision);
         }
     }
 
-    /// The next changes in the window: about `max_bytes` of them, but those of one revision together.
+    /// Reads about `max_bytes` of the next changes from the window, never splitting a revision.
     pub fn read(&mut self, window: &Window, max_bytes: usize) -> WindowRead {
         let position = self.position();
         let known = position.complete;
@@ -150,8 +150,8 @@ impl Watcher {
         }
     }
 
-    /// The next portion of the difference between what the watcher knows and the store: about `max_bytes`. `None` if there
-    /// is nothing to tell, or the store is older than what was told.
+    /// Returns the next batch, of about `max_bytes`, of the diff between the watcher's position and the store. `None`
+    /// if there is nothing to send, or if the store is behind that position.
     pub fn catch_up(&mut self, store: &Store, max_bytes: usize) -> Option<ChangeBatch> {
         let (before, present) = (self.position(), store.revision());
         if present < before.newest {
@@ -164,7 +164,7 @@ impl Watcher {
         }
         let (mut changes, mut size_bytes) = (Vec::new(), 0);
         while size_bytes < max_bytes && self.parts[0].known < present {
-            let Part { mut range, known } = self.parts.pop_front().expect("there is a part");
+            let Part { mut range, known } = self.parts.pop_front().expect("a watcher has at least one part");
             let mut diff = diff(store, known, range.clone()).peekable();
             while size_bytes < max_bytes
                 && let Some(change) = diff.next()
@@ -186,7 +186,7 @@ impl Watcher {
             self.set_synced(present);
         }
         let starts_over = std::mem::take(&mut self.starts_over);
-        // Whoever knows only a part must also hear when that was all.
+        // A partially synced client needs even an empty batch, to learn that the diff is complete.
         if changes.is_empty() && !starts_over && before.is_whole() {
             return None;
         }
@@ -194,7 +194,7 @@ impl Watcher {
         Some(ChangeBatch { changes, is_diff: true, starts_over, position: self.position() })
     }
 
-    /// The whole range is known as of this revision.
+    /// Marks the whole range as synced up to this revision.
     fn set_synced(&mut self, revision: Revision) {
         self.newest = revision;
         self.parts.truncate(1);
@@ -202,7 +202,7 @@ impl Watcher {
     }
 }
 
-/// The keys of a range that differ from what somebody knows, in order.
+/// Returns the keys of a range that were set or deleted after revision `known`, in key order.
 fn diff(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<Item = Change> {
     let change = |key: &[u8], revision, stored: Option<&Arc<VersionedValue>>| Change {
         revision,
@@ -211,8 +211,8 @@ fn diff(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<Item =
         prev: None,
     };
     let mut present = store.changed_after(known, &range).peekable();
-    // Whoever knows no key need not hear that it is gone. Someone who knows the empty store may have heard a part of a
-    // difference already, before their connection broke.
+    // A client with no keys needs no deletions. A client at the empty store's revision does need them: it may have
+    // received part of a diff before its connection broke.
     let knows_keys = known > UNKNOWN;
     let mut deleted = store.tombstones().after(known, &range).take_while(move |_| knows_keys).peekable();
     iter::from_fn(move || match (present.peek(), deleted.peek()) {

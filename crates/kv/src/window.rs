@@ -1,8 +1,8 @@
-//! The latest changes of a store, for those who watch it.
+//! A bounded in-memory history of a store's recent changes, for watches.
 //!
-//! The changes of all keys share its memory, and nobody may empty the history of the others. So what takes much memory, a
-//! large value or many keys at once, has half of it, and loses its contents first: what remains is between which keys
-//! something has changed. Who watches those is told the difference, and all others pass over it.
+//! All keys share the window, and one heavy writer must not evict the history of other keys. Large revisions (a large
+//! value, or many keys at once) are therefore limited to half of the memory, and are collapsed first, to the key spans
+//! that they touched. Watchers that overlap those spans receive a diff; all others skip the revision.
 
 use std::collections::VecDeque;
 use std::slice;
@@ -14,7 +14,7 @@ use lograft_types::Revision;
 use crate::effect::VersionedValue;
 use crate::selection::KeyRange;
 
-/// The most bytes of changes at one revision that are delivered together. A single change may have more.
+/// The maximum bytes of one revision's changes that are delivered in one batch. A single change may be larger.
 ///
 /// 3 MiB, as for a page of a List: gRPC clients accept 4 MiB by default.
 const MAX_TOGETHER_BYTES: usize = 3 << 20;
@@ -24,41 +24,42 @@ const MAX_TOGETHER_BYTES: usize = 3 << 20;
 /// So the window has at least 4096 revisions that are not large, whatever else changes.
 const LARGE_DIVISOR: usize = 8192;
 
-/// What a change takes in memory beside its key and its values: itself, and what surrounds those and their encoded form.
+/// The memory overhead of a change beyond its key and values: the struct, allocations and encoding.
 const CHANGE_BYTES: usize = 400;
 
-/// What is left of a large revision names at most so many parts of the keys, and fewer if they are long: one for each
-/// operation of a transaction.
+/// The maximum number of key spans in a collapsed revision: one per operation of a transaction. Fewer are kept if the
+/// keys are long.
 const MAX_SPANS: usize = 128;
 
 /// A change of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
-    /// When it was made.
+    /// The revision of the change.
     pub revision: Revision,
     /// The key.
     pub key: Bytes,
-    /// What the key holds since then; `None`: it was deleted.
+    /// The key's new value; `None`: the key was deleted.
     pub stored: Option<Arc<VersionedValue>>,
-    /// What it held before, if that is known.
+    /// The key's previous value, if known.
     pub prev: Option<Arc<VersionedValue>>,
 }
 
 impl Change {
-    /// The bytes of its key and values.
+    /// Returns the total size of the key, the new value and the previous value, in bytes.
     pub fn size_bytes(&self) -> usize {
         let value =
             |stored: &Option<Arc<VersionedValue>>| stored.as_ref().map_or(0, |stored| stored.value.len());
         self.key.len() + value(&self.stored) + value(&self.prev)
     }
 
-    /// At least the bytes of its encoded form, with what the key held before.
+    /// Returns an upper bound on the encoded size of the change, including the previous value.
     pub fn encoded_bytes(&self) -> usize {
         const NUMBERS: usize = 64;
         NUMBERS + self.key.len() + self.size_bytes()
     }
 
-    /// About what it keeps in memory, with its encoded form. What a key held before may be shared with an earlier change.
+    /// Estimates the change's memory use, including its encoding. The previous value may be shared with an earlier
+    /// change.
     fn memory_bytes(&self) -> usize {
         let value = self.stored.as_ref().map_or(0, |stored| stored.value.len());
         CHANGE_BYTES + self.key.len() + value + self.size_bytes()
@@ -68,12 +69,12 @@ impl Change {
 /// The latest changes, up to a number of bytes in memory.
 ///
 /// # Invariants
-/// - Every revision after `start` and up to `present` that has changed something is here, in order.
-/// - `size_bytes` is the sum over all of them, and `large_bytes` over those in `large`.
+/// - `revisions` holds, in order, every revision after `start` and up to `present` that changed a key.
+/// - `size_bytes` is the sum over `revisions`, and `large_bytes` the sum over those listed in `large`.
 #[derive(Clone, Debug)]
 pub struct Window {
     revisions: VecDeque<Changes>,
-    /// The large revisions whose changes are here, the oldest first.
+    /// The large revisions that are not collapsed yet, oldest first.
     large: VecDeque<Revision>,
     size_bytes: usize,
     large_bytes: usize,
@@ -90,17 +91,17 @@ pub(crate) struct Changes {
     kept: RevisionChanges,
 }
 
-/// What is known of the changes of one revision, in the order of the keys.
+/// The retained changes of one revision, in key order.
 #[derive(Clone, Debug)]
 enum RevisionChanges {
-    /// As most revisions have.
+    /// A single change: the common case.
     One(Arc<Change>),
     Several {
         changes: Vec<Arc<Change>>,
-        /// The bytes of the encoded changes before each one, and of all. Many watches ask for the sum of a part.
+        /// Prefix sums of the changes' encoded sizes, so that each watch can get the size of its subrange in O(1).
         bytes_before: Vec<usize>,
     },
-    /// Nothing has changed but keys between two of these, both included.
+    /// A collapsed revision: all changed keys lie within these inclusive spans.
     Spans(Vec<(Bytes, Bytes)>),
 }
 
@@ -118,12 +119,12 @@ impl Window {
         }
     }
 
-    /// The store was replaced by one at the revision `present`. What has changed in between is not known.
+    /// Clears the window after the store was replaced by one at revision `present`.
     pub fn restart(&mut self, present: Revision) {
         *self = Self::new(self.max_bytes, present);
     }
 
-    /// Adds the next changes: all those of each revision.
+    /// Appends changes in revision order. Each revision must be complete.
     pub fn extend(&mut self, changes: Vec<Change>) {
         let mut changes = changes.into_iter().map(Arc::new).peekable();
         while let Some(first) = changes.next() {
@@ -145,7 +146,7 @@ impl Window {
             self.large_bytes += size_bytes;
         }
         while self.large_bytes > self.max_bytes / 2 {
-            let oldest = self.large.pop_front().expect("it holds bytes");
+            let oldest = self.large.pop_front().expect("a non-zero size implies a stored revision");
             let index = self.revisions.partition_point(|changes| changes.revision < oldest);
             let changes = &mut self.revisions[index];
             self.large_bytes -= changes.size_bytes;
@@ -154,7 +155,7 @@ impl Window {
             self.size_bytes += changes.size_bytes;
         }
         while self.size_bytes > self.max_bytes {
-            let gone = self.revisions.pop_front().expect("it holds bytes");
+            let gone = self.revisions.pop_front().expect("a non-zero size implies a stored revision");
             self.start = gone.revision;
             self.size_bytes -= gone.size_bytes;
             if self.large.pop_front_if(|oldest| *oldest == gone.revision).is_some() {
@@ -168,18 +169,18 @@ impl Window {
         self.present
     }
 
-    /// What has changed after this revision is here, or at least where.
+    /// The window covers all revisions after this one, though some may be collapsed to key spans.
     pub const fn start(&self) -> Revision {
         self.start
     }
 
-    /// What has changed after a revision, in order.
+    /// Returns the revisions after `known`, in order.
     pub(crate) fn after(&self, known: Revision) -> impl Iterator<Item = &Changes> {
         let first = self.revisions.partition_point(|changes| changes.revision <= known);
         self.revisions.range(first..)
     }
 
-    /// The changes of one revision in a range; `None` if they are gone, or too many to be delivered together.
+    /// Returns one revision's changes within a range; `None` if they were collapsed, or are too large for one batch.
     pub(crate) fn within<'a>(&self, changes: &'a Changes, range: &KeyRange) -> Option<&'a [Arc<Change>]> {
         let is_before_end = |key: &Bytes| range.end.as_ref().is_none_or(|end| key < end);
         match &changes.kept {
@@ -208,7 +209,7 @@ impl RevisionChanges {
             return Self::One(first);
         }
         changes.insert(0, first);
-        // Stable: whatever comes from the log, the last change of a key must stay the last.
+        // The sort must be stable: if an entry changes a key twice, the last change must stay last.
         changes.sort_by(|one, other| one.key.cmp(&other.key));
         let sums = changes.iter().scan(0, |sum, change| {
             *sum += change.encoded_bytes();
@@ -217,7 +218,7 @@ impl RevisionChanges {
         Self::Several { bytes_before: [0].into_iter().chain(sums).collect(), changes }
     }
 
-    /// The changes; none if only their spans are left.
+    /// Returns the changes; empty if the revision was collapsed to spans.
     fn all(&self) -> &[Arc<Change>] {
         match self {
             Self::One(change) => slice::from_ref(change),
@@ -228,12 +229,12 @@ impl RevisionChanges {
 }
 
 impl Changes {
-    /// Keeps only where something has changed, in about `max_bytes`: what is left is not large any more.
+    /// Replaces the changes with key spans of about `max_bytes` in total, so that the revision is no longer large.
     fn collapse_to_spans(&mut self, max_bytes: usize) {
         let changes = self.kept.all();
         let Some(longest) = changes.iter().map(|change| change.key.len()).max() else { return };
         let max_spans = (max_bytes / (size_of::<(Bytes, Bytes)>() + 2 * longest)).clamp(2, MAX_SPANS);
-        // Neighbours are told apart where their keys have the least in common.
+        // Cut between the adjacent keys with the shortest common prefix.
         let in_common = |index: usize| {
             let [one, next] = [index - 1, index].map(|index| &changes[index].key);
             one.iter().zip(next).take_while(|(one, next)| one == next).count()

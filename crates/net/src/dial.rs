@@ -23,7 +23,7 @@ use crate::wording::format_rounded;
 /// The head start of each address over the next one (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// How long after the attempt at the last address all of them are tried again.
+/// The delay between trying the last address and retrying all addresses.
 pub const REDIAL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A resolved name: see [`Resolver::resolve`].
@@ -31,9 +31,9 @@ pub const REDIAL_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Target {
     pub(super) resolver: Resolver,
     pub(super) authority: String,
-    /// Never empty.
+    /// The resolved addresses; never empty.
     pub(super) addresses: Vec<SocketAddr>,
-    /// The lookup in flight, if `addresses` are those of an earlier one.
+    /// The DNS lookup in flight, if `addresses` are cached from an earlier lookup.
     pub(super) lookup: Option<Lookup>,
 }
 

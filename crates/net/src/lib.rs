@@ -1,7 +1,7 @@
-//! Connections: how the program and its clients reach each other.
+//! Network connections between nodes, and between clients and nodes.
 //!
-//! They are those of the machine. A simulation runs whole nodes and their clients on one thread, and installs a
-//! [`Network`] of its own there.
+//! Connections use the operating system's sockets by default. A simulation runs whole nodes and their clients on one
+//! thread, and installs its own [`Network`] on that thread.
 
 #![forbid(unsafe_code)]
 
@@ -30,23 +30,23 @@ pub use dial::{REDIAL_INTERVAL, Target};
 pub use lograft_types::HttpUrl;
 pub use resolver::Resolver;
 
-/// Bytes in both directions: a connection, with TLS or without.
+/// A bidirectional byte stream, with or without TLS.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 
-/// A connection.
+/// A boxed connection, real or simulated.
 pub type Stream = Box<dyn Connection>;
 
-/// What a connection can do.
+/// A TCP connection, real or simulated.
 pub trait Connection: Duplex {
-    /// The address of the other side.
+    /// Returns the remote address.
     ///
     /// # Errors
     /// The connection is broken.
     fn peer_addr(&self) -> io::Result<SocketAddr>;
 
-    /// Looks at the bytes that come next, and leaves them there.
+    /// Reads incoming bytes without consuming them.
     ///
     /// # Errors
     /// The connection is broken.
@@ -63,18 +63,18 @@ impl Connection for TcpStream {
     }
 }
 
-/// Where connections arrive.
+/// A listening socket, real or simulated.
 pub trait Accept: Send + Sync {
-    /// The next connection, and where it comes from.
+    /// Polls for the next incoming connection and its remote address.
     ///
     /// # Errors
-    /// As `accept(2)`.
+    /// Returns the errors of `accept(2)`.
     fn poll_accept(&self, context: &mut Context<'_>) -> Poll<io::Result<(Stream, SocketAddr)>>;
 
-    /// The address.
+    /// Returns the bound local address.
     ///
     /// # Errors
-    /// As `getsockname(2)`.
+    /// Returns the errors of `getsockname(2)`.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
@@ -88,7 +88,7 @@ impl Accept for TcpListener {
     }
 }
 
-/// A port that is open.
+/// A TCP listener on the real or the simulated network.
 pub struct Listener(Box<dyn Accept>);
 
 impl fmt::Debug for Listener {
@@ -98,10 +98,10 @@ impl fmt::Debug for Listener {
 }
 
 impl Listener {
-    /// Opens a port.
+    /// Binds a listener to `address`.
     ///
     /// # Errors
-    /// As `bind(2)`.
+    /// Returns the errors of `bind(2)`.
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let simulated = simulated().map(|network| network.bind(address));
         Ok(Self(match simulated {
@@ -113,15 +113,15 @@ impl Listener {
     /// Waits for the next connection. Cancel safe.
     ///
     /// # Errors
-    /// As `accept(2)`.
+    /// Returns the errors of `accept(2)`.
     pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         poll_fn(|context| self.0.poll_accept(context)).await
     }
 
-    /// The address.
+    /// Returns the bound local address.
     ///
     /// # Errors
-    /// As `getsockname(2)`.
+    /// Returns the errors of `getsockname(2)`.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
     }
@@ -130,7 +130,7 @@ impl Listener {
 /// Makes one TCP connection, without a timeout. Peers and clients dial through [`Resolver::resolve`] instead.
 ///
 /// # Errors
-/// As `connect(2)`.
+/// Returns the errors of `connect(2)`.
 pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
     let simulated = simulated().map(|network| network.connect(address));
     match simulated {
@@ -139,22 +139,22 @@ pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
     }
 }
 
-/// Requests and responses are small packets, and must not wait for the acknowledgement of the previous one.
+/// Sets `TCP_NODELAY`: requests and responses are small, and must not wait for the previous packet's acknowledgement.
 fn without_delay(stream: TcpStream) -> Stream {
-    // If the connection has broken already, its next use says so.
+    // Ignore the error: if the connection is already broken, the next read or write reports it.
     let _ = stream.set_nodelay(true);
     Box::new(stream)
 }
 
-/// A connection that is being made.
+/// A pending connection attempt.
 pub type ConnectFuture = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
 
-/// Makes a channel for gRPC. `connect` makes each connection that it needs, with TLS if that is wanted.
+/// Creates a gRPC channel. `connect` opens each underlying connection, including any TLS handshake.
 ///
-/// Clients and peers all come here, and nothing is generic: so the client of HTTP/2 is compiled once.
+/// Clients and peers share this non-generic function, so that the HTTP/2 client is compiled only once.
 ///
 /// # Errors
-/// That of the first connection.
+/// Fails if the first connection cannot be established.
 pub fn channel(
     endpoint: Endpoint,
     connect: Box<dyn FnMut() -> ConnectFuture + Send>,

@@ -55,7 +55,7 @@ impl Resolver {
     /// Finds the addresses of `HOST:PORT`.
     ///
     /// # Errors
-    /// The lookup failed or timed out, and no earlier one has succeeded.
+    /// Fails if the lookup fails or times out and no earlier lookup of the name has succeeded.
     pub async fn resolve(&self, authority: &str) -> io::Result<Target> {
         let Name { addresses, lookup, started } = self.refresh(authority);
         let deadline =

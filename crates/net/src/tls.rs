@@ -1,4 +1,4 @@
-//! TLS: the files with certificates and keys, and the client's side of a connection.
+//! TLS: loading certificate and key files, and the client side of the handshake.
 
 use std::fmt;
 use std::io;
@@ -12,10 +12,10 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 
-/// How everybody says that a certificate has expired, so that the diagnosis recognizes it.
+/// The phrase in every error about an expired certificate. Diagnostics match on it.
 pub const EXPIRED: &str = "certificate has expired";
 
-/// Why the certificate of a CA is refused from a node or a client.
+/// The error message for a CA certificate that is presented as a node or client certificate.
 pub const CA_AS_LEAF: &str = "the certificate is a CA certificate (basicConstraints CA:TRUE), which a node or a client \
                               cannot use as its own: issue one with CA:FALSE, for example with `lograft cert`";
 
@@ -23,22 +23,22 @@ pub const CA_AS_LEAF: &str = "the certificate is a CA certificate (basicConstrai
 /// time. A pipe is read only once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificates of the authorities that the client trusts. Needed for `https://`.
+    /// The CA certificates that the client trusts. Required for `https://`.
     pub cacert: Option<PathBuf>,
-    /// The client's own certificate, with those between it and its authority, for nodes that ask for one.
+    /// The client certificate chain, for nodes that request a client certificate.
     pub cert: Option<PathBuf>,
-    /// The key of that certificate.
+    /// The private key of the client certificate.
     pub key: Option<PathBuf>,
 }
 
 impl TlsFiles {
-    /// Whether any file is given.
+    /// Whether any TLS file is configured.
     pub fn are_given(&self) -> bool {
         *self != Self::default()
     }
 
-    /// Why a node may refuse the client's own certificate, as far as that can be told from here. A node only closes the
-    /// connection.
+    /// Checks the client certificate locally for a reason why a node might reject it. The node itself only closes the
+    /// connection, without giving a reason.
     pub fn diagnose_client_cert(&self) -> Option<String> {
         let (Some(cacert), Some(cert)) = (&self.cacert, &self.cert) else { return None };
         let chain = certificates(cert).ok()?;
@@ -48,7 +48,7 @@ impl TlsFiles {
         match verifier.verify_client_cert(own, intermediates, UnixTime::now()) {
             Err(Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
-            )) => Some(format!("{} (--cert) has expired: make a new certificate", cert.display())),
+            )) => Some(format!("{} (--cert) has expired: issue a new certificate", cert.display())),
             // Nodes may trust other CAs than this client does.
             Ok(_)
             | Err(Error::InvalidCertificate(
@@ -58,46 +58,48 @@ impl TlsFiles {
         }
     }
 
-    /// Reads the files.
+    /// Reads the certificate and key files, and builds a TLS connector from them.
     pub fn connector(&self) -> Result<TlsConnector, String> {
         let Some(cacert) = &self.cacert else {
-            return Err("https:// needs the certificates of an authority to trust (--cacert)".to_owned());
+            return Err("https:// requires a trusted CA certificate (--cacert)".to_owned());
         };
         let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let config = config.expect("the provider has them").with_root_certificates(load_ca_roots(cacert)?);
+        let config = config
+            .expect("ring supports the default TLS versions")
+            .with_root_certificates(load_ca_roots(cacert)?);
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => config
                 .with_client_auth_cert(certificates(cert)?, private_key(key)?)
                 .map_err(|error| key_pair_error(cert, key, &error))?,
             (None, None) => config.with_no_client_auth(),
-            _ => return Err("a certificate and its key belong together (--cert and --key)".to_owned()),
+            _ => return Err("--cert and --key must be given together".to_owned()),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(TlsConnector::from(Arc::new(config)))
     }
 }
 
-/// The implementation of the ciphers.
+/// Returns the rustls cryptography provider (ring).
 #[expect(
     deprecated,
-    reason = "the only other one takes minutes to build; it protects from quantum computers, too"
+    reason = "the alternative provider, aws-lc-rs, has post-quantum key exchange but takes minutes to build"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Reads the certificates of a file. There is at least one.
+/// Reads the certificates in a PEM file.
 ///
 /// # Errors
-/// A sentence that names the file.
+/// Fails if the file is unreadable, malformed or has no certificate. The message names the file.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if certificates.is_empty() => {
-            Err(format!("{}: there is no certificate in it: it has to be in PEM", path.display()))
+            Err(format!("{}: no certificate found: the file must be in PEM format", path.display()))
         }
         Ok(certificates) => Ok(certificates),
         Err(pem::Error::MissingSectionEnd { .. }) => {
-            Err(unreadable(path, &"it ends in the middle of a certificate"))
+            Err(unreadable(path, &"the file ends in the middle of a certificate"))
         }
         Err(error) => Err(unreadable(path, &error)),
     }
@@ -106,13 +108,13 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 /// Reads a private key.
 ///
 /// # Errors
-/// A sentence that names the file, and nothing that is in it.
+/// Fails if the file is unreadable, malformed, encrypted or has no key. The message names the file but never quotes it.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let pem = read(path)?;
     check_unencrypted(path, &pem)?;
     PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
-        pem::Error::NoItemsFound => unreadable(path, &"there is no private key in it: it has to be in PEM"),
-        pem::Error::MissingSectionEnd { .. } => unreadable(path, &"it ends in the middle of a key"),
+        pem::Error::NoItemsFound => unreadable(path, &"no private key found: the file must be in PEM format"),
+        pem::Error::MissingSectionEnd { .. } => unreadable(path, &"the file ends in the middle of a key"),
         error => unreadable(path, &error),
     })
 }
@@ -120,7 +122,7 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 /// Checks that the contents of a key file are not protected by a passphrase, in PKCS #8 or in OpenSSL's older format.
 ///
 /// # Errors
-/// A sentence that names the file.
+/// Fails if the key is encrypted. The message names the file.
 pub fn check_unencrypted(path: &Path, pem: &[u8]) -> Result<(), String> {
     let pem = String::from_utf8_lossy(pem);
     if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
@@ -131,18 +133,18 @@ pub fn check_unencrypted(path: &Path, pem: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads the certificates of authorities.
+/// Loads the CA certificates in a PEM file as trust roots.
 ///
 /// # Errors
-/// A sentence that names the file.
+/// Fails if the file is unreadable or has a missing or invalid certificate. The message names the file.
 pub fn load_ca_roots(path: &Path) -> Result<RootCertStore, String> {
     root_store(path, certificates(path)?)
 }
 
-/// Trusts these CA certificates, which were read from `path`.
+/// Builds a root store from CA certificates that were read from `path`.
 ///
 /// # Errors
-/// A sentence that names the file.
+/// Fails if a certificate is invalid. The message names the file.
 pub fn root_store(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, String> {
     let mut store = RootCertStore::empty();
     for certificate in certificates {
@@ -151,7 +153,7 @@ pub fn root_store(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Re
     Ok(store)
 }
 
-/// Why a certificate and a key cannot be used together.
+/// Formats the error for a certificate and a key that cannot be used together.
 pub fn key_pair_error(cert: &Path, key: &Path, error: &Error) -> String {
     match error {
         Error::InconsistentKeys(_) => {
@@ -169,13 +171,13 @@ fn unreadable(path: &Path, error: &impl fmt::Display) -> String {
     format!("{}: {error}", path.display())
 }
 
-/// Why a handshake with a node has failed.
+/// Rewords a client's TLS handshake error as an actionable message.
 pub fn client_handshake_error(error: io::Error) -> io::Error {
     let message = match error.get_ref().and_then(|error| error.downcast_ref()) {
         Some(Error::InvalidMessage(_)) => "the port does not speak TLS: use http://".to_owned(),
-        // The signature is wrong if two authorities have the same name.
+        // `BadSignature` occurs if a trusted CA has the same name as the actual issuer.
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            "the node's certificate is of an authority that is not trusted (--cacert)".to_owned()
+            "the node's certificate is signed by an untrusted CA (--cacert)".to_owned()
         }
         Some(Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
@@ -202,7 +204,7 @@ pub fn explain(error: &Error) -> String {
         Invalid::NotValidYet | Invalid::NotValidYetContext { .. } => {
             "the certificate is not valid yet: check the clocks"
         }
-        // The signature is wrong if two CAs have the same name.
+        // `BadSignature` occurs if a trusted CA has the same name as the actual issuer.
         Invalid::UnknownIssuer | Invalid::BadSignature => {
             "the certificate is not signed by a trusted CA, or an intermediate certificate is missing from its file"
         }
@@ -219,7 +221,7 @@ pub fn explain(error: &Error) -> String {
             }
             "CaUsedAsEndEntity" => CA_AS_LEAF,
             "EndEntityUsedAsCa" => {
-                "the certificate is signed by one that is not a CA (basicConstraints CA:TRUE)"
+                "the certificate has an issuer that is not a CA (basicConstraints CA:TRUE)"
             }
             "UnsupportedCriticalExtension" => {
                 "the certificate has a critical extension that is not supported"

@@ -25,7 +25,7 @@ pub fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-/// A duration for people, rounded: what is left of a timeout is seldom a round number.
+/// Formats a duration for display, rounded to 100 ms (to 1 ms below that), since a remaining timeout is seldom round.
 pub fn format_rounded(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let round = if ms < 100 { ms.max(1) } else { (ms.saturating_add(50)) / 100 * 100 };

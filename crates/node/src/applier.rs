@@ -1,10 +1,10 @@
-//! Applies committed entries to the map, in order, and replaces the map when a database file is installed (Raft §7).
+//! Applies committed entries to the store in order, and replaces the store when a snapshot is installed (Raft §7).
 //!
-//! An entry comes from memory, or is read back from the log. One that takes long is applied on another thread.
+//! Entries come from memory or are read back from the log. Expensive entries are applied on another thread.
 //!
-//! The core decides whether a file is newer than the node's state. If it is, the node drops the old map at once and
-//! then loads the new one: memory sized for one map would not hold two. Until the new map is loaded, the node applies
-//! nothing and serves no read. It takes and acknowledges entries as always.
+//! The core decides whether a snapshot is newer than the node's state. If so, the node drops the old store before it
+//! loads the new one, because both may not fit in memory. Until the load completes, the node applies no entries and
+//! serves no reads, but it still appends and acknowledges entries.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
@@ -17,20 +17,20 @@ use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, mark};
 use crate::cache::EntryCache;
 use crate::halt::HaltReason;
 
-/// The keys of so many entries are fetched from memory together.
+/// The number of entries whose keys are prefetched together.
 ///
-/// 32: more than a processor waits for at once, and what they touch fits into its own cache.
+/// 32: more than the cache misses that a CPU overlaps, and few enough that the keys fit in the CPU cache.
 const PREFETCHED_ENTRIES: usize = 32;
 
-/// An entry that takes long to apply. Heartbeats must not wait for it.
+/// An expensive entry, applied on another thread so that it does not delay heartbeats.
 #[derive(Clone, Debug)]
 pub struct LongEntry {
     entry: Entry,
-    /// The state before it. The node has a clone meanwhile.
+    /// The store before the entry is applied. The node serves reads from a clone meanwhile.
     store: Store,
 }
 
-/// What came of a [`LongEntry`].
+/// The result of applying a [`LongEntry`].
 #[derive(Clone, Debug)]
 pub struct AppliedEntry {
     id: EntryId,
@@ -38,7 +38,7 @@ pub struct AppliedEntry {
 }
 
 impl LongEntry {
-    /// Applies it. Takes a while. A panic is a result, too: the node must not wait for one for ever.
+    /// Applies the entry, which may be slow. A panic becomes an error result, so that the node never waits forever.
     pub fn apply(self) -> AppliedEntry {
         let Self { entry: Entry { id, payload, .. }, mut store } = self;
         let applied = std::panic::catch_unwind(AssertUnwindSafe(move || {
@@ -46,60 +46,60 @@ impl LongEntry {
             store.index_requests();
             Ok((Box::new(store), outcome))
         }));
-        AppliedEntry { id, result: applied.unwrap_or_else(|_| Err("it makes the program panic".to_owned())) }
+        AppliedEntry { id, result: applied.unwrap_or_else(|_| Err("applying it caused a panic".to_owned())) }
     }
 }
 
 impl AppliedEntry {
-    /// The state after it, for a caller that only drops it.
+    /// Extracts the resulting store, so that the caller can drop it on another thread.
     pub(crate) fn into_store(self) -> Option<Store> {
         self.result.ok().map(|(store, _)| *store)
     }
 }
 
-/// Entries that the node needs and no longer has in memory.
+/// A request to read entries from the log that are no longer in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Load {
-    /// The first.
+    /// The first index to read.
     pub first: LogIndex,
-    /// The last.
+    /// The last index to read, inclusive.
     pub last: LogIndex,
-    /// About this many bytes, but at least one entry.
+    /// The approximate size limit. At least one entry is read.
     pub max_bytes: usize,
 }
 
-/// How far an entry has come.
+/// The result of handing an entry to the applier.
 #[derive(Debug)]
 pub(crate) enum Progress {
-    /// Its command was applied.
+    /// The entry's command was applied.
     Applied(AppliedCommand),
-    /// It has no command.
+    /// The entry is a no-op or a configuration, and has no command.
     Skipped,
-    /// Another thread must apply it.
+    /// The entry is expensive and must be applied on another thread.
     Long(Box<LongEntry>),
 }
 
-/// What a command has done.
+/// The result of an applied command.
 #[derive(Debug)]
 pub(crate) struct AppliedCommand {
     pub(crate) outcome: Outcome,
-    /// How many keys it has changed or compared.
+    /// The number of keys that the command changed or compared.
     pub(crate) keys: usize,
-    /// The revision has jumped, as with the first entry of a restored cluster.
+    /// Whether the revision rose by more than one, as with the first entry of a restored cluster.
     pub(crate) has_jumped: bool,
 }
 
-/// The map, and how far it has come. See the [module](self).
+/// The store, the commit index, and the apply work in progress. See the [module](self).
 ///
 /// # Invariants
-/// - Only committed entries are applied, and the commit index never goes back.
-/// - At most one read of the log and one long entry are under way. No other entry is applied meanwhile.
+/// - Only committed entries are applied, and the commit index never decreases.
+/// - At most one log read and one long entry are in progress. No other entry is applied meanwhile.
 #[derive(Debug)]
 pub(crate) struct Applier {
     store: Store,
     commit: LogIndex,
-    /// What was known to be committed at the start. Before it is applied, the map may be far older than what clients have
-    /// seen here, and so may the rights.
+    /// The commit index recovered at startup. Until it is applied, the keys and the permissions may be far older than
+    /// those that this node served before the restart.
     commit_at_start: LogIndex,
     /// The commit index last reported to the log, for the next start.
     recorded_commit: LogIndex,
@@ -107,9 +107,9 @@ pub(crate) struct Applier {
     replay: VecDeque<Entry>,
     /// Entries that are being read back from the log for the state machine.
     loading: Option<PendingLoad>,
-    /// The entry that is being applied on another thread. The node goes on with the state before it.
+    /// The entry being applied on another thread. Meanwhile the node serves the preceding state.
     long_entry: Option<Entry>,
-    /// The installed database file whose map is being loaded. The node has no map meanwhile.
+    /// The installed snapshot that is being loaded. The store is empty meanwhile.
     replacing: Option<SnapshotId>,
 }
 
@@ -117,12 +117,12 @@ pub(crate) struct Applier {
 #[derive(Clone, Copy, Debug)]
 struct PendingLoad {
     first: LogIndex,
-    /// A database file was installed meanwhile.
+    /// Whether a snapshot was installed after the read began, which makes the read obsolete.
     is_overtaken: bool,
 }
 
 impl Applier {
-    /// Starts with the map of the database file, and the entries after it that recovery has read.
+    /// Creates an applier from the snapshot's store and the later entries that recovery has read.
     pub(crate) fn new(store: Store, commit: LogIndex, replay: Vec<Entry>) -> Self {
         Self {
             store,
@@ -136,7 +136,7 @@ impl Applier {
         }
     }
 
-    /// The map. It has no keys while it [is being replaced](Self::is_replacing).
+    /// The store. It has no keys while it [is being replaced](Self::is_replacing).
     pub(crate) const fn store(&self) -> &Store {
         &self.store
     }
@@ -146,64 +146,64 @@ impl Applier {
         self.commit
     }
 
-    /// What was known to be committed at the start. No read is served before that is applied.
+    /// The commit index recovered at startup. No read is served until it is applied.
     pub(crate) const fn commit_at_start(&self) -> LogIndex {
         self.commit_at_start
     }
 
-    /// Whether the map of an installed file is being loaded.
+    /// Whether an installed snapshot is being loaded.
     pub(crate) const fn is_replacing(&self) -> bool {
         self.replacing.is_some()
     }
 
-    /// The last entry that the state covers: that of the map, or of the file that is being loaded.
+    /// The applied index, or the last index of the snapshot that is being loaded.
     pub(crate) fn covered(&self) -> LogIndex {
         self.replacing.map_or(self.store.applied(), |id| id.index)
     }
 
-    /// Whether a request with an id may have been carried out.
+    /// Whether the write with this request ID may already have been applied.
     pub(crate) fn may_have_done(&self, request: &RequestMark) -> bool {
-        // The index of the requests is with a long entry: without it, each look would go through all of them.
+        // The request ID index is on the long entry's thread. Without it, each lookup would scan all request IDs.
         self.long_entry.is_some() || self.store.may_have_applied(request)
     }
 
-    /// What is under way, if anything.
+    /// Describes the apply work in progress, if any.
     pub(crate) const fn unfinished(&self) -> Option<&'static str> {
         if self.loading.is_some() {
             Some("entries being read back")
         } else if self.long_entry.is_some() {
             Some("an entry being applied")
         } else if self.replacing.is_some() {
-            Some("a database file being loaded")
+            Some("a snapshot being loaded")
         } else {
             None
         }
     }
 
-    /// The entries up to this one are committed.
+    /// Advances the commit index.
     pub(crate) fn committed(&mut self, commit: LogIndex) {
-        assert!(commit >= self.commit, "the commit index never goes back");
+        assert!(commit >= self.commit, "the commit index never decreases");
         self.commit = commit;
     }
 
-    /// The commit index, if the log has not been given it yet.
+    /// Returns the commit index if it has advanced since it was last reported to the log.
     pub(crate) fn record_commit(&mut self) -> Option<LogIndex> {
         (std::mem::replace(&mut self.recorded_commit, self.commit) < self.commit).then_some(self.commit)
     }
 
-    /// How many committed entries wait; 0 while another one is under way.
+    /// The number of committed entries ready to apply; 0 while a log read or a long entry is in progress.
     pub(crate) fn due(&self) -> usize {
         let is_free = self.loading.is_none() && self.long_entry.is_none();
         let due = self.commit.distance_from(self.store.applied()).filter(|_| is_free);
         due.map_or(0, |due| usize::try_from(due).unwrap_or(usize::MAX))
     }
 
-    /// Whether another thread applies an entry.
+    /// Whether an entry is being applied on another thread.
     pub(crate) const fn has_long_entry(&self) -> bool {
         self.long_entry.is_some()
     }
 
-    /// The next entry, if it is in memory: recovery has read it, or it was cached since.
+    /// Returns the next entry to apply, if it is in the replay queue or the cache.
     pub(crate) fn next_entry(&mut self, raft: &Raft, cache: &EntryCache) -> Option<Entry> {
         let index = self.store.applied().next();
         while self.replay.front().is_some_and(|entry| entry.id.index < index || !holds(raft, entry.id)) {
@@ -212,11 +212,11 @@ impl Applier {
         self.replay.pop_front_if(|entry| entry.id.index == index).or_else(|| cache.get(index).cloned())
     }
 
-    /// Prepares the map for the next few committed entries, as far as they are cached. Returns the last of them.
+    /// Prefetches the keys of the next few committed entries that are cached. Returns the last index of that window.
     pub(crate) fn prefetch(&self, cache: &EntryCache) -> LogIndex {
         let applied = self.store.applied();
         let count = self.due().min(PREFETCHED_ENTRIES) as u64;
-        // A single search would only be made twice.
+        // Prefetching a single key would only duplicate its lookup.
         if count > 1 {
             let entries = (1..=count).map_while(|ahead| cache.get(applied.plus(ahead)));
             self.store.prefetch(entries.map(|entry| &*entry.payload));
@@ -224,19 +224,19 @@ impl Applier {
         applied.plus(count)
     }
 
-    /// Asks the log for about `max_bytes` of the next entries.
+    /// Returns a request to read about `max_bytes` of the next entries from the log.
     pub(crate) fn load(&mut self, raft: &Raft, max_bytes: usize) -> Load {
         let first = self.store.applied().next();
-        // Only what is durable: past that, the log may still hold entries that were replaced.
+        // Read only durable entries: beyond them, the log on disk may still hold entries that were replaced.
         let last = self.commit.min(raft.persisted_index());
         self.loading = Some(PendingLoad { first, is_overtaken: false });
         Load { first, last, max_bytes }
     }
 
-    /// Entries have come back from the log. Returns those that are still needed.
+    /// Handles the result of a log read. Returns the entries that are still needed.
     ///
     /// # Errors
-    /// If they are needed, and could not be read.
+    /// Fails if the entries are still needed and could not be read.
     pub(crate) fn loaded(&mut self, entries: Result<Vec<Entry>, String>) -> Result<Vec<Entry>, HaltReason> {
         let Some(PendingLoad { first, is_overtaken }) = self.loading.take() else { return Ok(Vec::new()) };
         if is_overtaken {
@@ -254,7 +254,7 @@ impl Applier {
     /// Applies the next entry, unless it touches more than `long_entry_keys`.
     ///
     /// # Errors
-    /// If it is another entry, or holds an unknown command.
+    /// Fails if `entry` is not the next entry of the log, or holds an unknown command.
     pub(crate) fn apply(
         &mut self,
         entry: &Entry,
@@ -264,13 +264,14 @@ impl Applier {
         let index = entry.id.index;
         assert!(index <= self.commit, "only committed entries are applied");
         if index != self.store.applied().next() || !holds(raft, entry.id) {
-            let why = format!("entry {} was found in its place", entry.id);
+            let why = format!("entry {} was found instead", entry.id);
             return Err(HaltReason::UnreadableLog { first: self.store.applied().next(), why });
         }
         match entry.kind {
             EntryKind::Normal if self.store.is_long(&entry.payload, long_entry_keys) => {
                 mark!(LargeEntryOffloaded);
-                // The clone stays here, to be read: it lacks the index of the requests, which takes long to make.
+                // The node serves reads from the clone. The original moves, because its request ID index is expensive
+                // to rebuild.
                 let clone = self.store.clone();
                 let store = std::mem::replace(&mut self.store, clone);
                 self.long_entry = Some(entry.clone());
@@ -285,22 +286,22 @@ impl Applier {
             EntryKind::NoOp => self.store.skip(index),
             EntryKind::Configuration => {
                 self.store.skip(index);
-                // At the same entry on every node: this is a part of the replicated state.
+                // Tombstones are replicated state, so every node must enable them at the same entry.
                 self.store.enable_tombstones();
             }
         }
         Ok(Progress::Skipped)
     }
 
-    /// Ends the wait for a long entry. `None` if a database file was installed meanwhile.
+    /// Takes the long entry that has just been applied. Returns `None` if a snapshot was installed meanwhile.
     pub(crate) fn take_long_entry(&mut self, applied: &AppliedEntry) -> Option<Entry> {
         self.long_entry.take_if(|entry| entry.id == applied.id)
     }
 
-    /// Goes on with the state after the long entry. Returns what the entry did, and the state before it.
+    /// Switches to the store that a long entry produced. Returns the entry's result and the previous store.
     ///
     /// # Errors
-    /// If the entry could not be applied.
+    /// Fails if the entry could not be applied.
     pub(crate) fn adopt(&mut self, applied: AppliedEntry) -> Result<(AppliedCommand, Store), HaltReason> {
         let (store, outcome) = applied.result.map_err(|why| unknown_command(applied.id, why))?;
         let old = std::mem::replace(&mut self.store, *store);
@@ -311,12 +312,12 @@ impl Applier {
         AppliedCommand { outcome, keys: self.store.work(), has_jumped: self.store.revision() > before.next() }
     }
 
-    /// Adds what the last command has changed, in order.
+    /// Moves the last command's changes to `to`, in order.
     pub(crate) fn move_changes(&mut self, to: &mut Vec<Change>) {
         self.store.move_changes(to);
     }
 
-    /// This file was installed: gives up everything that is under way. Returns the old map.
+    /// Cancels all apply work because snapshot `id` was installed. Returns the old store.
     pub(crate) fn begin_replacing(&mut self, id: SnapshotId) -> Store {
         self.replay.clear();
         if let Some(loading) = &mut self.loading {
@@ -328,20 +329,20 @@ impl Applier {
         std::mem::replace(&mut self.store, emptied)
     }
 
-    /// Whether the map of this file is the one that is awaited.
+    /// Whether the applier is waiting for snapshot `id` to be loaded.
     pub(crate) fn awaits(&self, id: SnapshotId) -> bool {
         self.replacing == Some(id)
     }
 
-    /// Goes on with the map that was [awaited](Self::awaits).
+    /// Switches to the store loaded from the [awaited](Self::awaits) snapshot.
     pub(crate) fn replace(&mut self, store: Store) {
         let index = self.replacing.take().map(|id| id.index);
-        assert_eq!(Some(store.applied()), index, "the map of the file that was installed");
+        assert_eq!(Some(store.applied()), index, "the loaded store matches the installed snapshot");
         self.store = store;
     }
 }
 
-/// Whether the log has this entry.
+/// Whether the log contains an entry with this index and term.
 fn holds(raft: &Raft, id: EntryId) -> bool {
     raft.term_at(id.index) == Ok(id.term)
 }

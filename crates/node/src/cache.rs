@@ -1,7 +1,7 @@
 //! Recent entries in memory, for the peers and for the state machine, bounded in bytes.
 //!
-//! An entry leaves as soon as both have it. So the cache of a healthy cluster is almost empty, and its memory is used again
-//! while the processor still has it at hand.
+//! An entry is evicted once it is applied and replicated to all peers. The cache of a healthy cluster is therefore
+//! almost empty, and its memory is reused while it is still in the CPU cache.
 //!
 //! # Invariants
 //! - The entries have consecutive indexes.
@@ -12,10 +12,10 @@ use std::collections::VecDeque;
 
 use lograft_types::{Entry, EntryMeta, LogIndex};
 
-/// What an entry counts for besides its payload.
+/// The size charged for each entry in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// The cache.
+/// A contiguous range of recent log entries.
 #[derive(Debug)]
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
@@ -54,25 +54,25 @@ impl EntryCache {
         while self.size_bytes > self.capacity_bytes && self.evict_oldest(persisted) {}
     }
 
-    /// Evicts the entries up to this one, which must be durable.
+    /// Evicts the entries up to and including `through`, which must be durable.
     pub(crate) fn release(&mut self, through: LogIndex) {
         while self.evict_oldest(through) {}
     }
 
-    /// Returns whether there was an entry up to `through`.
+    /// Evicts the oldest entry if its index is at most `through`. Returns whether an entry was evicted.
     fn evict_oldest(&mut self, through: LogIndex) -> bool {
         let oldest = self.entries.pop_front_if(|oldest| oldest.id.index <= through);
         oldest.map(|oldest| self.size_bytes -= weight(&oldest)).is_some()
     }
 
-    /// The entry at this index.
+    /// Returns the entry at `index`, if it is cached.
     pub(crate) fn get(&self, index: LogIndex) -> Option<&Entry> {
         let first = self.entries.front()?.id.index;
         let offset = usize::try_from(index.distance_from(first)?).ok()?;
         self.entries.get(offset)
     }
 
-    /// Exactly these entries, if all of them are cached.
+    /// Returns the entries listed in `wanted`, or `None` unless all of them are cached.
     pub(crate) fn payloads(&self, wanted: &[EntryMeta]) -> Option<Vec<Entry>> {
         wanted
             .iter()

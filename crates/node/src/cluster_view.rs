@@ -1,4 +1,4 @@
-//! What a node knows of its cluster, to be read by its parts.
+//! A read-only view of the cluster, shared by the node's components.
 
 use lograft_raft::Raft;
 use lograft_types::{ConfiguredMember, LogIndex, Membership, NodeId};
@@ -7,7 +7,7 @@ use crate::config::NodeConfig;
 use crate::memberships::Memberships;
 use crate::peers::Peers;
 
-/// The settings, the core, the members and the peers at one moment. It changes nothing.
+/// Read-only access to the settings, the Raft core, the memberships and the peers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClusterView<'a> {
     pub(crate) config: &'a NodeConfig,
@@ -26,7 +26,7 @@ impl<'a> ClusterView<'a> {
         self.config.identity.node
     }
 
-    /// The latest membership, committed or not: it is in force.
+    /// The latest membership, which is in effect whether or not it is committed.
     pub(crate) fn latest(self) -> &'a Membership {
         self.memberships.latest()
     }
@@ -36,7 +36,7 @@ impl<'a> ClusterView<'a> {
         self.memberships.at(self.commit)
     }
 
-    /// The name of a node, if it is known.
+    /// The name of a node, or "?" if it is unknown.
     pub(crate) fn name_of(self, id: NodeId) -> &'a str {
         match self.memberships.members().iter().find(|member| member.id == id) {
             Some(member) => &member.name,

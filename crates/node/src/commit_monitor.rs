@@ -1,7 +1,7 @@
 //! Detects a leader that keeps its quorum but commits nothing.
 //!
-//! Heartbeats are small and have a connection of their own. They pass a network that drops large packets, so no election
-//! and no read reveals that entries do not arrive.
+//! Heartbeats are small and use their own connection, so they get through a network that drops large packets. Neither
+//! elections nor reads then reveal that entries are not being replicated.
 
 use lograft_raft::Raft;
 use lograft_types::{LogIndex, Term};
@@ -11,7 +11,7 @@ use crate::config::NodeConfig;
 /// How many election timeouts a commit may take, on top of the time to transmit its entries.
 const STALL_TIMEOUTS: u64 = 5;
 
-/// The slowest uplink that is never reported: 2 Mbit/s, which all followers share.
+/// The slowest uplink that is never reported as a stall: 2 Mbit/s, shared by all followers.
 const MIN_BYTES_PER_MS: u64 = 250;
 
 /// See the [module](self).

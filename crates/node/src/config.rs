@@ -1,4 +1,4 @@
-//! What a node starts with: its settings, and the state of its newest database file.
+//! A node's settings, and its initial state from the newest snapshot.
 
 use lograft_kv::Store;
 use lograft_raft as raft;
@@ -9,49 +9,49 @@ use crate::snapshot_file::SnapshotInfo;
 
 /// The shortest timeout of the failure detector.
 ///
-/// 400 ms: after packets were lost for 150 ms, TCP may wait another 200 ms before it retransmits, and pulses are 50 ms
-/// apart. A container that has used up its CPU quota pauses for up to 100 ms.
+/// 400 ms: after 150 ms of packet loss, TCP may wait another 200 ms before it retransmits, and liveness heartbeats are
+/// 50 ms apart. A container that has used up its CPU quota pauses for up to 100 ms.
 const MIN_LEADER_TIMEOUT_MS: u64 = 400;
 
-/// What a node must know about itself.
+/// The settings of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Its cluster and its id.
+    /// The cluster ID and the node ID.
     pub identity: Identity,
-    /// The incarnation of its data directory. Every message to a peer carries it.
+    /// The incarnation of the data directory, sent with every peer message.
     pub incarnation: u64,
-    /// The index of the configuration entry that added it; 0 for a first member.
+    /// The index of the configuration entry that added this node; 0 for an initial member.
     pub added_index: LogIndex,
-    /// Its name.
+    /// The member name, as shown to operators.
     pub name: String,
-    /// Where clients reach it.
+    /// The URLs advertised to clients.
     pub client_urls: Vec<String>,
-    /// Its cluster was restored from a backup.
+    /// Whether the cluster was restored from a backup.
     pub is_restored: bool,
-    /// When it started, in microseconds since 1970 by the clock of its machine. Only the first revision of a restored cluster
-    /// depends on it.
+    /// The wall-clock start time, in microseconds since the Unix epoch. Used only to choose the first revision of a
+    /// restored cluster.
     pub started_us: u64,
-    /// Where its settings say that members are: names and peer URLs. They help if a configuration has a wrong one.
+    /// Member names and peer URLs from the node's settings. They are a fallback if the configuration has a wrong URL.
     pub listed_peers: Vec<(String, String)>,
-    /// Whether peers prove who they are, with certificates. If they do, two leaders of one term stop the node, because one
-    /// of them has forgotten a vote. If not, anybody can claim to lead, so the node refuses the second one.
+    /// Whether peers authenticate with certificates. If so, a second leader in one term halts the node, because a voter
+    /// has lost its vote record. If not, any host can claim to be the leader, so the node only rejects the second one.
     pub peers_are_authenticated: bool,
-    /// Whether it has a certificate for its peers, so that it reaches those at `https://`.
+    /// Whether the node has a peer certificate, and so can dial `https://` peer URLs.
     pub has_peer_tls: bool,
-    /// The feature level that it announces.
+    /// The feature level announced to peers.
     pub feature_level: u32,
-    /// Its limits.
+    /// The size, count and time limits.
     pub limits: Limits,
     /// The core's timing, in ticks.
     pub raft: raft::Config,
-    /// How long a tick is, in milliseconds; at least 1.
+    /// The tick length in milliseconds; at least 1.
     pub tick_ms: u64,
     /// Seeds the core's random numbers.
     pub seed: u64,
 }
 
 impl NodeConfig {
-    /// A first member of this version, whose peers have certificates, with the default limits and timing.
+    /// The settings of an initial member with peer TLS, the current feature level, and default limits and timing.
     pub fn new(identity: Identity, incarnation: u64, name: &str) -> Self {
         Self {
             identity,
@@ -76,47 +76,48 @@ impl NodeConfig {
         u64::from(self.raft.election_timeout_ticks) * self.tick_ms
     }
 
-    /// A follower suspects a leader from which nothing has arrived for this long: two fifths of the election timeout, and
-    /// at least [`MIN_LEADER_TIMEOUT_MS`]. The pre-votes that follow give the leader one more round trip.
+    /// A follower suspects a leader from which nothing has arrived for this long: two fifths of the election timeout,
+    /// and at least [`MIN_LEADER_TIMEOUT_MS`]. The pre-votes that follow give the leader one more round trip.
     pub(crate) fn leader_timeout_ticks(&self) -> u32 {
-        let shortest = u32::try_from(MIN_LEADER_TIMEOUT_MS / self.tick_ms).expect("at most 400");
+        let shortest =
+            u32::try_from(MIN_LEADER_TIMEOUT_MS / self.tick_ms).expect("the timeout is at most 400 ticks");
         (self.raft.election_timeout_ticks * 2 / 5).max(shortest)
     }
 
-    /// Of ticks that come together, leases and requests count no more than this: half an election timeout.
+    /// The most coalesced ticks that count towards lease and request timers: half an election timeout.
     ///
-    /// A node that is busy counts real time. But a process that was stopped reads what clients have sent in the meantime only
-    /// after it has woken up, and until then it must end no lease.
+    /// A busy node must count real time. But a process that resumes from a pause has not yet read the keep-alives sent
+    /// meanwhile, and must not expire leases before it does.
     pub(crate) fn max_coalesced_ticks(&self) -> u32 {
         (self.raft.election_timeout_ticks / 2).max(1)
     }
 
-    /// Of these, the core counts no more than this: the time between two heartbeats.
+    /// The most coalesced ticks passed to the core: one heartbeat interval.
     ///
-    /// If nothing was heard of a peer because this node was busy, that is no reason for an election.
+    /// A node that missed heartbeats because it was busy must not start an election.
     pub(crate) fn max_core_ticks(&self) -> u32 {
         self.raft.heartbeat_ticks
     }
 }
 
-/// The state of a node at its start, from its newest database file.
+/// The state of a node at startup, loaded from its newest snapshot.
 #[derive(Debug)]
 pub struct StartState {
-    /// The map.
+    /// The key-value store as of the snapshot.
     pub store: Store,
-    /// The configuration.
+    /// The membership as of the snapshot.
     pub membership: Membership,
-    /// The newest file first, then the older one that the log reaches back to. May be empty.
+    /// The newest snapshot, followed by the older one that the log reaches back to. May be empty.
     pub files: Vec<SnapshotInfo>,
 }
 
 impl StartState {
-    /// The state before the first entry, with the members as configured at the first start.
+    /// The state before the first entry, with `members` as the initial members.
     pub fn empty(members: &[Member]) -> Self {
         Self { store: Store::new(), membership: Membership::first(members), files: Vec::new() }
     }
 
-    /// The last entry that the newest file covers; the origin without one.
+    /// The last entry covered by the newest snapshot, or [`EntryId::ORIGIN`] if there is no snapshot.
     pub fn last(&self) -> EntryId {
         self.files.first().map_or(EntryId::ORIGIN, |file| file.last)
     }

@@ -1,4 +1,4 @@
-//! The log's credit: bytes of entries that it has promised to take, so that an accepted entry always fits.
+//! Log credit: the disk space that the log has reserved for entries, so that an accepted entry always fits.
 
 use std::collections::VecDeque;
 
@@ -6,12 +6,12 @@ use lograft_raft::Raft;
 use lograft_storage::{LogReport, record_size_bytes};
 use lograft_types::{Entry, EntryKind, LogWrite, Membership, WriteSeq, mark};
 
-/// What a log that cannot grow keeps for commands that only delete.
+/// The credit reserved for delete-only commands when the log cannot grow.
 ///
-/// 256 KiB: some thousand deletes of single keys.
+/// 256 KiB: a few thousand single-key deletes.
 const DELETES_BYTES: u64 = 256 << 10;
 
-/// The credit.
+/// Tracks how many more bytes of entries the log can accept.
 ///
 /// # Invariants
 /// - Entries are handed to the log only while [`Self::available_bytes`] covers them. Hard states, a new leader's entry,
@@ -24,10 +24,10 @@ pub(crate) struct LogCredit {
     credit_bytes: u64,
     unreported: VecDeque<(WriteSeq, u64)>,
     unreported_bytes: u64,
-    /// The last write with a configuration that has taken from the reserve, until it is reported.
+    /// The last unreported write with a configuration entry, which may have used the log's reserve.
     reserve_used_by: Option<WriteSeq>,
     disk_full: bool,
-    /// The remaining space is needed for the next database file and for the log itself.
+    /// Whether the remaining disk space is reserved for the next snapshot and log segments.
     space_is_short: bool,
     denials: u64,
     wanted: Option<CreditRequest>,
@@ -35,27 +35,27 @@ pub(crate) struct LogCredit {
     segment_bytes: u64,
 }
 
-/// A larger credit that the log was asked for.
+/// A request to the log for more credit.
 #[derive(Clone, Copy, Debug)]
 struct CreditRequest {
     bytes: u64,
-    /// The denials that were reported before the log was asked.
+    /// The log's denial count when the request was made.
     denials: u64,
-    /// The wish is new: the log has to be told.
+    /// Whether the request has yet to be sent to the log.
     is_new: bool,
 }
 
-/// Whether the log takes an entry.
+/// When the log can accept an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// The credit covers it.
+    /// The available credit covers the entry.
     Now,
-    /// Once the log has reported the writes handed in before. Later entries wait, too, or small ones would overtake a
-    /// large one for ever.
+    /// The entry fits once the log has reported the earlier writes. Later entries must wait too, or small entries would
+    /// starve a large one.
     Soon,
-    /// Once the log has a larger segment, which may take a while. Other entries need not wait for that.
+    /// The entry fits once the log has allocated a larger segment, which may be slow. Other entries need not wait.
     Later,
-    /// The disk has no space for it.
+    /// The disk has no space for the entry.
     Never,
 }
 
@@ -90,7 +90,7 @@ impl LogCredit {
         }
     }
 
-    /// Charges a write to the credit. Returns what it costs.
+    /// Charges a write against the credit. Returns its cost in bytes.
     pub(crate) fn spent(&mut self, write: &LogWrite) -> u64 {
         let bytes: u64 = write.entries.iter().map(|entry| cost(entry.kind, &entry.payload)).sum();
         if write.entries.iter().any(|entry| entry.kind == EntryKind::Configuration) {
@@ -115,8 +115,8 @@ impl LogCredit {
         self.credit_bytes.saturating_sub(self.unreported_bytes)
     }
 
-    /// Whether the log takes an entry that costs this much. `left_bytes` is what earlier entries have left of
-    /// [`Self::available_bytes`]. If the entry needs a larger segment, the node will ask the log for one.
+    /// Decides when the log can accept an entry of `cost` bytes. `left_bytes` is what earlier entries have left of
+    /// [`Self::available_bytes`]. Requests a larger segment if the entry needs one.
     pub(crate) fn admit(&mut self, cost: u64, left_bytes: u64) -> Admission {
         if cost <= left_bytes {
             return Admission::Now;
@@ -141,19 +141,19 @@ impl LogCredit {
         }
     }
 
-    /// Whether the log takes a joint configuration now.
+    /// Decides when the log can accept a joint configuration entry.
     pub(crate) fn admit_configuration(&mut self, membership: &Membership) -> Admission {
-        let payload = membership.encode().expect("it was checked");
+        let payload = membership.encode().expect("the membership was validated");
         let cost = cost(EntryKind::Configuration, &payload);
         if self.takes_commands() { self.admit(cost, self.available_bytes()) } else { Admission::Never }
     }
 
-    /// Cuts a leader's entries down to those that the credit covers. Entries that are in the log already need no credit.
-    /// Returns whether any entries were cut off.
+    /// Cuts a leader's entries down to those that the credit covers. Entries that are in the log already need no
+    /// credit. Returns whether any entries were cut off.
     pub(crate) fn clip(&mut self, entries: &mut Vec<Entry>, raft: &Raft) -> bool {
         let mut left_bytes = self.available_bytes();
         let mut fitting = 0;
-        // The reserve has room for one configuration at a time.
+        // The log's reserve holds only one configuration entry at a time.
         let mut has_reserve = self.reserve_used_by.is_none();
         for entry in entries.iter() {
             if raft.term_at(entry.id.index) != Ok(entry.id.term) {
@@ -174,8 +174,8 @@ impl LogCredit {
         clipped
     }
 
-    /// The credit to ask the log for, if any. Called at the end of a turn: by then, every waiting entry has learned of
-    /// a denial, and later entries ask anew.
+    /// Returns the credit to request from the log, if any. Called at the end of a turn, when every waiting entry has
+    /// seen any denial, so that later entries can make a new request.
     pub(crate) fn take_request(&mut self) -> Option<u64> {
         let wanted = self.wanted.as_mut()?;
         if self.denials > wanted.denials {
@@ -185,35 +185,35 @@ impl LogCredit {
         std::mem::take(&mut wanted.is_new).then_some(wanted.bytes)
     }
 
-    /// Whether the disk had no space for the next segment, or the remaining space is needed for something else.
+    /// Whether the next segment could not be allocated, or the remaining space is reserved for the next snapshot.
     pub(crate) fn disk_full(&self) -> bool {
         self.disk_full || self.space_is_short
     }
 
-    /// Whether a leader takes commands: it does not while the remaining space is needed for something else.
+    /// Whether a leader accepts all commands. False while the remaining space is reserved for the next snapshot.
     pub(crate) fn takes_commands(&self) -> bool {
         !self.space_is_short
     }
 
-    /// Whether an entry of this cost leaves enough for those that make room. Deletes are taken to the end.
+    /// Whether an entry of `cost` bytes leaves the credit reserved for deletes intact. Deletes may use up all credit.
     pub(crate) fn leaves_the_reserve(&self, cost: u64, left_bytes: u64) -> bool {
         !self.disk_full || left_bytes.saturating_sub(cost) >= DELETES_BYTES
     }
 
-    /// Sets whether the remaining space is needed for something else. Returns whether that has changed.
+    /// Sets whether the remaining space is reserved for the next snapshot. Returns whether the flag changed.
     pub(crate) fn set_space_is_short(&mut self, is_short: bool) -> bool {
         std::mem::replace(&mut self.space_is_short, is_short) != is_short
     }
 }
 
-/// What an entry takes from the credit: nothing if the reserve covers it.
+/// The credit that an entry consumes, in bytes; 0 if the log's reserve covers the entry.
 ///
 /// Everything that charges credit must use this function. If two places disagreed on the cost, a full disk could refuse
 /// an entry that fits.
 pub(crate) fn cost(kind: EntryKind, payload: &[u8]) -> u64 {
     match kind {
         EntryKind::NoOp => 0,
-        // The configuration that ends a change always fits.
+        // The final configuration of a membership change must always fit.
         EntryKind::Configuration if !Membership::decode(payload).is_ok_and(|held| held.is_joint()) => 0,
         EntryKind::Normal | EntryKind::Configuration => record_size_bytes(payload.len()),
     }

@@ -1,10 +1,10 @@
-//! Proves that the disks of the voters work, before the voters change.
+//! Verifies that the voters' disks work before the set of voters changes.
 //!
-//! A member whose disk hangs answers heartbeats, and lacks nothing while the cluster is idle. If a change made it necessary
-//! for a majority, the joint configuration could not be committed, and neither could anything after it. So the leader first
-//! appends an entry that changes nothing. The change begins once a majority of the new voters has flushed that,
-//! and everybody who gains a vote.
-//! The old voters have no such limit: every write needs them already, and a slow one may be what the change removes.
+//! A member whose disk hangs still answers heartbeats, and looks up to date while the cluster is idle. If a membership
+//! change made that member necessary for a quorum, neither the joint configuration nor any later entry could be
+//! committed. So the leader first appends a no-op entry, the probe. The change begins once a majority of the new
+//! voters, and every member that gains a vote, has flushed the probe. The old voters have no such deadline: every write
+//! already depends on them, and the change may be removing a slow one.
 //!
 //! Caveat: a disk that fails after the probe stops the change like any voter that fails in the middle of one.
 
@@ -16,33 +16,33 @@ use lograft_types::{EntryId, LogIndex, NodeId};
 use crate::cluster_view::ClusterView;
 use crate::pending::WaiterId;
 
-/// A voter has so many election timeouts to flush the probe. After one, a node calls its own disk stuck.
+/// The election timeouts that a voter has to flush the probe. After one timeout, a node considers its own disk stuck.
 const PROBE_ELECTION_TIMEOUTS: u64 = 2;
 
-/// What the probe says about a change.
+/// The verdict of a disk probe on a membership change.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ProbeResult {
     /// The change may begin.
     Passed,
-    /// No probe was appended since the change is wanted.
+    /// No probe has been appended since the change was requested.
     Due,
-    /// Too few have flushed the probe so far.
+    /// Too few voters have flushed the probe so far.
     Open,
-    /// These voters are needed, and have not flushed it in time.
+    /// These required voters did not flush the probe in time.
     Failed(BTreeSet<NodeId>),
 }
 
-/// An entry that changes nothing.
+/// A no-op entry that tests whether the voters can flush their logs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskProbe {
     pub(crate) entry: EntryId,
     pub(crate) appended_ms: u64,
 }
 
-/// Why the voters are to change.
+/// The trigger of a change to the set of voters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ChangeCause {
-    /// This request asks for it.
+    /// A client requested the change.
     Request(WaiterId),
     /// A learner has caught up.
     Promotion,
@@ -51,15 +51,15 @@ pub(crate) enum ChangeCause {
 /// The probes that a leader has appended.
 #[derive(Debug, Default)]
 pub(crate) struct DiskProbes {
-    /// The latest one for requests. It came after this request, and so after all earlier ones.
+    /// The latest probe for requested changes. It is valid for the given request and all earlier ones.
     for_requests: Option<(WaiterId, DiskProbe)>,
     for_promotion: Option<DiskProbe>,
-    /// The last one for a promotion that has failed.
+    /// The index of the last failed probe for an automatic promotion.
     failed: LogIndex,
 }
 
 impl DiskProbes {
-    /// Whether the disks are known to work that this joint configuration needs.
+    /// Evaluates whether the disks required by the joint configuration `next` are known to work.
     pub(crate) fn result(
         &mut self,
         cause: ChangeCause,
@@ -82,7 +82,7 @@ impl DiskProbes {
         }
     }
 
-    /// The probe that was due has been appended.
+    /// Records that the due probe was appended.
     pub(crate) const fn appended(&mut self, cause: ChangeCause, probe: DiskProbe) {
         match cause {
             ChangeCause::Request(request) => self.for_requests = Some((request, probe)),
@@ -90,20 +90,20 @@ impl DiskProbes {
         }
     }
 
-    /// No promotion is due any more. The next one needs a probe of its own.
+    /// Discards the promotion probe once no promotion is due. The next promotion needs a new probe.
     pub(crate) const fn end_promotion(&mut self) {
         self.for_promotion = None;
     }
 
-    /// Whether a learner has flushed the last probe that failed. One that has not must not hold up the promotion of others.
+    /// Whether a learner has flushed the last failed probe. A learner that has not must not delay other promotions.
     pub(crate) fn has_recovered(&self, view: ClusterView<'_>, learner: NodeId) -> bool {
-        // The log may have been replaced by a shorter one since then.
+        // The log may have been truncated since the probe failed.
         let failed = self.failed.min(view.commit);
         view.raft.progress(learner).is_some_and(|(flushed, _)| flushed >= failed)
     }
 }
 
-/// On a leader: judges a joint configuration. `probe`: the latest one since the change is wanted.
+/// On the leader: evaluates `probe`, the latest since the change was requested, for the joint configuration `next`.
 fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) -> ProbeResult {
     if next.outgoing() == Some(next.incoming()) {
         return ProbeResult::Passed;
@@ -123,7 +123,7 @@ fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Config
     }
 }
 
-/// On a leader: checks that those have flushed an entry whom a joint configuration needs. The error names who is missing.
+/// On the leader: checks that the voters required by `next` have flushed `index`. The error lists those that have not.
 pub(crate) fn check_flushed(
     view: ClusterView<'_>,
     next: &Configuration,

@@ -1,4 +1,4 @@
-//! What happens to a node and what it asks of the outside: [`Event`]s go into a turn, [`Effects`] come out.
+//! The node's inputs and outputs: a turn consumes [`Event`]s and produces [`Effects`].
 
 use bytes::Bytes;
 use lograft_kv::{Change, Outcome, Store};
@@ -23,15 +23,15 @@ use crate::stale_directory::DiskWatermark;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ForwardToken(pub u64);
 
-/// Identifies a request that this node has forwarded to a leader. A node never uses one twice in its life.
+/// Identifies a request that this node has forwarded to a leader. Unique for the lifetime of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ForwardId(pub u64);
 
-/// Something that happened.
+/// An input to the node.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// So many ticks have passed since the last such event, by a monotonic clock. Usually one; more if the node was busy or
-    /// its process was stopped. Whoever sent a request of this turn had sent it by then: leases are measured by that.
+    /// The ticks elapsed on a monotonic clock since the last such event: usually one, more if the node was busy or
+    /// paused. Lease timing relies on every request of this turn having been sent before that time.
     Ticks(u32),
     /// The log reports what is durable, and its credit.
     Log(LogReport),
@@ -39,7 +39,7 @@ pub enum Event {
     PeerRequest {
         /// The sender and the recipient.
         envelope: Envelope,
-        /// Goes back with the response.
+        /// The reply handle, returned with the response.
         reply_to: ReplyTo,
         /// The request.
         request: PeerRequest,
@@ -48,7 +48,7 @@ pub enum Event {
     PeerResponse {
         /// The sender and the recipient.
         envelope: Envelope,
-        /// Its response.
+        /// The peer's Raft response.
         response: Response,
     },
     /// The stream on which this peer sent its appends ended without being closed properly.
@@ -56,20 +56,21 @@ pub enum Event {
         /// The peer.
         from: NodeId,
     },
-    /// The link to this peer broke: messages on their way are lost.
+    /// The link to a peer broke, and the messages in flight are lost.
     LinkLost {
         /// The peer.
         to: NodeId,
     },
-    /// This node has a link to a peer. It follows the peer's handshake, and lasts until [`Event::LinkLost`], which must come
-    /// soon after the process there has ended: until then, another one with the same data directory is refused.
+    /// A link to a peer is established. This event follows the peer's handshake and holds until [`Event::LinkLost`],
+    /// which must follow soon after the peer exits: until then, another process with the same data directory is
+    /// rejected.
     Linked {
         /// The peer.
         to: NodeId,
-        /// What the process there says about itself.
+        /// The identity of the peer's process.
         process: Process,
     },
-    /// This node has no link to a peer and is dialing it. That holds until [`Event::Linked`].
+    /// This node has no link to a peer and is dialing it, until [`Event::Linked`].
     Unreachable {
         /// The peer.
         to: NodeId,
@@ -81,123 +82,123 @@ pub enum Event {
     },
     /// A node was refused because another process runs with the same data directory.
     CopyRefused {
-        /// Who it says it is.
+        /// The node ID that the rejected process claims.
         from: NodeId,
-        /// What it says about itself.
+        /// The handshake of the rejected process.
         handshake_info: HandshakeInfo,
     },
-    /// A message with a wrong envelope or form was refused before it reached the node.
+    /// A misaddressed or malformed peer message was rejected before it reached the node.
     Refused,
-    /// A node of this cluster introduced itself. It need not be a member.
+    /// A node of this cluster sent a handshake. The sender need not be a member.
     Handshake {
         /// The node.
         from: NodeId,
-        /// What it says about itself.
+        /// The metadata that the sender announces.
         handshake_info: HandshakeInfo,
-        /// What it has heard of this node's disk.
+        /// The sender's record of what this node's disk must contain.
         watermark: DiskWatermark,
     },
     /// A request from a client of this node.
     Client {
-        /// Its token.
+        /// Identifies the request in the response.
         token: ClientToken,
         /// The request.
         request: ClientRequest,
-        /// How long it may wait.
+        /// The request timeout.
         timeout_ms: u64,
     },
     /// A request that a peer has forwarded: this node handles it as the leader, or refuses it.
     Forwarded {
-        /// Its token.
+        /// Identifies the forwarded request in the response.
         token: ForwardToken,
         /// The request.
         request: ForwardRequest,
-        /// How long it may wait.
+        /// The request timeout.
         timeout_ms: u64,
     },
     /// The result of a request that this node forwarded.
     ForwardDone {
-        /// Which request.
+        /// The ID under which the request was forwarded.
         id: ForwardId,
-        /// Its result.
+        /// The leader's response, or the reason why there is none.
         result: Result<ForwardResponse, ForwardFailure>,
     },
-    /// Entries that the node asked for.
+    /// The result of the log read requested by [`Effects::load`].
     Loaded {
         /// The entries in order, from the first one requested; or why they cannot be read.
         entries: Result<Vec<Entry>, String>,
     },
-    /// The database file of [`Effects::snapshot`] is durable under its name, or could not be written.
-    /// An error says why it was not written; nothing is left of it then.
+    /// The snapshot of [`Effects::snapshot`] is durable under its final name, or could not be written. A failed write
+    /// leaves no file behind.
     SnapshotWritten(Result<SnapshotInfo, String>),
     /// The entry of [`Effects::long_entry`] was applied.
     Applied(AppliedEntry),
-    /// The map in the database file of [`Effects::load_snapshot`].
+    /// The result of loading the snapshot of [`Effects::load_snapshot`].
     SnapshotLoaded {
-        /// Which file.
+        /// The snapshot that was read.
         id: SnapshotId,
-        /// The map, whose state hash matches the file's; or why it cannot be loaded.
+        /// The loaded store, whose state hash matches the snapshot's, or the load error.
         store: Result<Box<Store>, String>,
     },
-    /// A transfer of [`Effects::transfers`] ended, and its peer will not respond.
+    /// A snapshot transfer of [`Effects::transfers`] failed, and the peer will not respond.
     TransferFailed {
         /// The peer.
         to: NodeId,
         /// The term of the transfer.
         term: Term,
     },
-    /// A database file of this node is damaged or gone, as whoever read it has found.
+    /// A reader found that a snapshot of this node is corrupt or missing.
     SnapshotCorrupt {
-        /// Which file.
+        /// The corrupt snapshot.
         id: SnapshotId,
-        /// What is wrong. It names the file.
+        /// The error message, including the file name.
         reason: String,
     },
-    /// An entry that a peer needs is damaged in this node's log, or cannot be read.
+    /// An entry that a peer needs is corrupt or unreadable in this node's log.
     EntryCorrupt {
         /// The entry.
         index: LogIndex,
-        /// What is wrong. It names the file.
+        /// The error message, including the file name.
         reason: String,
     },
-    /// A peer says that this node was removed.
+    /// A peer reports that this node was removed from the cluster.
     Removed {
-        /// The committed configuration without it.
+        /// The index of the committed configuration that excludes this node.
         index: LogIndex,
     },
-    /// Another cluster has a member of this node's name at this address, with another data directory.
+    /// Another cluster has a member with this node's name and address, but a different data directory.
     Displaced {
-        /// Who says so, and what helps.
+        /// A message that names the reporting node and suggests a remedy.
         why: String,
     },
-    /// The node is about to stop: if it leads, it should hand over first.
+    /// The node is shutting down, and should first hand over leadership if it is the leader.
     Leaving,
     /// The free space on the data directory's disk, measured every second.
     Space {
-        /// The size of the database file that is being written, as far as it is there.
+        /// The bytes written so far of the snapshot in progress.
         unfinished_bytes: u64,
-        /// In bytes.
+        /// The free disk space in bytes.
         free_bytes: u64,
     },
 }
 
-/// What a node asks the leader on behalf of a client.
+/// A request that a node forwards to the leader on behalf of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardRequest {
     /// A command, as JSON.
     Write(Bytes),
-    /// An index to read at.
+    /// Requests a read index for linearizable reads.
     ReadIndex,
-    /// How much time is left of a lease.
+    /// Queries or renews a lease.
     Lease {
         /// The lease.
         lease: LeaseId,
-        /// Its holder lives: the whole time is left from now on.
+        /// Whether this is a keep-alive, which resets the lease to its full TTL.
         keeps_alive: bool,
     },
-    /// Hand leadership over to this node, or to the most up-to-date one.
+    /// Hands leadership over to the given node; `None` selects the most up-to-date voter.
     HandOver(Option<NodeId>),
-    /// Change the members.
+    /// Changes the cluster membership.
     Change(Vec<MemberChange>),
 }
 
@@ -216,20 +217,20 @@ impl ForwardRequest {
 pub enum ForwardResponse {
     /// The command was applied.
     Applied {
-        /// As this entry.
+        /// The log entry that holds the command.
         id: EntryId,
-        /// With this outcome.
+        /// The result of applying the command.
         outcome: Outcome,
     },
-    /// A map that has applied this index can serve a linearizable read.
+    /// The read index: a store that has applied it can serve a linearizable read.
     ReadAt(LogIndex),
-    /// The time of a lease; `None`: it has ended, or was never granted.
+    /// The TTL and remaining time of a lease; `None` if the lease has expired, was revoked or never existed.
     Lease(Option<LeaseTime>),
-    /// This node leads now.
+    /// The leadership handover succeeded.
     HandedOver {
-        /// The leader.
+        /// The new leader.
         leader: NodeId,
-        /// Its term.
+        /// The new leader's term.
         term: Term,
     },
     /// The members after the change.
@@ -239,69 +240,69 @@ pub enum ForwardResponse {
 /// Why a forwarded request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardFailure {
-    /// It never left this node, or the recipient did not lead: it had no effect and may be sent again.
+    /// The request was never sent, or the recipient was not the leader. It had no effect and may be retried.
     NotTaken,
-    /// The leader took it and responded with an error.
+    /// The leader received the request and responded with an error.
     Refused(RequestError),
-    /// It was sent, and no response came.
+    /// The request was sent, but no response arrived.
     Lost {
-        /// What happened.
+        /// Why the response was lost.
         reason: String,
     },
 }
 
-/// What a turn asks of the outside, in no particular order.
+/// The outputs of a turn, which the caller must carry out. The fields are in no particular order.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// For the log, in order.
+    /// The batches to append to the log, in order.
     pub writes: Vec<LogWrite>,
     /// A waiting entry needs this much credit, more than the log's whole credit: the log must prepare a larger segment.
     pub wanted_credit_bytes: Option<u64>,
-    /// All nodes that this one must be linked with, ordered by id. Set in the first turn and whenever they change.
-    /// Missing links start before this turn's messages are delivered. Links to other nodes end, and report what they
-    /// have not delivered. A node without a peer URL cannot be reached.
+    /// The peers that this node needs links to, ordered by ID. Set in the first turn and whenever they change. The
+    /// caller opens missing links before it delivers this turn's messages. It closes all other links, which then report
+    /// their undelivered messages. A node without a peer URL is unreachable.
     pub peers: Option<Vec<Member>>,
-    /// For the links to the peers. Messages to the same peer are in order.
+    /// Raft messages to send. Messages to the same peer are in order.
     pub messages: Vec<(NodeId, PeerMessage)>,
-    /// For peers that sent requests.
+    /// Responses to Raft requests from peers.
     pub peer_responses: Vec<PeerResponse>,
-    /// For the clients of this node.
+    /// Responses to this node's clients.
     pub client_responses: Vec<(ClientToken, Result<ClientResponse, RequestError>)>,
-    /// For peers that forwarded requests.
+    /// Responses to requests that peers forwarded to this node.
     pub forward_responses: Vec<(ForwardToken, Result<ForwardResponse, RequestError>)>,
-    /// For the leader.
+    /// Requests to forward to the leader.
     pub forwards: Vec<Forward>,
     /// Entries to be read from the log and handed back as [`Event::Loaded`]. At most one such request is open.
     pub load: Option<Load>,
-    /// A database file that a separate thread must write and read back. The result returns as
-    /// [`Event::SnapshotWritten`]. One file at a time.
+    /// A snapshot that a separate thread must write and verify, one at a time. The result returns as
+    /// [`Event::SnapshotWritten`].
     pub snapshot: Option<SnapshotOrder>,
-    /// Keep the database files with these indexes and remove all others, oldest first.
+    /// Keep the snapshots with these indexes and delete all others, oldest first.
     pub retained_snapshots: Option<Vec<LogIndex>>,
     /// Apply this entry on another thread, and return the result as [`Event::Applied`].
     pub long_entry: Option<LongEntry>,
-    /// Load the map of this installed database file, and return it as [`Event::SnapshotLoaded`].
+    /// Load this installed snapshot, and return its store as [`Event::SnapshotLoaded`].
     pub load_snapshot: Option<SnapshotId>,
-    /// The map was replaced by that of an installed file, which is at this revision. What has changed in between is not
-    /// known. It comes before `changes`.
+    /// The store was replaced by an installed snapshot at this revision, so the intervening changes are unknown. The
+    /// replacement precedes `changes`.
     pub replaced: Option<Revision>,
-    /// What has changed in the map, in order.
+    /// The changes applied to the store, in order.
     pub changes: Vec<Change>,
-    /// A map that is no longer needed. Dropping it takes a while, so another thread should do it.
+    /// A store that is no longer needed. Dropping it is slow, so another thread should do that.
     pub discarded: Option<Store>,
-    /// The newest database file goes to these peers. Each transfer ends with the peer's response or as
-    /// [`Event::TransferFailed`]. A new transfer to a peer replaces the one before it.
+    /// Snapshot transfers to start. Each ends with the peer's response or with [`Event::TransferFailed`]. A new
+    /// transfer to a peer replaces the previous one.
     pub transfers: Vec<Transfer>,
-    /// For the log: entries up to this one are committed.
+    /// The commit index for the log to record.
     pub committed: Option<LogIndex>,
-    /// For the log: drop the entries up to this one. A database file covers them.
+    /// Compact the log through this index, which a snapshot covers.
     pub compact: Option<LogIndex>,
-    /// The node has more to do, and wants another turn even without new events. New events go first.
+    /// Whether the node needs another turn even without new events. New events take priority.
     pub unfinished: bool,
-    /// The node was removed from its cluster: the committed configuration of this entry lacks it. It must stop once the
-    /// writes that have left it are answered.
+    /// The index of the committed configuration that removed this node. The node must shut down once its in-flight
+    /// writes are answered.
     pub removed: Option<LogIndex>,
-    /// The node must stop, and touch nothing.
+    /// A fatal error: the node must stop without any further writes.
     pub halt: Option<HaltReason>,
 }
 
@@ -310,22 +311,23 @@ pub struct Effects {
 pub struct Forward {
     /// The leader.
     pub to: NodeId,
-    /// Comes back with the response.
+    /// Identifies the request in [`Event::ForwardDone`].
     pub id: ForwardId,
     /// The request.
     pub request: ForwardRequest,
     /// How long the node waits for the response.
     pub timeout_ms: u64,
-    /// Whose write it is, if a client of this node waits for it.
+    /// The local client that is waiting for this write, if any.
     pub client: Option<ClientToken>,
-    /// The trace that it belongs to. The node knows none: whoever carries out its effects may.
+    /// The request's trace context. The node leaves it empty for the caller to fill in.
     pub traceparent: Option<String>,
-    /// For whom it is, among all who share the leader's room for requests; 0: for this node. The node knows none, either.
+    /// The tenant charged against the leader's request quota; 0 means this node. The node leaves it 0 for the caller to
+    /// set.
     pub tenant: u64,
 }
 
 impl Forward {
-    /// A request that belongs to no trace.
+    /// Creates a forward with no client, trace context or tenant.
     pub const fn new(to: NodeId, id: ForwardId, request: ForwardRequest, timeout_ms: u64) -> Self {
         Self { to, id, request, timeout_ms, client: None, traceparent: None, tenant: 0 }
     }

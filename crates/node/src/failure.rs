@@ -1,4 +1,4 @@
-//! How a pending request fails: with an error that says what is known of its outcome.
+//! Chooses the error for a failed pending request, according to what is known about its outcome.
 
 use lograft_types::{LogIndex, mark};
 
@@ -6,7 +6,7 @@ use crate::event::Effects;
 use crate::pending::{Kind, Operation, Origin, Stage, Waiter};
 use crate::request::RequestError;
 
-/// Responds to a waiting request with an error, unless its response is there.
+/// Fails a pending request with `error`, unless the leader has already answered it successfully.
 pub(crate) fn refuse(waiter: &Waiter, error: RequestError, effects: &mut Effects) {
     if let Operation::Answered { response, token } = &waiter.operation {
         effects.client_responses.push((*token, Ok((**response).clone())));
@@ -32,7 +32,7 @@ pub(crate) fn timed_out(waiter: &Waiter, applied: LogIndex, commit: LogIndex) ->
             RequestError::NoLeader { waited_ms }
         }
         kind @ (Kind::HandOver | Kind::Change) => {
-            unknown_outcome(Some(kind), format!("what came of it was not known within {waited_ms} ms"))
+            unknown_outcome(Some(kind), format!("no result was received within {waited_ms} ms"))
         }
     }
 }
@@ -42,16 +42,17 @@ fn write_timed_out(waiter: &Waiter, applied: LogIndex, commit: LogIndex) -> Requ
     match waiter.stage {
         Stage::Proposed(entry) if entry.index <= commit => {
             let reason = format!(
-                "entry {} is committed, but this node still applies those before it: it has applied {applied} within \
-                 {waited_ms} ms",
+                "entry {} is committed, but this node is still applying earlier entries (applied index {applied} \
+                 after {waited_ms} ms)",
                 entry.index
             );
             RequestError::UnknownOutcome { reason }
         }
         Stage::Proposed(_) => {
             mark!(WriteExpired);
-            let reason =
-                format!("it is in the leader's log, but no majority confirmed it within {waited_ms} ms");
+            let reason = format!(
+                "the entry is in the leader's log, but no majority confirmed it within {waited_ms} ms"
+            );
             RequestError::UnknownOutcome { reason }
         }
         Stage::Forwarded(_) => RequestError::UnknownOutcome {
@@ -66,13 +67,13 @@ fn write_timed_out(waiter: &Waiter, applied: LogIndex, commit: LogIndex) -> Requ
     }
 }
 
-/// Whether it is a write, or a change of the members, that has left this node.
+/// Whether the request is a write or membership change that was already proposed or forwarded.
 pub(crate) fn may_have_an_effect(waiter: &Waiter) -> bool {
     matches!(waiter.stage, Stage::Proposed(_) | Stage::Forwarded(_) | Stage::Changing(_))
         && matches!(waiter.operation.kind(), Kind::Write | Kind::Change)
 }
 
-/// The error for a request that waits when the node stops.
+/// The error for a request that is still pending at shutdown.
 pub(crate) fn shut_down(waiter: &Waiter) -> RequestError {
     if may_have_an_effect(waiter) {
         return RequestError::UnknownOutcome { reason: "the node is shutting down".to_owned() };
@@ -80,12 +81,12 @@ pub(crate) fn shut_down(waiter: &Waiter) -> RequestError {
     RequestError::ShuttingDown
 }
 
-/// The error for a handover or a change of the members whose outcome is not known here.
+/// The error for a handover or membership change whose outcome is unknown.
 pub(crate) fn unknown_outcome(kind: Option<Kind>, reason: String) -> RequestError {
     match kind {
         Some(Kind::Change) => RequestError::UnknownOutcome {
             reason: format!("{reason}; `lograft member list` shows the members"),
         },
-        _ => RequestError::NotHandedOver(format!("{reason}: ask for the status")),
+        _ => RequestError::NotHandedOver(format!("{reason}: run `lograft status` to see the current leader")),
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! The leader is suspected while any of these holds:
 //! - Its stream broke, and nothing has arrived from it since: its process has probably exited.
-//! - Nothing at all has arrived from it for [`NodeConfig::leader_timeout_ticks`]: it is frozen or cut off.
-//! - This node has had no link to it for an election timeout. A leader sends over links that it has dialed itself, so it
-//!   can keep leading behind a firewall or at an unknown address, where no follower can forward requests to it.
+//! - Nothing at all has arrived from it for [`NodeConfig::leader_timeout_ticks`]: it is frozen or partitioned.
+//! - This node has had no link to it for an election timeout. A leader sends over links that it has dialed itself, so
+//!   it can keep leading behind a firewall or at an unknown address, where no follower can forward requests to it.
 //!
-//! A suspicion only leads to pre-votes, so the leader stays unless a majority shares it. No read and no lease relies on it.
+//! A suspicion only leads to pre-votes, so the leader stays unless a majority shares it. No read and no lease relies on
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +16,8 @@ use lograft_types::{NodeId, Term};
 
 use crate::config::NodeConfig;
 
-/// Of ticks that come together, the detector counts no more than this: a node that was busy or paused has not read its
-/// connections meanwhile, so that time says nothing about the leader.
+/// The most coalesced ticks that the failure detector counts. A busy or paused node has not read its connections, so
+/// that time is no evidence of a leader failure.
 pub(crate) const MAX_COALESCED_TICKS: u32 = 4;
 
 /// See the [module](self).
@@ -36,9 +37,10 @@ struct Monitored {
     term: Term,
     silent_ticks: u32,
     unreachable_ticks: u32,
-    /// The verdict that the core has.
+    /// The verdict last reported to the core.
     is_suspected: bool,
-    /// The core does not trust it, or it is halfway to a suspicion: other followers may get there first.
+    /// Whether the core has no trusted leader or half the timeout has passed, so other followers may already suspect
+    /// it.
     is_failing: bool,
 }
 
@@ -51,14 +53,14 @@ impl FailureDetector {
         }
     }
 
-    /// Bytes have arrived from a peer.
+    /// Resets the silence timer if `peer`, from which bytes have just arrived, is the leader.
     pub(crate) fn record_activity(&mut self, peer: NodeId) {
         if let Some(leader) = self.leader.as_mut().filter(|leader| leader.id == peer) {
             leader.silent_ticks = 0;
         }
     }
 
-    /// A peer's stream broke, which counts as a silence of any length.
+    /// Makes the leader suspect immediately if it is the `peer` whose stream broke.
     pub(crate) fn stream_lost(&mut self, peer: NodeId) {
         if let Some(leader) = self.leader.as_mut().filter(|leader| leader.id == peer) {
             leader.silent_ticks = u32::MAX;
@@ -74,7 +76,7 @@ impl FailureDetector {
         }
     }
 
-    /// Follows the core to its current leader. Returns the input for the core if the verdict has changed.
+    /// Starts monitoring the core's current leader. Returns an input for the core if the verdict has changed.
     pub(crate) fn update(&mut self, raft: &Raft, config: &NodeConfig) -> Option<Input> {
         if let Some(former) = self.leader.take_if(|leader| leader.term != raft.term()) {
             self.failed = former.is_failing.then_some(former.id);
@@ -96,7 +98,7 @@ impl FailureDetector {
             .then_some(Input::Suspect { is_suspected })
     }
 
-    /// The previous leader if it failed, once.
+    /// Returns the previous leader if it failed, and clears that record.
     pub(crate) fn take_failed(&mut self) -> Option<NodeId> {
         self.failed.take()
     }

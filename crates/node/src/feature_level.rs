@@ -1,4 +1,4 @@
-//! Which commands the cluster takes.
+//! Feature levels, which decide the commands that the cluster accepts.
 //!
 //! Newer kinds of entries and messages need a higher feature level. The cluster's level rises once every member has
 //! announced the higher one, even if some are down now. From then on, members with a lower level are refused.
@@ -31,13 +31,13 @@ fn needed_level(command: &Command) -> u32 {
     }
 }
 
-/// Whether the cluster takes this command. A new kind of command needs every member to understand it.
+/// Checks that the cluster's feature level allows `command`: every member must support a new kind of command.
 ///
 /// # Errors
-/// [`RequestError::NotUnderstood`].
+/// Returns [`RequestError::NotUnderstood`] if the command needs a higher feature level.
 pub(crate) fn check_level(view: ClusterView<'_>, command: &Command) -> Result<(), RequestError> {
     let needed = needed_level(command);
-    // A new cluster accepts these before its first configuration records a level.
+    // A new cluster accepts base-level commands even before its first configuration records a level.
     if needed == level::BASE {
         return Ok(());
     }

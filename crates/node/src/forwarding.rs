@@ -1,11 +1,10 @@
 //! Forwards requests to the leader, one hop, and interprets its responses.
 //!
-//! Writes and control requests (leases, handovers, changes of the members) go one by one. The reads of a turn share one
-//! request for a read index. While the leader refuses writes, the node sends it one per tick to find out when it takes
-//! them again.
+//! Writes and control requests (leases, handovers, membership changes) are forwarded individually. The reads of a turn
+//! share one read index request. While the leader rejects writes, the node probes it with one write per tick.
 //!
 //! # Invariants
-//! - A request is sent again only if it has had no effect, or if a second one does no harm.
+//! - A request is retried only if it had no effect, or if repeating it is harmless.
 
 use lograft_kv::Outcome;
 use lograft_types::{LogIndex, NodeId, mark};
@@ -15,26 +14,26 @@ use crate::failure::unknown_outcome;
 use crate::pending::{ForwardedFor, Kind, Operation, Origin, Pending, WaiterId};
 use crate::request::RequestError;
 
-/// Whether the leader takes forwarded requests.
+/// Tracks whether the leader accepts forwarded requests.
 ///
-/// A leader that is not linked yet, or that has lost its leadership without this node noticing, takes nothing. Sending
-/// it every waiting request at each tick would keep both nodes busy for nothing.
+/// Forwarding fails while the leader is not linked yet, or has been deposed without this node noticing. Resending every
+/// waiting request at each tick would waste work on both nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
     leader: Option<NodeId>,
     is_refused: bool,
-    /// Since the last tick, a write was sent to a leader that had refused one.
+    /// Whether a write was sent in this tick to probe a leader that rejected an earlier request.
     has_asked: bool,
-    /// Peers have forwarded requests since this node last turned them away: some may be parked.
+    /// Whether requests forwarded by peers may be parked here.
     peers_wait: bool,
 }
 
-/// The end of a forwarded request.
+/// The final result of a forwarded request.
 #[derive(Debug)]
 pub(crate) enum Reply {
     /// The leader has applied a write as the entry at this index.
     Applied { waiter: WaiterId, index: LogIndex, outcome: Outcome },
-    /// The response for whoever asked.
+    /// The response to return to the requester.
     Final { waiter: WaiterId, result: Result<ForwardResponse, RequestError> },
 }
 
@@ -43,13 +42,12 @@ impl Forwarding {
         self.has_asked = false;
     }
 
-    /// A peer has forwarded a request to this node.
+    /// Records that a peer has forwarded a request to this node.
     pub(crate) fn received(&mut self) {
         self.peers_wait = true;
     }
 
-    /// This node does not lead. Returns the parked requests that peers forwarded to it: they have had no effect, and
-    /// never will.
+    /// On a non-leader: returns the parked requests that peers forwarded here. They have had no effect and never will.
     pub(crate) fn stranded(&mut self, pending: &Pending) -> Vec<WaiterId> {
         if !std::mem::take(&mut self.peers_wait) {
             return Vec::new();
@@ -59,14 +57,14 @@ impl Forwarding {
         from_peers.map(|(id, _)| id).collect()
     }
 
-    /// Notes who leads now, which may be this node.
+    /// Records the current leader, which may be this node.
     pub(crate) fn led_by(&mut self, leader: NodeId) {
         if self.leader.replace(leader) != Some(leader) {
             self.is_refused = false;
         }
     }
 
-    /// Moves the parked requests on to this leader. Returns the messages for it.
+    /// Marks the parked requests as forwarded to leader `to`. Returns the messages to send.
     pub(crate) fn forward(&mut self, to: NodeId, pending: &mut Pending) -> Vec<Forward> {
         let mut forwards = Vec::new();
         let writes: Vec<_> = pending.parked(Kind::Write).take(self.writes()).map(|(id, _)| id).collect();
@@ -85,7 +83,8 @@ impl Forwarding {
         forwards
     }
 
-    /// The leader has responded, or will not. Returns the request that this ends, if any; others go on waiting.
+    /// Handles the result of a forward. Returns the reply for the request that it completes, or `None` if none
+    /// completes.
     pub(crate) fn done(
         &mut self,
         id: ForwardId,
@@ -100,7 +99,7 @@ impl Forwarding {
                 if let Ok(ForwardResponse::ReadAt(index)) = result {
                     pending.apply_first(waiters, index);
                 } else {
-                    // A read has no effect: whatever happened, it may be sent again.
+                    // Reads have no side effects, so they can be retried after any failure.
                     waiters.into_iter().for_each(|waiter| pending.delay(waiter));
                 }
                 None
@@ -118,7 +117,7 @@ impl Forwarding {
     }
 }
 
-/// Moves a parked write or control request on to the leader.
+/// Marks a parked write or control request as forwarded, and returns its message.
 fn forward_one(to: NodeId, id: WaiterId, pending: &mut Pending) -> Option<Forward> {
     let waiter = pending.get(id)?;
     let control = |request| (request, ForwardedFor::Control(id), None);
@@ -164,7 +163,7 @@ fn write_done(
             | ForwardResponse::HandedOver { .. }
             | ForwardResponse::Changed(_),
         ) => {
-            let reason = "the leader's response does not fit the request".to_owned();
+            let reason = "unexpected response type from the leader".to_owned();
             RequestError::UnknownOutcome { reason }
         }
     };
@@ -183,14 +182,14 @@ fn control_done(
             pending.delay(waiter);
             return None;
         }
-        // Asked twice, a lease lives longer than its holder knows. That does no harm.
+        // A repeated keep-alive only extends the lease beyond what its holder expects, which is harmless.
         Err(ForwardFailure::Lost { .. }) if kind == Some(Kind::Lease) => {
             pending.delay(waiter);
             return None;
         }
         Err(ForwardFailure::Refused(error)) => Err(error),
         Err(ForwardFailure::Lost { reason }) => {
-            Err(unknown_outcome(kind, format!("the leader's answer was lost ({reason})")))
+            Err(unknown_outcome(kind, format!("the leader's response was lost ({reason})")))
         }
     };
     Some(Reply::Final { waiter, result })

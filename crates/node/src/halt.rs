@@ -1,4 +1,4 @@
-//! Why a node stops by itself.
+//! The fatal errors that halt a node.
 
 use lograft_raft::Halt;
 use lograft_storage::{LogFailure, LogReport};
@@ -9,21 +9,21 @@ use crate::stale_directory::DiskWatermark;
 /// Why a node must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HaltReason {
-    /// A promise of the protocol was broken.
+    /// A Raft safety property was violated.
     #[error("{halt} ({names})")]
     Protocol {
-        /// What the core found.
+        /// The violation that the core detected.
         halt: Halt,
         /// The names of the nodes in `halt`.
         names: String,
     },
     /// An entry holds a command that this version's state machine does not know. Skipping it would make the
     /// replicas diverge.
-    #[error("entry {id} cannot be applied: {why}: was it written by a newer version? Run that version here")]
+    #[error("entry {id} cannot be applied: {why}: if it was written by a newer version, upgrade this node")]
     UnknownCommand {
-        /// Which entry.
+        /// The entry with the unknown command.
         id: EntryId,
-        /// What is wrong with it.
+        /// Why the command could not be applied.
         why: String,
     },
     /// Entries that are to be applied, or that only this node could send, cannot be read back.
@@ -31,53 +31,53 @@ pub enum HaltReason {
     UnreadableLog {
         /// The first entry requested.
         first: LogIndex,
-        /// What the log said.
+        /// The read error.
         why: String,
     },
-    /// An installed database file cannot be read back, or does not match its header.
-    #[error(
-        "the database file up to entry {index} was installed, and cannot be loaded: {why}: check the disk"
-    )]
+    /// An installed snapshot cannot be read, or does not match its header.
+    #[error("cannot load the installed snapshot at index {index}: {why}: check the disk")]
     UnreadableSnapshot {
-        /// The last entry that it covers.
+        /// The last index that the snapshot covers.
         index: LogIndex,
-        /// What is wrong.
+        /// The load error.
         why: String,
     },
-    /// The data directory lacks what this node has promised.
+    /// The data directory is stale: it lacks a term or entries that this node has acknowledged.
     #[error(
-        "this data directory is older than its node: {witness} has heard it speak in term {}, and acknowledge entry {}; it \
-         was put back from a copy, or its disk has lost writes. It has forgotten votes and entries that others count on: \
-         if the newer directory still exists, start that one, and delete this copy; only if it is lost, `lograft member \
-         replace {name}` makes room for a new one",
+        "stale data directory: {witness} has seen this node reach term {} and acknowledge entry {}, but the \
+         directory is behind that. It was restored from an old copy, or the disk lost writes, so votes and entries \
+         that other members rely on are missing. If the newer directory still exists, start from it and delete this \
+         copy; only if it is lost, run `lograft member replace {name}`",
         watermark.term,
         watermark.acknowledged
     )]
     Outdated {
-        /// This node.
+        /// This node's name.
         name: String,
-        /// The name of the node that remembers.
+        /// The name of the peer whose record proves that the directory is stale.
         witness: String,
-        /// What it remembers.
+        /// The term and entry that the peer saw from this node.
         watermark: DiskWatermark,
     },
-    /// This node founded a cluster by itself, in the place of a member of another one.
-    #[error("this node founded a cluster by itself, and its address belongs to another one: {0}")]
-    Displaced(String),
-    /// The log could not be written or flushed. What it holds is uncertain until recovery has read it.
-    #[error("the log failed: {0}: nothing more is acknowledged; repair the disk and start the node again")]
-    LogFailed(String),
-    /// The data directory was removed while the node ran, or another one was put in its place. A start with what is there now
-    /// could serve an older state, or found a new cluster.
+    /// This node bootstrapped a single-node cluster at the address of another cluster's member.
     #[error(
-        "the data directory was removed or replaced while the node ran ({0}): put the original one back before you start the \
-         node again; if it is lost, see \"A data directory is gone\" in OPERATIONS.md"
+        "this node bootstrapped a single-node cluster, but its address belongs to a member of another cluster: {0}"
+    )]
+    Displaced(String),
+    /// The log could not be written or flushed. Its contents are uncertain until recovery has read it.
+    #[error("the log failed: {0}: no further writes are acknowledged; repair the disk and restart the node")]
+    LogFailed(String),
+    /// The data directory was removed or replaced while the node was running. Restarting from the current directory
+    /// could serve stale state or bootstrap a new cluster.
+    #[error(
+        "the data directory was removed or replaced while the node ran ({0}): restore the original directory before \
+         restarting the node; if it is lost, see \"A data directory is gone\" in OPERATIONS.md"
     )]
     DirectoryLost(String),
 }
 
 impl HaltReason {
-    /// Why the node must stop, if its log has failed.
+    /// Returns the halt reason if `report` shows a log failure.
     pub fn from_log_report(report: &LogReport) -> Option<Self> {
         Some(match report.failed.clone()? {
             LogFailure::Broken(why) => Self::LogFailed(why),

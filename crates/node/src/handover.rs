@@ -1,8 +1,8 @@
-//! Hands leadership over to another node: on request, because this node stops, or because its disk takes no writes
-//! (thesis §3.10). The core decides who may take over, and how.
+//! Hands leadership over to another node: on request, at shutdown, or when the disk rejects writes (thesis §3.10). The
+//! core chooses the successor and runs the protocol.
 //!
-//! During a handover, writes stay parked. They then go to the next leader, or into this node's log if nobody takes
-//! over. Reads continue.
+//! During a handover, writes stay parked. They then go to the next leader, or into this node's log if the handover
+//! fails. Reads continue.
 
 use lograft_raft::{HandoverRefusal, Input};
 use lograft_types::NodeId;
@@ -10,7 +10,7 @@ use lograft_types::NodeId;
 use crate::cluster_view::ClusterView;
 use crate::request::RequestError;
 
-/// What the core last heard about this node's fitness to lead. An unfit leader hands over.
+/// This node's eligibility to lead, as last reported to the core. An ineligible leader hands over.
 #[derive(Debug, Default)]
 pub(crate) struct Eligibility {
     is_loading: bool,
@@ -18,7 +18,7 @@ pub(crate) struct Eligibility {
 }
 
 impl Eligibility {
-    /// The inputs that tell the core what has changed: whether the map is being loaded, and whether the disk is full.
+    /// Returns the inputs that report a change in snapshot loading or disk-full state to the core.
     pub(crate) fn update(&mut self, loading: bool, full: bool) -> impl Iterator<Item = Input> + use<> {
         let before = std::mem::replace(self, Self { is_loading: loading, is_disk_full: full });
         let loading = (before.is_loading != loading).then_some(Input::Loading { loading });
@@ -27,23 +27,23 @@ impl Eligibility {
     }
 }
 
-/// A handover to `to` has ended, and `leader` leads.
+/// Checks that a finished handover to `to` succeeded, given the current `leader`.
 ///
 /// # Errors
-/// If that is another node.
+/// Fails if `leader` is not the intended successor.
 pub(crate) fn check_result(view: ClusterView<'_>, to: NodeId, leader: NodeId) -> Result<(), RequestError> {
     if leader == to {
         return Ok(());
     }
     let (successor, leader_name) = (view.name_of(to), view.name_of(leader));
     Err(RequestError::NotHandedOver(if leader == view.id() {
-        format!("{successor} did not take over: {leader_name} leads on")
+        format!("{successor} did not take over: {leader_name} remains the leader")
     } else {
         format!("{leader_name} was elected in the meantime, not {successor}")
     }))
 }
 
-/// Why the core refuses to hand over to the node that was `asked` for, or to any, and what helps.
+/// Explains why the core refused a handover to `asked` (`None`: any voter), and suggests a remedy.
 pub(crate) fn describe_refusal(
     view: ClusterView<'_>,
     asked: Option<NodeId>,
@@ -51,28 +51,28 @@ pub(crate) fn describe_refusal(
 ) -> String {
     let name = asked.map_or_else(String::new, |id| view.name_of(id).to_owned());
     match refusal {
-        HandoverRefusal::NotLeader => format!("{} does not lead", view.config.name),
-        HandoverRefusal::AlreadyLeader => format!("{name} leads already"),
+        HandoverRefusal::NotLeader => format!("{} is not the leader", view.config.name),
+        HandoverRefusal::AlreadyLeader => format!("{name} is already the leader"),
         HandoverRefusal::NotVoter => {
-            format!("{name} has no vote: choose one of the voters that the status lists")
+            format!("{name} is not a voter: choose one of the voters listed by `lograft status`")
         }
         HandoverRefusal::InProgress { to } => {
-            format!("leadership is being handed over to {} already: try again later", view.name_of(to))
+            format!("a leadership handover to {} is already in progress: try again later", view.name_of(to))
         }
         HandoverRefusal::Silent => {
-            format!("{name} has not answered for an election timeout: is it running?")
+            format!("{name} has not responded for an election timeout: check that it is running")
         }
         HandoverRefusal::Behind { match_index, last_index } => format!(
             "{name} is too far behind ({match_index} of {last_index} entries): try again when it has caught up"
         ),
         HandoverRefusal::CannotLead => {
             format!(
-                "{name} cannot lead: its disk is full or does not finish a flush, it loads a database file, or it is \
-                 about to stop"
+                "{name} cannot lead: its disk is full or stalled, it is loading a snapshot, or it is shutting down"
             )
         }
         HandoverRefusal::NoSuccessor => {
-            "no other voter is running, up to date and able to write: see the status of each".to_owned()
+            "no other voter is running, up to date and able to write: check the status of each member"
+                .to_owned()
         }
     }
 }

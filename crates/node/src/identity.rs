@@ -3,11 +3,11 @@
 //! Only a committed configuration can refuse a node. An uncommitted one may still be replaced, and a node whose own
 //! configuration lags must obey a leader that it does not know (thesis §4.1).
 //!
-//! - A member's data directory is pinned: a configuration names its incarnation. Any other directory under that name
-//!   does not know what the pinned one has promised.
-//! - A copy of a data directory has the same incarnation. As long as the original is heard, the copy is refused.
+//! - A member's data directory is pinned: a configuration records its incarnation. Any other directory under that name
+//!   lacks the votes and entries that the pinned one has acknowledged.
+//! - A copy of a data directory has the same incarnation. The copy is rejected while the original is active.
 //! - A node that is missing from a committed final configuration was removed, unless a later entry added it. Each
-//!   member knows which entry added it, and says so in its handshake.
+//!   member reports the index of the entry that added it in its handshake.
 
 use lograft_types::{LogIndex, Membership, NodeId, mark};
 
@@ -16,12 +16,12 @@ use crate::peer::{Envelope, PeerRequest, Refusal};
 use crate::peers::HandshakeInfo;
 use crate::stale_directory::DiskWatermark;
 
-/// Checks that a message is for this node, and from the directory of a member or of a node that may be one.
+/// Checks that a message is addressed to this node, and that its sender was not removed and uses its pinned directory.
 pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result<(), Refusal> {
     envelope.check(view.config.identity)?;
     let from = envelope.from;
-    // A leader that is being removed leads until that is committed, and even then still tells its successor to
-    // campaign.
+    // A leader that is being removed leads until the removal is committed, and then still sends TimeoutNow to its
+    // successor.
     let leads = view.raft.leader() == Some(from);
     if !leads && let Some(removal) = removal_of(view, from, None) {
         return Err(removal);
@@ -29,8 +29,8 @@ pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result
     check_pin(view.committed(), from, envelope.incarnation)
 }
 
-/// Checks that a message without a proof of its sender does not name a second leader of this term. Of two leaders that
-/// are proved, one has forgotten a vote, and the core then stops this node.
+/// Rejects an unauthenticated message from a second leader in the current term. With peer authentication, a second
+/// leader means that a voter has lost its vote record, and the core halts this node instead.
 pub(crate) fn check_leader(
     view: ClusterView<'_>,
     from: NodeId,
@@ -47,14 +47,14 @@ pub(crate) fn check_leader(
     Err(Refusal::SecondLeader { term, first, second: from })
 }
 
-/// Checks a node that introduces itself against the committed members. Returns what this node has heard of its disk.
+/// Validates a handshake against the committed membership. Returns this node's watermark for the sender's disk.
 pub(crate) fn check_handshake(
     view: ClusterView<'_>,
     from: NodeId,
     handshake_info: &HandshakeInfo,
     watermark: &DiskWatermark,
 ) -> Result<DiskWatermark, Refusal> {
-    // First: what a directory of another life knows of the node is of no use to it.
+    // Check this first: a directory from another incarnation of the cluster must not report the sender as removed.
     if watermark.incarnation != 0 && watermark.incarnation != view.config.incarnation {
         return Err(Refusal::StaleIncarnation { name: view.config.name.clone() });
     }
@@ -74,7 +74,8 @@ pub(crate) fn check_handshake(
     Ok(view.peers.watermark(from, committed))
 }
 
-/// What a node has to hear if it was removed. `added_index`: the entry that added it; `None`: as it has said in a handshake.
+/// Returns the refusal to send to `node` if it was removed. `added_index` is the entry that added the node, and
+/// defaults to the one in its handshake.
 pub(crate) fn removal_of(
     view: ClusterView<'_>,
     node: NodeId,
@@ -85,8 +86,8 @@ pub(crate) fn removal_of(
     Some(Refusal::Removed { node, index })
 }
 
-/// The index of the committed final configuration that lacks this node, if it was removed. `added_index`: the entry
-/// that added it, if the node has said so.
+/// Returns the index of the committed final configuration that excludes `node`, if it was removed. `added_index` is the
+/// entry that added the node, if known.
 pub(crate) fn removed_at(
     view: ClusterView<'_>,
     node: NodeId,

@@ -1,71 +1,72 @@
-//! How a member judges a new data directory that asks to join.
+//! Decides whether a node with a new data directory may join the cluster.
 //!
-//! Only a configuration known to be committed lets a node in. One that may be uncommitted can still refuse it: if it
-//! pins another directory, that directory exists, whatever becomes of the entry. A node that is refused may ask again
-//! later.
+//! Only a committed configuration admits a node. An uncommitted one can still reject it: if the entry pins another
+//! directory, that directory exists whether or not the entry commits. A rejected node may retry later.
 
 use lograft_types::{ClusterId, LogIndex, Membership};
 
-/// What a new data directory says about itself.
+/// The join request of a node with a new data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Joiner<'a> {
-    /// The name that its node was given.
+    /// The joining node's name.
     pub name: &'a str,
     /// The incarnation of the directory; never 0.
     pub incarnation: u64,
-    /// The cluster that it would found with the members it was started with; `None`: it only joins.
+    /// The cluster ID that the node would bootstrap from its initial members; `None` if it only joins.
     pub bootstrap_cluster: Option<ClusterId>,
 }
 
-/// The judgement of a member on a new node.
+/// A member's decision on a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinVerdict {
-    /// It is one of the first members of this cluster, which is new.
+    /// The node is an initial member of this cluster, which is still bootstrapping.
     MayBootstrap,
-    /// It is known already.
+    /// The node's data directory is already pinned in the configuration.
     Known,
-    /// The cluster waits for it.
+    /// The node was added as a member, and its data directory is not pinned yet.
     Awaited,
-    /// Why not, and what helps.
+    /// The node is rejected; the message gives the reason and a remedy.
     Refused(String),
 }
 
-/// Judges a new node by these members.
+/// Decides on a join request, given the cluster's `members`.
 pub fn check_join(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) -> JoinVerdict {
     let Joiner { name, incarnation, bootstrap_cluster } = joiner;
     // If two members have the same name, the earlier one is being removed.
     let named = members.members.iter().filter(|member| member.name == name);
     let Some(member) = named.max_by_key(|member| member.added_index) else {
         return JoinVerdict::Refused(format!(
-            "cluster {cluster} exists and does not wait for {name}: add it with `lograft member add {name} URL` first"
+            "cluster {cluster} already exists and {name} is not a member: add it with `lograft member add {name} \
+             URL` first"
         ));
     };
     match member.incarnation {
         known if known != 0 && known != incarnation => {
             let bootstrap_hint = if members.index == LogIndex::ZERO {
-                "; if the cluster has never served, empty the directories of all its members instead"
+                "; if the cluster has never served requests, empty the data directories of all its members instead"
             } else {
                 ""
             };
             let others = members.voters.iter().filter(|voter| **voter != member.id).count();
             let otherwise = if others > members.voters.len() / 2 || !members.voters.contains(&member.id) {
-                format!("or give {name} up for a new one with `lograft member replace {name}`")
+                format!("or replace the member with `lograft member replace {name}`")
             } else {
-                "because the other voters are no majority without it; if it is lost, `lograft backup --serializable` takes \
-                 what they have, for a new cluster"
+                "because the other voters have no quorum without it; if it is lost, run `lograft backup \
+                 --serializable` against them and restore the backup as a new cluster"
                     .to_owned()
             };
             JoinVerdict::Refused(format!(
-                "{name} is a member of cluster {cluster} with another data directory, whose promises an empty one does not \
-                 know: put that directory back, {otherwise}{bootstrap_hint} (docs/OPERATIONS.md, \"A data directory is gone\")"
+                "{name} is a member of cluster {cluster} with another data directory, and an empty directory lacks \
+                 its votes and log entries: put that directory back, {otherwise}{bootstrap_hint} \
+                 (docs/OPERATIONS.md, \"A data directory is gone\")"
             ))
         }
         _ if members.index == LogIndex::ZERO && bootstrap_cluster == Some(cluster) => {
             JoinVerdict::MayBootstrap
         }
         0 if members.index == LogIndex::ZERO => JoinVerdict::Refused(format!(
-            "cluster {cluster} was founded with other settings: give {name} the --initial-cluster and \
-             --initial-cluster-token of the others"
+            "cluster {cluster} was bootstrapped with different settings: start {name} with the same \
+             --initial-cluster and --initial-cluster-token as the other members"
         )),
         0 => JoinVerdict::Awaited,
         _ => JoinVerdict::Known,
@@ -101,7 +102,7 @@ mod tests {
         assert_eq!(verdict_for(0, 5, "n1", Some(CLUSTER)), JoinVerdict::MayBootstrap);
         assert!(
             matches!(verdict_for(0, 6, "n1", Some(CLUSTER)), JoinVerdict::Refused(_)),
-            "another directory founds it"
+            "another directory is bootstrapping this member"
         );
         assert!(matches!(verdict_for(0, 0, "n1", Some(ClusterId::new(8))), JoinVerdict::Refused(_)));
         assert!(matches!(verdict_for(0, 0, "n1", None), JoinVerdict::Refused(_)));

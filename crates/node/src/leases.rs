@@ -1,20 +1,21 @@
 //! Lease timers. Only the leader runs them, and it proposes the entry that revokes an expired lease.
 //!
-//! Time is measured on the *lease clock*: the milliseconds for which the cluster has had a leader. Checkpoints record its
-//! value in the log, and each leader resumes it from the last one. It may fall behind real time, but never runs ahead.
+//! Time is measured on the *lease clock*: the milliseconds for which the cluster has had a leader. Checkpoints record
+//! its value in the log, and each leader resumes it from the last one. It may fall behind real time, but never runs
+//! ahead.
 //!
 //! **A lease never expires early.**
 //!
-//! - A holder may rely on its lease for the TTL, counted from when it *sent* the last acknowledged keep-alive. The leader
-//!   counts from when it *handles* the keep-alive, and adds [`Limits::clock_drift_percent`].
-//! - A keep-alive counts only once a majority has confirmed the leader after it arrived, like a linearizable read. So every
-//!   later leader starts later, and gives a full TTL to each lease that has no deadline in the log.
+//! - A holder may rely on its lease for the TTL, counted from when it *sent* the last acknowledged keep-alive. The
+//!   leader counts from when it *handles* the keep-alive, and adds [`Limits::clock_drift_percent`].
+//! - A keep-alive counts only once a majority has confirmed the leader after it arrived, like a linearizable read. So
+//!   every later leader starts later, and gives a full TTL to each lease that has no deadline in the log.
 //! - If a lease has a deadline in the log, a keep-alive is acknowledged only after an entry has cleared it.
 //!
-//! **An abandoned lease expires, however often leaders change.** The leader checkpoints the deadline of every lease that
-//! it has not itself granted or renewed within half the TTL, or [`MAX_UNLOGGED_MS`] if that is less. That includes all
-//! leases that it inherits. While the log has any deadline, the leader also checkpoints the clock, which takes one small
-//! entry for any number of leases.
+//! **An abandoned lease expires, however often leaders change.** The leader checkpoints the deadline of every lease
+//! that it has not itself granted or renewed within half the TTL, or [`MAX_UNLOGGED_MS`] if that is less. That includes
+//! all leases that it inherits. While the log has any deadline, the leader also checkpoints the clock, which takes one
+//! small entry for any number of leases.
 //!
 //! A holder can still be late: a process that was paused does not notice. `if_lease` fences its writes.
 
@@ -32,15 +33,16 @@ use crate::request::LeaseTime;
 
 /// The most leases that one tick revokes, and the most deadlines in one checkpoint. The next tick continues.
 ///
-/// 1,000: the entries of a tick take no longer than those of a busy one.
+/// 1,000: no more work than a busy tick already does for clients.
 const MAX_PER_TICK: usize = 1_000;
 
-/// The clock is checkpointed once more than one part in this many of the term is missing from the log.
+/// The clock is checkpointed once the log lags it by more than the leader's time in office divided by this.
 ///
-/// 4: a term of any length counts by at least three quarters, and a term of an hour takes about 50 entries.
+/// 4: at least three quarters of any term count towards expiry, and a one-hour term takes about 50 entries.
 const UNLOGGED_TERM_PARTS: u64 = 4;
 
-/// The most progress of a lease or of the clock that the log may lack, and so the most that a crash adds to a lease.
+/// The longest time that may pass on a lease or the clock without a checkpoint, and so the most that a crash adds to a
+/// lease.
 ///
 /// Five minutes, as in etcd. Without it, a crash could extend a lease of a day by twelve hours.
 const MAX_UNLOGGED_MS: u64 = 300_000;
@@ -48,13 +50,13 @@ const MAX_UNLOGGED_MS: u64 = 300_000;
 /// The lease clock and the timers of all leases, on the leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseClock {
-    /// Milliseconds since the node started, as the node counts them: never faster than real time.
+    /// Milliseconds since the node started, counted in ticks. Never runs faster than real time.
     node_ms: u64,
     /// `None` unless this node leads and has applied an entry of its own term.
     tenure: Option<Tenure>,
 }
 
-/// The leases in one term of this node. Times are on the lease clock, unless their name says otherwise.
+/// The lease timers of one leader term. Times are on the lease clock unless the field name contains `node`.
 ///
 /// # Invariants
 /// - `deadlines` has an element for each timer, and `unlogged` has one for each timer that is [`Timer::unlogged`].
@@ -64,7 +66,7 @@ struct Tenure {
     term: Term,
     /// The value from which this node resumed the clock.
     resumed_ms: u64,
-    /// The node's own time at which it did.
+    /// The node's own time when it resumed the lease clock.
     resumed_node_ms: u64,
     now_ms: u64,
     /// The clock in the last checkpoint, which may be uncommitted.
@@ -97,7 +99,7 @@ struct Unlogged {
 impl Tenure {
     /// Resumes the clock and the timers from the store.
     fn resume(term: Term, store: &Store, node_ms: u64, config: &NodeConfig) -> Self {
-        // A checkpoint at 0 would be a renewal.
+        // Start at 1, because a checkpoint at clock 0 means a renewal.
         let now_ms = store.lease_clock_ms().max(1);
         let timers = store.leases_after(LeaseId::NONE).map(|(id, lease)| {
             mark!(LeaseTakenOver);
@@ -122,14 +124,15 @@ impl Tenure {
 
     /// Gives a lease a full TTL. From entry `since` on, the log has no deadline for it.
     fn restart(&mut self, id: LeaseId, granted: LogIndex, ttl_ms: u64, since: LogIndex, config: &NodeConfig) {
-        // Clients send a keep-alive after a third of the TTL, so a live holder causes at most one checkpoint in five minutes.
+        // Clients send a keep-alive after a third of the TTL, so a live holder causes at most one checkpoint in five
+        // minutes.
         let due_ms = self.now_ms.saturating_add((ttl_ms / 2).min(MAX_UNLOGGED_MS));
         let unlogged = Some(Unlogged { since, due_ms });
         let deadline_ms = deadline_ms(self.now_ms, ttl_ms, config);
         self.insert(id, Timer { granted, ttl_ms, deadline_ms, unlogged });
     }
 
-    /// For how long the holder may still rely on a lease. A deadline computed from this is never before the timer's.
+    /// How long the holder may still rely on a lease. A deadline computed from the result is never before the timer's.
     fn left_ms(&self, timer: Timer, limits: &Limits) -> u64 {
         relied_on_ms(timer.deadline_ms.saturating_sub(self.now_ms), limits).min(timer.ttl_ms)
     }
@@ -149,7 +152,7 @@ impl Tenure {
         }
     }
 
-    /// A checkpoint with the deadlines that are due by `due_ms`. If there are none, a checkpoint of the clock alone, provided
+    /// Builds a checkpoint of the deadlines due by `due_ms`. If none are due, builds a clock-only checkpoint, provided
     /// that the log has a deadline and its clock is more than `max_lag_ms` behind.
     fn checkpoint(&self, due_ms: u64, max_lag_ms: u64, limits: &Limits) -> Option<Checkpoint> {
         let remaining = |lease| {
@@ -162,14 +165,14 @@ impl Tenure {
     }
 }
 
-/// What to do about a request for a lease.
+/// The next step for a keep-alive or TTL query.
 #[derive(Debug)]
 pub(crate) enum LeaseAnswer {
-    /// Respond with its time; `None`: it has ended, or was never granted.
+    /// Respond with the lease's remaining time; `None` if the lease has expired, was revoked or never existed.
     Time(Option<LeaseTime>),
-    /// The log has a deadline for the lease. Propose this checkpoint, which clears it, and ask again once it is applied.
+    /// The log has a deadline for the lease. Propose this checkpoint to clear it, and retry once it is applied.
     Renew(Checkpoint),
-    /// That is proposed already: ask again once this entry is applied.
+    /// A checkpoint that clears the deadline is already proposed: retry once this index is applied.
     After(LogIndex),
 }
 
@@ -184,8 +187,8 @@ impl LeaseClock {
         }
     }
 
-    /// Starts or stops the timers, and returns whether they run: this node leads, and has applied everything that earlier
-    /// leaders committed. The methods that return leases or commands require that.
+    /// Starts or stops the timers, and returns whether they run: this node leads, and has applied everything that
+    /// earlier leaders committed. The methods that return leases or commands require that.
     pub(crate) fn follow_role(&mut self, raft: &Raft, applier: &Applier, config: &NodeConfig) -> bool {
         let (term, store) = (raft.term(), applier.store());
         let applied_own = raft.is_leader() && raft.term_at(store.applied()) == Ok(term);
@@ -199,12 +202,12 @@ impl LeaseClock {
         true
     }
 
-    /// A command was applied to this store.
+    /// Starts or removes a timer after a lease grant or revocation was applied to `store`.
     pub(crate) fn applied(&mut self, effect: &Effect, store: &Store, config: &NodeConfig) {
         let Some(tenure) = &mut self.tenure else { return };
         match *effect {
             Effect::Granted { lease: id } => {
-                let lease = store.lease(id).expect("it was just granted");
+                let lease = store.lease(id).expect("the lease was just granted");
                 tenure.restart(id, lease.granted, lease.ttl_ms, lease.granted, config);
             }
             Effect::Revoked { lease, .. } => tenure.remove(lease),
@@ -212,8 +215,8 @@ impl LeaseClock {
         }
     }
 
-    /// The leases whose time is over, as many as a tick ends. A lease lives on while a keep-alive waits for its
-    /// confirmation: if this node was busy, the keep-alive may have come in time.
+    /// Returns up to [`MAX_PER_TICK`] expired leases. Skips leases with a keep-alive awaiting leadership confirmation:
+    /// if this node was busy, the keep-alive may have arrived in time.
     pub(crate) fn expired(&self, pending: &Pending) -> Vec<LeaseId> {
         let tenure = self.tenure();
         let mut over = due_by(&tenure.deadlines, tenure.now_ms).peekable();
@@ -224,12 +227,12 @@ impl LeaseClock {
         over.filter(|id| !kept_alive.contains(id)).take(MAX_PER_TICK).collect()
     }
 
-    /// The command that ends a lease.
+    /// Returns the command that revokes an expired lease.
     pub(crate) fn revocation(&self, lease: LeaseId) -> Command {
         Command::Revoke { lease, granted: Some(self.tenure().timers[&lease].granted) }
     }
 
-    /// The [revocation](Self::revocation) of this lease is in the log.
+    /// Removes a lease's timer once its [revocation](Self::revocation) is in the log.
     pub(crate) fn revoked(&mut self, id: LeaseId) {
         mark!(LeaseExpired);
         self.tenure_mut().remove(id);
@@ -242,12 +245,12 @@ impl LeaseClock {
         tenure.checkpoint(tenure.now_ms, max_lag_ms, limits)
     }
 
-    /// The next checkpoint of anything that the log lacks, due or not.
+    /// Returns the next checkpoint of all unlogged deadlines and clock progress, whether or not it is due.
     pub(crate) fn final_checkpoint(&self, limits: &Limits) -> Option<Checkpoint> {
         self.tenure().checkpoint(u64::MAX, 0, limits)
     }
 
-    /// This checkpoint is in the log, at this index.
+    /// Records that `checkpoint` was appended to the log at `index`.
     pub(crate) fn checkpointed(&mut self, checkpoint: &Checkpoint, index: LogIndex, config: &NodeConfig) {
         let tenure = self.tenure_mut();
         tenure.logged_ms = tenure.logged_ms.max(checkpoint.clock_ms);
@@ -263,8 +266,8 @@ impl LeaseClock {
         }
     }
 
-    /// Handles a request for a lease. This node was the leader after the request had arrived, and has `applied` everything
-    /// that was committed by then.
+    /// Handles a keep-alive or TTL query. Leadership must have been confirmed after the request arrived, and `applied`
+    /// must cover everything committed by then.
     pub(crate) fn answer(
         &mut self,
         id: LeaseId,
@@ -304,7 +307,7 @@ fn due_by(schedule: &BTreeSet<(u64, LeaseId)>, until_ms: u64) -> impl Iterator<I
     schedule.iter().take_while(move |(at_ms, _)| *at_ms <= until_ms).map(|(_, id)| *id)
 }
 
-/// The deadline of a lease that has `left_ms` at `now_ms`. It allows for clock drift, and for a next tick that comes at once.
+/// The deadline of a lease with `left_ms` remaining at `now_ms`, padded for clock drift and for an early next tick.
 fn deadline_ms(now_ms: u64, left_ms: u64, config: &NodeConfig) -> u64 {
     let percent = u128::from(100 + config.limits.clock_drift_percent);
     let kept_ms = u64::try_from((u128::from(left_ms) * percent).div_ceil(100)).unwrap_or(u64::MAX);
@@ -314,5 +317,5 @@ fn deadline_ms(now_ms: u64, left_ms: u64, config: &NodeConfig) -> u64 {
 /// For how long a holder may rely on a lease that the leader keeps for `kept_ms`.
 fn relied_on_ms(kept_ms: u64, limits: &Limits) -> u64 {
     let percent = u128::from(100 + limits.clock_drift_percent);
-    u64::try_from((u128::from(kept_ms) * 100).div_ceil(percent)).expect("it is less")
+    u64::try_from((u128::from(kept_ms) * 100).div_ceil(percent)).expect("the result is at most kept_ms")
 }

@@ -2,36 +2,36 @@
 //!
 //! [`Node::turn`] takes the events since the last turn and returns their effects: batches for the log, messages for the
 //! peers, responses for clients. It has no clock, no thread and no runtime. Requests carry a token ([`ClientToken`],
-//! [`ForwardToken`]). The node's owner (the actor, or a simulator) remembers whom each token belongs to.
+//! [`ForwardToken`]). The node's owner (the actor, or a simulator) maps each token to its requester.
 //!
 //! A Set's path: parked by `on_event` → proposed with all others of its turn by `dispatch` → an entry, handed
 //! to the log and to the peers → committed by the core → applied by `apply_committed` → acknowledged by
 //! `answer_waiters`.
 //!
-//! # Map
-//! `node` has the [`Node`] and, in its children, the wiring between its parts. A part has private state, gets what it needs
-//! as arguments, and returns what is to be done. No part imports `node`.
+//! # Modules
+//! `node` contains the [`Node`], and its child modules wire the components together. Each component has private state,
+//! receives its inputs as arguments, and returns the actions to take. No component imports `node`.
 //!
-//! | Part | What it keeps |
+//! | Component | State |
 //! |---|---|
-//! | `cache`, `credit` | the recent entries, and how much more the log takes |
-//! | `applier` | the map, the commit index, and what is on its way into the map |
-//! | `snapshots` | the database files, when the next one is due, and their transfers |
-//! | `pending`, `forwarding` | the requests that wait, and whether the leader takes them |
+//! | `cache`, `credit` | the recent entries, and the remaining log space |
+//! | `applier` | the store, the commit index, and the apply work in progress |
+//! | `snapshots` | the snapshots, when the next one is due, and their transfers |
+//! | `pending`, `forwarding` | the pending requests, and whether the leader accepts them |
 //! | `memberships`, `reconfiguration` | the configurations in the log, and the plans for the next one |
-//! | `peers` | what other nodes have said, and which ones to link with |
-//! | `handover` | whether this node is fit to lead |
+//! | `peers` | the peers' handshakes, and which peers to link with |
+//! | `handover` | whether this node is eligible to lead |
 //! | `leases`, `tombstone_expiry` | the clocks that the state machine lacks |
 //! | `operator_log` | what was logged last |
 //!
-//! Parts read the cluster through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`, `feature_level`,
-//! `failure` and `status` are rules without state. `event`, `request`, `peer` and `halt` define what goes in and out.
+//! Components read the cluster through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`,
+//! `feature_level`, `failure` and `status` hold rules. `event`, `request`, `peer` and `halt` define inputs and outputs.
 //!
 //! # Invariants
 //! - The writes of one turn form one batch; its linearizable reads share one confirmation.
 //! - A request is answered exactly once.
 //! - Entries enter the log only while its credit covers them; see `credit.rs`.
-//! - No promise outruns the disk: the core withholds each until it is durable ([`lograft_raft`]).
+//! - The core withholds each vote and acknowledgement until it is durable ([`lograft_raft`]).
 
 #![forbid(unsafe_code)]
 

@@ -1,15 +1,15 @@
 //! Every limit of a node, with its unit and default. Operators set some; the others are constants with a reason, and
 //! fields so that tests and the simulator can make them small.
 //!
-//! A node applies its limits to requests that enter the cluster through it. What a peer sends was admitted by another
-//! node, whose limits may differ. It is checked against the constants at the end, which are the same on every node.
+//! A node applies its limits to requests from its own clients. Requests from peers were admitted under another node's
+//! limits, so they are checked only against this module's constants, which are the same on every node.
 
 use lograft_kv::Command;
 
 /// Limits of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    // What operators set: each is a flag of `lograft serve`.
+    // Operator settings: each is a flag of `lograft serve`.
     /// The longest key, in bytes.
     pub max_key_bytes: usize,
     /// The longest value, in bytes.
@@ -20,38 +20,39 @@ pub struct Limits {
     pub max_pending_requests: usize,
     /// How many bytes of keys and values may wait for a response at a time.
     pub max_pending_bytes: usize,
-    /// The longest that a request may wait, whatever its own deadline. Milliseconds.
+    /// The longest request timeout in milliseconds, regardless of the client's deadline.
     pub request_timeout_ms: u64,
     /// The longest time to live of a lease. Milliseconds.
     pub max_lease_ttl_ms: u64,
     /// The size at which segments of the log stop doubling. A power of two. On a small disk they stop sooner.
     pub max_segment_bytes: u64,
 
-    /// The fewest entries between two database files, unless the log has grown a lot. At least 1.
+    /// The minimum number of entries between two snapshots, unless the log has grown a lot in bytes. At least 1.
     pub snapshot_count: u64,
 
     // Constants that no operator needs to change.
     /// An entry that changes or compares more keys than this is applied on another thread.
     ///
-    /// 5,000: to delete as many takes some ten milliseconds, and heartbeats wait meanwhile.
+    /// 5,000: deleting that many keys takes about ten milliseconds, during which heartbeats would be delayed.
     pub long_entry_keys: usize,
-    /// How many leases a user may have who is alone. All users together may have a third more.
+    /// The most leases that a single user may hold. All users together may hold a third more.
     ///
-    /// 200,000: a new leader begins to measure all of them in one turn.
+    /// 200,000: a new leader starts the timers of all leases in one turn.
     pub max_leases: usize,
-    /// How much memory the latest changes may take, for watches that are a little behind. A part of it is shared with the map.
+    /// The memory for recent changes, kept for watches that lag slightly. Part of it is shared with the store.
     ///
     /// 24 MiB: 20,000 changes of values of 256 bytes, or 50,000 small ones.
     pub watch_window_bytes: usize,
-    /// A response of a watch ends with the revision that brings it to this many bytes.
+    /// A watch response ends after the revision that brings it to this many bytes.
     ///
-    /// 64 KiB: what the HTTP library takes at a time.
+    /// 64 KiB: the chunk size of the HTTP library.
     pub watch_response_bytes: usize,
-    /// The least that the log grows between two database files, or a share of the state if that is larger.
+    /// The minimum log growth between two snapshots. A fraction of the state size applies instead if that is larger.
     ///
-    /// 16 MiB: a small state is not written anew after every few writes.
+    /// 16 MiB: a small state is not rewritten after every few writes.
     pub min_snapshot_bytes: u64,
-    /// Whatever `snapshot_count` says, the log grows by at most this, or by a share of the state if that is larger.
+    /// The log growth that triggers a snapshot regardless of `snapshot_count`. A fraction of the state size applies
+    /// instead if that is larger.
     ///
     /// 64 MiB: large values fill the log with few entries.
     pub max_log_growth_bytes: u64,
@@ -63,14 +64,14 @@ pub struct Limits {
     ///
     /// 1000: a page takes the node well under a millisecond, and clients page through more.
     pub max_list_keys: u32,
-    /// The most bytes of keys and values in one response to List; a larger one ends early and says that there is more.
+    /// The most bytes of keys and values in one List response. A longer result is truncated and flagged as having more.
     /// At least one key is always returned.
     ///
     /// 3 MiB: gRPC clients accept 4 MiB by default.
     pub max_list_bytes: usize,
-    /// The most bytes of entries in one message to a peer. A single larger entry still goes, alone.
+    /// The most bytes of entries in one message to a peer. A single larger entry is sent alone.
     ///
-    /// 1 MiB: large enough that a message's overhead does not count, small enough that heartbeats do not wait.
+    /// 1 MiB: large enough to amortize the per-message overhead, small enough not to delay heartbeats.
     pub max_append_bytes: usize,
     /// The most entries in one message to a peer.
     ///
@@ -92,23 +93,21 @@ pub struct Limits {
     ///
     /// 1 MiB: a few milliseconds, so that heartbeats do not wait for a node that catches up.
     pub max_turn_bytes: usize,
-    /// How many bytes of entries stay in memory that a peer or the state machine still lacks.
+    /// The size limit of the cache of entries that a peer or the state machine still needs.
     ///
     /// 16 MiB: twice what may be in flight to a peer, so a peer that keeps up never makes the leader read its disk.
     pub entry_cache_bytes: usize,
-    /// A learner gets its vote after it has been caught up for this long. Milliseconds.
+    /// How long a learner must stay caught up before it is promoted to voter. Milliseconds.
     ///
     /// 2000: much longer than a network hiccup, and too short for an operator to notice.
     pub promote_after_ms: u64,
-    /// Deletions are forgotten once they are this old. A watch that was away for longer may have to start over.
-    /// Milliseconds.
+    /// The age in milliseconds at which tombstones expire. A watch that was disconnected for longer may have to resync.
     ///
-    /// A week: somebody who was on holiday finds their program up to date.
+    /// One week: a client that was offline over a holiday can still resume its watch.
     pub tombstone_retention_ms: u64,
-    /// By how much the clock of one machine may be faster than that of another. Leaders keep leases for longer than their
-    /// holders rely on them, by this share.
+    /// The tolerated difference in clock rate between machines. The leader extends each lease by this percentage.
     ///
-    /// 1: clocks differ by less than a tenth of that, even if one is being set right while it runs.
+    /// 1: real clocks differ by less than a tenth of that, even while one is being slewed.
     pub clock_drift_percent: u64,
 }
 
@@ -151,12 +150,11 @@ impl Default for Limits {
 pub const LARGEST_KEY_BYTES: usize = MIB;
 /// The most that `max_value_bytes` can be set to.
 pub use lograft_types::LARGEST_VALUE_BYTES;
-/// The largest command that any node lets into the log: 1 KiB is more than its lease, its conditions and its request's id
-/// take.
+/// The largest command that any node admits to the log. The extra 1 KiB covers the lease, conditions and request ID.
 pub const LARGEST_COMMAND_BYTES: usize =
     Command::max_encoded_bytes(LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES) + KIB;
-/// The largest message between peers, in bytes on the wire: room for any one entry, and for any batch within
-/// `max_append_bytes` and `max_append_entries`. A receiver would refuse a larger one each time it is sent.
+/// The largest message between peers, in bytes on the wire. It fits any single entry, and any batch within
+/// `max_append_bytes` and `max_append_entries`. A receiver would reject a larger message on every retry.
 pub const MAX_PEER_MESSAGE_BYTES: usize = LARGEST_COMMAND_BYTES + MIB;
 
 /// 2^10 bytes.

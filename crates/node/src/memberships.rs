@@ -1,8 +1,7 @@
-//! The memberships that this node's log holds, each in force from its entry on.
+//! The memberships in this node's log, each in effect from its entry onward.
 //!
-//! The core (`lograft_raft`) holds the same configurations, but only the members' ids. This module adds what else is
-//! known of the members. Both learn of a configuration when its entry is appended, and forget it when its entry is
-//! removed.
+//! The core (`lograft_raft`) holds the same configurations, but only with member IDs. This module adds the members'
+//! metadata. Both adopt a configuration when its entry is appended, and drop it when its entry is truncated.
 
 use std::collections::VecDeque;
 
@@ -12,16 +11,16 @@ use lograft_types::{Entry, EntryKind, LogIndex, Member, Membership, NodeId};
 /// The memberships by index.
 ///
 /// # Invariants
-/// There is at least one, the indexes rise, and the first one is in force at the last index that was applied.
+/// There is at least one membership, indexes increase, and the first is in effect at the applied index.
 #[derive(Debug)]
 pub(crate) struct Memberships {
     known: VecDeque<Membership>,
-    /// The members of the latest one.
+    /// The members of the latest membership.
     members: Vec<Member>,
 }
 
 impl Memberships {
-    /// Starts with the membership of the database file, and adds those of the entries after it.
+    /// Starts with the snapshot's membership, and adds those in the entries after the snapshot.
     pub(crate) fn new<'e>(first: Membership, entries: impl IntoIterator<Item = &'e Entry>) -> Self {
         let mut memberships = Self { known: VecDeque::from([first]), members: Vec::new() };
         memberships.append(entries);
@@ -29,12 +28,12 @@ impl Memberships {
         memberships
     }
 
-    /// The latest one, committed or not: it is in force.
+    /// The latest membership, which is in effect whether or not it is committed.
     pub(crate) fn latest(&self) -> &Membership {
-        self.known.back().expect("there is at least one")
+        self.known.back().expect("there is at least one membership")
     }
 
-    /// The members of the latest one.
+    /// The members of the latest membership, sorted by name.
     pub(crate) fn members(&self) -> &[Member] {
         &self.members
     }
@@ -43,24 +42,24 @@ impl Memberships {
         self.members.iter().any(|member| member.id == id)
     }
 
-    /// The membership in force at an index, which must not be lower than the last one applied.
+    /// The membership in effect at `index`, which must not be below the applied index.
     pub(crate) fn at(&self, index: LogIndex) -> &Membership {
         let in_force = self.known.iter().rev().find(|membership| membership.index <= index);
-        in_force.expect("the first one is in force at what was applied")
+        in_force.expect("the oldest membership is in effect at the applied index")
     }
 
-    /// Whether one of them begins at one of these indexes.
+    /// Whether any membership takes effect within `first..=last`.
     pub(crate) fn begins_within(&self, first: LogIndex, last: LogIndex) -> bool {
         self.known.iter().any(|membership| (first..=last).contains(&membership.index))
     }
 
-    /// All of them, as the core knows them.
+    /// All memberships, converted to the core's configurations.
     pub(crate) fn configurations(&self) -> impl Iterator<Item = (LogIndex, Configuration)> {
         self.known.iter().map(|membership| (membership.index, configuration(membership)))
     }
 
-    /// These entries were appended, and replace all from the first of them on. Returns whether the latest membership
-    /// has changed.
+    /// Records appended entries, which replace the log from their first index on. Returns whether the latest membership
+    /// changed.
     pub(crate) fn append<'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry>) -> bool {
         let mut entries = entries.into_iter().peekable();
         let Some(first) = entries.peek().map(|entry| entry.id.index) else { return false };
@@ -73,22 +72,22 @@ impl Memberships {
             self.known.push_back(decode(entry));
             is_new = true;
         }
-        // Not with every write: this copies names and URLs.
+        // Rebuild the member list only on a change, because that copies names and URLs.
         if is_new {
             self.list_members();
         }
         is_new
     }
 
-    /// An installed file covers the log up to `covered`: this membership is in force there. `is_alone`: the log has no
-    /// later entries.
+    /// Adopts the `membership` of an installed snapshot that covers the log through `covered`. `is_alone` means that
+    /// the log has no later entries.
     pub(crate) fn install(&mut self, covered: LogIndex, membership: Membership, is_alone: bool) {
         self.known.retain(|known| known.index > covered && !is_alone);
         self.known.push_front(membership);
         self.list_members();
     }
 
-    /// This index was applied: forgets the memberships that were replaced by then.
+    /// Drops the memberships that are superseded at the applied `index`.
     pub(crate) fn applied(&mut self, index: LogIndex) {
         while self.known.get(1).is_some_and(|next| next.index <= index) {
             self.known.pop_front();
@@ -102,17 +101,17 @@ impl Memberships {
             peer_urls: member.peer_urls.clone(),
         };
         self.members = self.latest().members.iter().map(member).collect();
-        // By name, as people would list them.
+        // Sort by name, for display.
         self.members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
     }
 }
 
-/// The membership that an entry of the log holds.
+/// Decodes the membership in a configuration entry.
 pub(crate) fn decode(entry: &Entry) -> Membership {
-    Membership::decode(&entry.payload).expect("configurations are checked where they enter")
+    Membership::decode(&entry.payload).expect("configurations are validated on receipt")
 }
 
-/// A membership as the core knows it.
+/// Converts a membership to the core's configuration.
 pub(crate) fn configuration(membership: &Membership) -> Configuration {
     let configuration = Configuration::new(membership.voters.iter().copied());
     let configuration = configuration.with_learners(membership.learners.iter().copied());

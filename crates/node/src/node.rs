@@ -1,10 +1,10 @@
-//! The [`Node`]: it owns the parts, and routes each event to them.
+//! The [`Node`], which owns the components and routes each event to them.
 //!
-//! The child modules are the wiring. They pass what one part returns on to the next one, to the core, or into the
-//! [`Effects`], and keep no state of their own.
+//! The child modules are stateless wiring. They pass each component's results on to another component, to the core, or
+//! into the [`Effects`].
 
-/// A [`ClusterView`](crate::cluster_view::ClusterView) of a node. A method would borrow the whole node, and then no part
-/// could change while it reads the view.
+/// Builds a [`ClusterView`](crate::cluster_view::ClusterView) of a node. A method would borrow the whole node, so no
+/// component could be mutated while it reads the view.
 macro_rules! view {
     ($node:expr) => {
         $crate::cluster_view::ClusterView {
@@ -81,12 +81,11 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a node from the state of its database file and the recovered log, which continues that state. The first
-    /// turns apply the entries known to be committed. The node applies the rest once the cluster tells it that they are
-    /// committed.
+    /// Creates a node from its snapshot state and the recovered log that follows it. The first turns apply the entries
+    /// known to be committed. The rest are applied once the node learns that they are committed.
     ///
     /// # Panics
-    /// If the log was not recovered with [`StartState::last`].
+    /// Panics if the log was not recovered from [`StartState::last`].
     pub fn new(config: NodeConfig, state: StartState, recovered: RecoveredLog, report: &LogReport) -> Self {
         let StartState { store, membership, files } = state;
         let memberships = Memberships::new(membership, &recovered.replay);
@@ -118,7 +117,7 @@ impl Node {
         }
     }
 
-    /// Handles everything that has happened since the last turn, and returns everything that the outside must do.
+    /// Handles the events since the last turn, and returns the effects that the caller must carry out.
     ///
     /// After a turn with [`Effects::halt`] the node must not be used again.
     pub fn turn(&mut self, events: impl IntoIterator<Item = Event>) -> Effects {
@@ -127,9 +126,9 @@ impl Node {
         effects
     }
 
-    /// The first part of [`Self::turn`]: everything up to applying. The caller may take [`Effects::writes`] out of the result,
-    /// so that the log flushes them while [`Self::end_turn`] applies earlier entries. If that halts, they are in the log as
-    /// after a crash: nothing has acknowledged them.
+    /// The first half of [`Self::turn`], which stops before applying entries. The caller may take [`Effects::writes`]
+    /// out of the result, so that the log flushes them while [`Self::end_turn`] applies earlier entries. If the node
+    /// then halts, those writes remain in the log unacknowledged, as after a crash.
     pub fn begin_turn(&mut self, events: impl IntoIterator<Item = Event>) -> Effects {
         let mut effects = Effects::default();
         let mut has_ticked = false;
@@ -149,7 +148,7 @@ impl Node {
         effects
     }
 
-    /// The rest of the turn that [`Self::begin_turn`] has returned these effects for.
+    /// The second half of [`Self::turn`]. `effects` must be the result of [`Self::begin_turn`].
     pub fn end_turn(&mut self, effects: &mut Effects) {
         if effects.halt.is_some() {
             return;
@@ -170,15 +169,13 @@ impl Node {
 
     fn on_event(&mut self, event: Event, effects: &mut Effects) {
         match event {
-            // Time has passed.
             Event::Ticks(count) => self.on_ticks(count, effects),
             // The log has flushed, or its credit has changed.
             Event::Log(report) => self.on_log(&report, effects),
-            // A peer's request is checked first; only the core looks at its term.
+            // A peer's request is validated before the core sees its term.
             Event::PeerRequest { envelope, reply_to, request } => {
                 self.on_peer_request(envelope, reply_to, request, effects);
             }
-            // A response from a peer.
             Event::PeerResponse { envelope, response } => self.on_peer_response(envelope, response, effects),
             // A peer is probably dead.
             Event::StreamLost { from } => {
@@ -188,12 +185,12 @@ impl Node {
             }
             // A peer is alive.
             Event::PeerActivity { from } => self.on_peer_activity(from, effects),
-            // The messages on their way to a peer are lost.
+            // The messages in flight to a peer are lost.
             Event::LinkLost { to } => {
                 self.peers.disconnected(to);
                 self.step(Input::LinkLost { to }, StepPayloads::Nothing, effects);
             }
-            // This node has reached a peer, or is looking for it.
+            // A link to a peer is established, or is being dialed.
             Event::Linked { to, process } => {
                 self.peers.linked(to, process);
                 self.detector.set_reachable(to, true);
@@ -203,13 +200,11 @@ impl Node {
             Event::CopyRefused { from, handshake_info } => {
                 self.peers.remember_copy(from, handshake_info, self.pending.now_ms());
             }
-            // An edge refused a message; it is counted here with all others.
+            // The transport rejected a message; count it together with those that the node rejects.
             Event::Refused => self.peers.count_refused(),
-            // A node introduces itself.
             Event::Handshake { from, handshake_info, watermark } => {
                 self.on_handshake(from, handshake_info, &watermark, effects);
             }
-            // A request from a client.
             Event::Client { token, request, timeout_ms } => {
                 self.on_client(token, request, timeout_ms, effects)
             }
@@ -217,32 +212,26 @@ impl Node {
             Event::Forwarded { token, request, timeout_ms } => {
                 self.on_forwarded(token, request, timeout_ms, effects);
             }
-            // The leader has responded, or will not.
             Event::ForwardDone { id, result } => self.on_forward_done(id, result, effects),
-            // Entries have come back from the log.
             Event::Loaded { entries } => self.on_loaded(entries, effects),
             // An entry was applied on another thread.
             Event::Applied(applied) => self.on_applied(applied, effects),
-            // A database file was written.
             Event::SnapshotWritten(result) => self.on_snapshot_written(result, effects),
-            // The map of an installed database file was loaded, or could not be.
             Event::SnapshotLoaded { id, store } => self.on_snapshot_loaded(id, store, effects),
-            // A peer did not get a database file.
             Event::TransferFailed { to, term } => self.on_transfer_failed(to, term, effects),
-            // A database file of this node is of no use.
             Event::SnapshotCorrupt { id, reason } => {
                 self.snapshots.snapshot_corrupt(id, &reason, &self.config)
             }
-            // The log lacks an entry that a peer needs.
+            // An entry that a peer needs cannot be read from the log.
             Event::EntryCorrupt { index, reason } => self.on_entry_corrupt(index, reason, effects),
             // This node is no longer a member.
             Event::Removed { index } => {
                 mark!(RemovalReported);
                 effects.removed = Some(index);
             }
-            // This node has taken the place of another cluster's member.
+            // This node is using the address of another cluster's member.
             Event::Displaced { why } => self.on_displaced(why, effects),
-            // The node is about to stop, so another one should lead.
+            // The node is shutting down, so it hands over leadership.
             Event::Leaving => self.leave(effects),
             // The free space on the disk was measured.
             Event::Space { unfinished_bytes, free_bytes } => self.on_space(unfinished_bytes, free_bytes),
@@ -262,7 +251,7 @@ impl Node {
         }
     }
 
-    /// Time passes for the requests that wait, and for all that the node does by itself.
+    /// Advances the request timeouts and the node's periodic jobs by one tick.
     fn tick(&mut self, effects: &mut Effects) {
         self.forwarding.tick();
         self.commit_monitor.tick(&self.raft, self.memberships.latest().members.len(), &self.config);
@@ -276,7 +265,7 @@ impl Node {
         self.operator_log.tick(view!(self));
     }
 
-    /// The node stops: fails all waiting requests, each with what is known of its outcome.
+    /// Fails all pending requests at shutdown, each with an error that reflects its known outcome.
     pub fn shut_down(&mut self) -> Effects {
         let mut effects = Effects::default();
         for waiter in self.pending.finish_all(|_| true) {
@@ -291,32 +280,32 @@ impl Node {
         &self.raft
     }
 
-    /// The map, for inspection.
+    /// The store, for inspection.
     pub fn store(&self) -> &Store {
         self.applier.store()
     }
 
-    /// The map as of the last entry that was applied; `None` while that of an installed file is being loaded.
+    /// The store as of the applied index; `None` while an installed snapshot is being loaded.
     pub fn loaded_store(&self) -> Option<&Store> {
         (!self.applier.is_replacing()).then(|| self.store())
     }
 
-    /// The index up to which the map has applied the log.
+    /// The index of the last entry applied to the store.
     pub fn applied(&self) -> LogIndex {
         self.store().applied()
     }
 
-    /// The node's place in the cluster's history, as of the last entry that it has applied.
+    /// The response header for the current term and the last applied revision.
     pub fn current_header(&self) -> Header {
         self.header(self.store().revision())
     }
 
-    /// The members as of the last entry known to be committed. Joiners are judged by them.
+    /// The membership as of the commit index. Join requests are checked against it.
     pub fn committed_members(&self) -> &Membership {
         self.memberships.at(self.applier.commit())
     }
 
-    /// The name of the member whose acknowledgement has last completed a majority, while this node leads.
+    /// On the leader: the name of the member whose acknowledgement most recently completed a quorum.
     pub fn last_of_majority(&self) -> &str {
         view!(self).name_of(self.peers.last_of_majority())
     }
@@ -326,13 +315,12 @@ impl Node {
         self.raft.handing_over_to().is_some()
     }
 
-    /// Checks a node that introduces itself against the members as of the last entry known to be committed. Returns
-    /// what this node has heard of that node's disk.
+    /// Validates a handshake against the committed membership. Returns this node's watermark for the sender's disk.
     ///
     /// # Errors
-    /// If it means another data directory than this one. If the node was removed, or its feature level is too low. If the
-    /// member with its id has another data directory, or if another process with the same directory was heard within an
-    /// election timeout, or is linked with this node.
+    /// Fails if the handshake is meant for another data directory, if the sender was removed, if its feature level is
+    /// too low, or if its member is pinned to another directory. Also fails if another process with the sender's
+    /// directory is linked to this node or was active within the last election timeout.
     pub fn check_handshake(
         &self,
         from: NodeId,
@@ -342,13 +330,14 @@ impl Node {
         identity::check_handshake(view!(self), from, handshake_info, watermark)
     }
 
-    /// What a node has to hear if it was removed. `added_index`: the entry that added it; `None`: as it has said in a handshake.
+    /// Returns the refusal to send to `node` if it was removed. `added_index` is the entry that added the node, and
+    /// defaults to the one in its handshake.
     pub fn removal_of(&self, node: NodeId, added_index: Option<LogIndex>) -> Option<Refusal> {
         identity::removal_of(view!(self), node, added_index)
     }
 
-    /// What this node has heard of another one's disk since it started. If it was nothing, the incarnation is that of the
-    /// committed configuration, so that each side of a link knows which directory the other one means.
+    /// The watermark recorded for `node`'s disk since this node started. Without a record, the incarnation comes from
+    /// the committed configuration, so that both ends of a link can check which directory the other expects.
     pub fn watermark_of(&self, node: NodeId) -> DiskWatermark {
         self.peers.watermark(node, self.committed_members())
     }
@@ -358,7 +347,7 @@ impl Node {
         self.pending.forwarding_client(id)
     }
 
-    /// Names something that the node has not finished, if there is anything.
+    /// Describes some work that is still in progress; `None` if the node is idle.
     pub fn unfinished(&self) -> Option<&'static str> {
         let requests = (!self.pending.is_idle()).then_some("requests");
         let handover = self.is_handing_over().then_some("a handover under way");
@@ -371,7 +360,7 @@ impl Node {
         let latest = self.memberships.latest();
         let mut members: Vec<_> =
             latest.members.iter().map(|member| member_status(view!(self), member, latest)).collect();
-        // People look for names. A member that is being removed comes before its replacement of the same name.
+        // Sort by name. A member that is being removed precedes its replacement of the same name.
         members.sort_by(|one, other| (&one.name, one.added_index).cmp(&(&other.name, other.added_index)));
         Status {
             header: self.header(self.store().revision()),

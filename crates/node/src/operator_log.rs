@@ -1,4 +1,4 @@
-//! What the node tells its operator: who leads, who is missing, who has lost something.
+//! Log messages for the operator: leadership changes, missing leaders, and members that lost data.
 
 use lograft_raft as raft;
 use lograft_raft::{Raft, RoleName};
@@ -16,13 +16,13 @@ const LEADERLESS_WARN_TIMEOUTS: u32 = 5;
 #[derive(Debug)]
 pub(crate) struct OperatorLog {
     role: (RoleName, Term),
-    /// For how many ticks this node has known no leader.
+    /// The number of consecutive ticks without a known leader.
     leaderless_ticks: u32,
-    /// The second leader that was refused, and its term.
+    /// The term and ID of the last node rejected as a second leader.
     second_leader: Option<(Term, NodeId)>,
-    /// The successor at the end of the last turn.
+    /// The handover target at the end of the last turn.
     successor: Option<NodeId>,
-    /// This node leads although it cannot write.
+    /// Whether this node is still the leader although it cannot write.
     is_ineligible_leader: bool,
 }
 
@@ -32,16 +32,16 @@ impl OperatorLog {
         Self { role, leaderless_ticks: 0, second_leader: None, successor: None, is_ineligible_leader: false }
     }
 
-    /// The role, the term or the leader has changed.
+    /// Logs a change of role, term or leader.
     pub(crate) fn role_changed(&mut self, view: ClusterView<'_>) {
         let (node, role, term) = (&view.config.name, view.raft.role(), view.raft.term());
         let before = std::mem::replace(&mut self.role, (role, term));
-        // Another leader would have a later term, so this one has stepped down by itself.
+        // A new leader would have a higher term, so this node stepped down on its own.
         if before == (RoleName::Leader, term) && role != RoleName::Leader {
             warn!(
                 %node,
                 term = term.get(),
-                "this node no longer leads: it has lost touch with a majority of the members"
+                "stepped down as leader: lost contact with a majority of the members"
             );
         }
         let leader = view.raft.leader().map_or("none", |id| view.name_of(id));
@@ -52,7 +52,7 @@ impl OperatorLog {
         }
     }
 
-    /// A tick has passed. Logs when this node has known no leader for long, and when it knows one again.
+    /// Called every tick. Warns after a long time without a leader, and logs when a leader is known again.
     pub(crate) fn tick(&mut self, view: ClusterView<'_>) {
         let ticks = self.leaderless_ticks;
         let warn_ticks = LEADERLESS_WARN_TIMEOUTS * view.config.raft.election_timeout_ticks;
@@ -69,8 +69,8 @@ impl OperatorLog {
             warn!(
                 node = %view.config.name,
                 waited_ms,
-                "no leader: writes and linearizable reads cannot be served; does a majority of the members run, and can \
-                 they reach each other?"
+                "no leader: writes and linearizable reads cannot be served; check that a majority of the members is \
+                 running and that they can reach each other"
             );
         }
     }
@@ -81,7 +81,7 @@ impl OperatorLog {
         if std::mem::replace(&mut self.successor, to) != to
             && let Some(to) = to
         {
-            info!(node = %view.config.name, to = view.name_of(to), "leadership is handed over");
+            info!(node = %view.config.name, to = view.name_of(to), "handing over leadership");
         }
     }
 
@@ -93,16 +93,16 @@ impl OperatorLog {
         if std::mem::replace(&mut self.is_ineligible_leader, is_ineligible) || !is_ineligible {
             return;
         }
-        let what = if is_disk_full { "is full" } else { "does not finish a flush" };
+        let what = if is_disk_full { "is full" } else { "is stalled on a flush" };
         let why = raft.successor().err().map(|refusal| handover::describe_refusal(view, None, refusal));
         warn!(
             node = %view.config.name,
             why = why.unwrap_or_default(),
-            "the disk of this leader {what}, and it leads on: nobody has taken over"
+            "the leader's disk {what}, but no other member has taken over leadership"
         );
     }
 
-    /// A node was refused that claims to lead a term which `first` leads.
+    /// Warns that `second` was rejected for claiming a term in which `first` is the leader.
     pub(crate) fn second_leader(&mut self, view: ClusterView<'_>, term: Term, first: NodeId, second: NodeId) {
         if self.second_leader.replace((term, second)) != Some((term, second)) {
             warn!(
@@ -110,31 +110,31 @@ impl OperatorLog {
                 term = term.get(),
                 leader = view.name_of(first),
                 second = view.name_of(second),
-                "a node that does not prove who it is claims to lead this term, which has a leader: it is refused"
+                "rejected an unauthenticated peer that claims to lead a term that already has a leader"
             );
         }
     }
 }
 
-/// The failure detector has begun to suspect the leader.
+/// Warns that the failure detector has begun to suspect the leader.
 pub(crate) fn leader_suspected(view: ClusterView<'_>) {
     let leader = view.raft.term_leader().map_or("none", |id| view.name_of(id));
     warn!(node = %view.config.name, leader, "the leader is disconnected, silent or unreachable; asking for pre-votes");
 }
 
-/// A member has lost entries that it had acknowledged.
+/// Warns that a member has lost entries that it had acknowledged.
 pub(crate) fn entries_lost(view: ClusterView<'_>, loss: raft::Loss) {
     warn!(
         node = %view.config.name,
         member = view.name_of(loss.peer),
         acknowledged = %loss.acknowledged,
         kept = %loss.kept,
-        "this member has lost entries that it had acknowledged as durable: is its disk broken, or was its data \
-         directory restored or emptied? It is sent the entries again"
+        "this member has lost entries that it had acknowledged as durable: resending them; check whether its disk \
+         is faulty or its data directory was restored or emptied"
     );
 }
 
-/// This node appends a configuration.
+/// Logs a configuration that this node is appending.
 pub(crate) fn configuration_appended(view: ClusterView<'_>, membership: &Membership) {
     info!(
         node = %view.config.name,
@@ -142,13 +142,13 @@ pub(crate) fn configuration_appended(view: ClusterView<'_>, membership: &Members
         voters = names(membership, &membership.voters),
         outgoing = names(membership, &membership.outgoing),
         learners = names(membership, &membership.learners),
-        "appends a configuration"
+        "appending a configuration"
     );
 }
 
-/// This node proposes a higher feature level.
+/// Logs that this node is proposing a higher feature level.
 pub(crate) fn level_raised(view: ClusterView<'_>, level: u32) {
-    info!(node = %view.config.name, level, "every member understands more: the feature level rises");
+    info!(node = %view.config.name, level, "raising the cluster feature level: all members support it");
 }
 
 /// The names of the nodes in a halt: the core knows only their ids.

@@ -1,8 +1,7 @@
-//! The requests of peers, with payloads, and the checks that they must pass before they reach the core.
+//! Peer requests with their payloads, and the validation that they must pass before they reach the core.
 //!
-//! Every message from a peer is checked here once: who sent it, whom it is for, and whether its entries can be a part
-//! of one log. A message that fails is refused and counted, and changes nothing. The core looks at terms only after
-//! these checks.
+//! Every peer message is validated here once: its sender, its recipient, and whether its entries form a valid log
+//! sequence. An invalid message is rejected and counted, and changes no state. The core sees its term only afterwards.
 
 use lograft_raft as raft;
 use lograft_raft::{AppendResult, ReplyTo};
@@ -33,16 +32,16 @@ pub struct Envelope {
 pub enum PeerRequest {
     /// Entries, or a heartbeat.
     Append(AppendRequest),
-    /// A vote, or a pre-vote.
+    /// A vote or pre-vote request.
     Vote {
-        /// Who would be elected.
+        /// The node that requests the vote.
         candidate: NodeId,
         /// The request.
         vote: raft::RequestVote,
     },
-    /// A database file.
+    /// A snapshot from the leader.
     Install(InstallRequest),
-    /// Campaign at once.
+    /// The leader's instruction to start an election immediately.
     TimeoutNow {
         /// The leader.
         leader: NodeId,
@@ -51,21 +50,21 @@ pub enum PeerRequest {
     },
 }
 
-/// A leader's database file: it has arrived, or is about to.
+/// An InstallSnapshot request, either announcing a snapshot or following its transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallRequest {
     /// The leader's term.
     pub term: Term,
     /// The leader.
     pub leader: NodeId,
-    /// The file.
+    /// The snapshot to install.
     pub file: SnapshotInfo,
-    /// The configuration in the file, which was received in full, verified, and is durable under its name. `None`: the
-    /// file was not received, and the node only says whether it needs it.
+    /// The snapshot's membership, once the snapshot is fully received, verified and durable under its final name.
+    /// `None` if the snapshot has not been received; the node then only reports whether it needs the snapshot.
     pub received: Option<Membership>,
 }
 
-/// A leader's entries with their payloads; without entries, its heartbeat.
+/// An AppendEntries request with payloads. Without entries, it is a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendRequest {
     /// The leader's term.
@@ -78,20 +77,20 @@ pub struct AppendRequest {
     pub entries: Vec<Entry>,
     /// The leader's commit index.
     pub commit: LogIndex,
-    /// Rises with each request of a leader to one peer.
+    /// A sequence number that increases with each request from the leader to this peer.
     pub request_id: u64,
-    /// The round of leadership confirmation.
+    /// The leadership confirmation round, for linearizable reads.
     pub read_round: u64,
 }
 
 impl AppendRequest {
-    /// The configurations that its entries hold.
+    /// The configurations in this request's entries.
     fn configurations(&self) -> Vec<(LogIndex, raft::Configuration)> {
         let held = self.entries.iter().filter(|entry| entry.kind == EntryKind::Configuration);
         held.map(|entry| (entry.id.index, configuration(&decode(entry)))).collect()
     }
 
-    /// The request as the core sees it. `clipped`: some of its entries were cut off.
+    /// Converts the request for the core. `clipped` means that entries were cut off for lack of log credit.
     pub(crate) fn for_core(&self, clipped: bool) -> raft::AppendEntries {
         raft::AppendEntries {
             term: self.term,
@@ -108,78 +107,81 @@ impl AppendRequest {
     }
 }
 
-/// An entry as the core sees it.
+/// Returns an entry's ID and size, which is all that the core stores.
 pub(crate) fn meta(entry: &Entry) -> EntryMeta {
-    let size_bytes = u32::try_from(entry.payload.len()).expect("payloads are checked where they enter");
+    let size_bytes = u32::try_from(entry.payload.len()).expect("payload sizes are validated on receipt");
     EntryMeta { id: entry.id, size_bytes }
 }
 
 /// Why a message from a peer was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// It belongs to another cluster.
+    /// The message belongs to another cluster.
     #[error(
         "refused: this node belongs to cluster {ours}, the message to cluster {theirs}: check --initial-cluster and --initial-cluster-token"
     )]
     OtherCluster {
         /// This node's cluster.
         ours: ClusterId,
-        /// The message's.
+        /// The cluster named in the message.
         theirs: ClusterId,
     },
-    /// It is meant for another node.
+    /// The message is addressed to another node.
     #[error("refused: this is node {ours}, the message is for node {theirs}: check the peer URLs")]
     OtherRecipient {
         /// This node.
         ours: NodeId,
-        /// Whom the message is for.
+        /// The node that the message is addressed to.
         theirs: NodeId,
     },
-    /// It is meant for another data directory of this node's name and id: one life of a cluster, founded or restored like
-    /// another one, has the same ids.
+    /// The message is meant for another data directory with this node's name and ID. Clusters that are bootstrapped or
+    /// restored with the same settings have the same IDs.
     #[error(
-        "refused: the message is for {name} with another data directory: the one here is of another life of the cluster. \
-         If it is the older one, delete it"
+        "refused: the message is for {name} with another data directory: the local directory belongs to another \
+         incarnation of the cluster. If it is the older one, delete it"
     )]
     StaleIncarnation {
-        /// This node.
+        /// This node's name.
         name: String,
     },
-    /// Its sender is this node itself, or node 0.
+    /// The sender is this node itself, or node 0.
     #[error(
         "refused: {0} cannot be the sender of a message to this node: is a copy of its data directory running?"
     )]
     ImpossibleSender(NodeId),
-    /// Its sender is no longer a member.
-    #[error("refused: node {node} was removed from the cluster, by entry {index}: it can stop for good")]
+    /// The sender is no longer a member.
+    #[error(
+        "refused: node {node} was removed from the cluster at index {index}: it can be shut down permanently"
+    )]
     Removed {
         /// The sender.
         node: NodeId,
-        /// The configuration without it.
+        /// The index of the configuration that excludes the sender.
         index: LogIndex,
     },
-    /// Its sender claims to be a member that has another data directory.
+    /// The sender claims to be a member that is pinned to another data directory.
     #[error(
-        "refused: {name} is a member with another data directory, which has made promises that this one does not know: \
-         put that directory back, or give {name} up for a new one with `lograft member replace {name}`"
+        "refused: {name} is a member with another data directory, whose votes and log entries this directory lacks: \
+         put that directory back, or replace the member with `lograft member replace {name}`"
     )]
     OtherDirectory {
-        /// The member.
+        /// The member's name.
         name: String,
     },
-    /// Its version does not understand what the cluster uses.
+    /// The sender's feature level is below the cluster's.
     #[error(
-        "refused: {name} runs a version of level {level}, the cluster needs {needed}: start it with a newer one"
+        "refused: {name} supports feature level {level}, but the cluster requires {needed}: upgrade it to a newer \
+         version"
     )]
     TooOld {
-        /// The member.
+        /// The member's name.
         name: String,
-        /// What it understands.
+        /// The member's feature level.
         level: u32,
-        /// What the cluster uses.
+        /// The cluster's feature level.
         needed: u32,
     },
-    /// Its sender speaks another version of the peer protocol.
+    /// The sender uses an incompatible version of the peer protocol.
     #[error(
         "refused: peer protocols {ours} and {theirs} are incompatible, so these versions of lograft cannot share a cluster. To \
          move the data, run `lograft backup` against the old cluster, stop it, and restore that file into an empty directory \
@@ -188,92 +190,93 @@ pub enum Refusal {
     OtherProtocol {
         /// This node's protocol version.
         ours: u32,
-        /// The sender's.
+        /// The sender's protocol version.
         theirs: u32,
     },
     /// Another process with the same data directory is alive.
     #[error(
-        "refused: two processes run as {name} with copies of one data directory, and the cluster goes on with the other one: \
-         stop the one that is refused for good, and delete its directory; but wait a minute if it has just started again"
+        "refused: two processes run as {name} with copies of one data directory, and the cluster is using the other \
+         process: stop the rejected process and delete its directory; if the node has only just restarted, wait a \
+         minute instead"
     )]
     DuplicateProcess {
-        /// The member.
+        /// The member's name.
         name: String,
     },
-    /// Its sender shows the certificate of somebody else.
+    /// The sender's certificate belongs to a different member.
     #[error(
-        "refused: the message is said to be from {name}, and its sender has the certificate of {certificate}"
+        "refused: the message claims to be from {name}, but its sender presented the certificate of {certificate}"
     )]
     OtherCertificate {
-        /// Whose the message is said to be.
+        /// The member that the message claims to be from.
         name: String,
-        /// Whose the certificate is.
+        /// The name in the sender's certificate.
         certificate: String,
     },
-    /// Its sender leads the term of another leader, and nothing proves who it is.
+    /// An unauthenticated sender claims to lead a term that already has another leader.
     #[error(
-        "refused: {second} cannot lead term {term}, because {first} does: this node believes the first one; with TLS \
-         between the nodes it would know who speaks"
+        "refused: {second} claims to lead term {term}, but {first} is already its leader; enable peer TLS to \
+         authenticate peers"
     )]
     SecondLeader {
-        /// The term.
+        /// The term that both nodes claim to lead.
         term: Term,
-        /// The leader that this node knew.
+        /// The known leader of that term.
         first: NodeId,
         /// The sender.
         second: NodeId,
     },
     /// The leader or candidate is not the sender.
     #[error(
-        "refused: the message from {from} names {named} as leader or candidate: a node speaks only for itself"
+        "refused: the message from {from} names {named} as leader or candidate: it must name its own sender"
     )]
     SenderMismatch {
         /// The sender.
         from: NodeId,
-        /// The leader or candidate that it names.
+        /// The leader or candidate named in the message.
         named: NodeId,
     },
-    /// A term or an index that no cluster reaches.
-    #[error("refused: {what} is {number}, which no cluster reaches")]
+    /// A term or index is implausibly large.
+    #[error("refused: {what} is {number}, which is implausibly large")]
     ImplausibleNumber {
-        /// Which field.
+        /// The name of the field.
         what: &'static str,
-        /// Its value.
+        /// The value of the field.
         number: u64,
     },
-    /// Term 0 has no leader.
+    /// The request has term 0, which has no leader or candidate.
     #[error("refused: term 0 has no leader and no candidate")]
     TermZero,
-    /// The entries cannot be a part of one log.
+    /// The entries do not form a valid log sequence.
     #[error(
         "refused: entry {found} cannot follow {before} in a message of term {term}: indexes must rise by one, terms must not fall or exceed the message's"
     )]
     OutOfSequence {
-        /// The entry, or `prev`, before it.
+        /// The entry that precedes `found`, which may be the message's `prev`.
         before: EntryId,
-        /// The entry that does not fit.
+        /// The entry that is out of sequence.
         found: EntryId,
         /// The message's term.
         term: Term,
     },
-    /// An entry that no leader of this version sends.
+    /// An entry's payload is too large for its kind.
     #[error(
         "refused: entry {id} is of kind {kind:?} with {size_bytes} bytes (the limit is {limit_bytes}), which this version does not accept: do all nodes run the same version?"
     )]
     InvalidEntry {
-        /// Which entry.
+        /// The invalid entry.
         id: EntryId,
-        /// Its kind.
+        /// The entry's kind.
         kind: EntryKind,
-        /// Its payload's size.
+        /// The size of the entry's payload.
         size_bytes: usize,
-        /// The most for a payload.
+        /// The largest payload allowed for this kind of entry.
         limit_bytes: usize,
     },
-    /// The node needs this database file, and does not have it.
-    #[error("refused: this node needs the database file up to entry {0}, which it has not received")]
+    /// This node needs the snapshot through this index, and has not received it yet.
+    #[error("refused: this node needs the snapshot at index {0}, which it has not received")]
     SnapshotNeeded(LogIndex),
-    /// A field has a value without a meaning in the protocol.
+    /// A field has a value that the protocol does not allow.
     #[error("refused: {0}")]
     Malformed(String),
 }
@@ -287,7 +290,7 @@ impl Envelope {
     /// Checks that this message is for this node of this cluster.
     ///
     /// # Errors
-    /// [`Refusal`], which names both sides.
+    /// Returns a [`Refusal`] if the cluster or the recipient is wrong, or if the sender is this node or node 0.
     pub fn check(&self, identity: Identity) -> Result<(), Refusal> {
         if self.cluster != identity.cluster {
             return Err(Refusal::OtherCluster { ours: identity.cluster, theirs: self.cluster });
@@ -303,7 +306,7 @@ impl Envelope {
 }
 
 impl PeerRequest {
-    /// The bytes of its entries.
+    /// The total payload size of the request's entries.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Append(append) => append.entries.iter().map(|entry| entry.payload.len()).sum(),
@@ -311,10 +314,10 @@ impl PeerRequest {
         }
     }
 
-    /// Checks that an honest node of this version could have sent this.
+    /// Checks that a correct node of this version could have sent this request.
     ///
     /// # Errors
-    /// [`Refusal`], which names what does not fit.
+    /// Returns a [`Refusal`] that names the invalid field or entry.
     pub fn check(&self, from: NodeId) -> Result<(), Refusal> {
         match self {
             Self::Append(append) => {
@@ -350,13 +353,15 @@ impl PeerRequest {
                 }
                 if install.file.id.index != last.index {
                     let id = install.file.id.index;
-                    return Err(Refusal::Malformed(format!("the file {id} ends with entry {last}")));
+                    return Err(Refusal::Malformed(format!(
+                        "snapshot {id} does not match its last entry {last}"
+                    )));
                 }
                 let Some(membership) = &install.received else { return Ok(()) };
                 if membership.index > last.index {
                     let later = membership.index;
                     return Err(Refusal::Malformed(format!(
-                        "the file up to {last} has a configuration of {later}"
+                        "the snapshot through entry {last} has a configuration with the later index {later}"
                     )));
                 }
                 membership.check().map_err(|error| Refusal::Malformed(error.to_string()))
@@ -365,11 +370,11 @@ impl PeerRequest {
     }
 }
 
-/// Checks that an honest node could have sent this response. The core adopts a higher term, so the term must leave room
-/// for later increments.
+/// Checks that a correct node could have sent this response. The core adopts any higher term, so the term must be far
+/// from overflowing.
 ///
 /// # Errors
-/// [`Refusal`], which names what does not fit.
+/// Returns [`Refusal::ImplausibleNumber`] if a term or index is too large.
 pub(crate) fn check_response(response: &raft::Response) -> Result<(), Refusal> {
     match response {
         raft::Response::AppendEntries(answer) => {
@@ -431,7 +436,8 @@ fn plausible(what: &'static str, number: u64) -> Result<(), Refusal> {
     if number < MAX_COUNTER { Ok(()) } else { Err(Refusal::ImplausibleNumber { what, number }) }
 }
 
-/// This node's limits for clients do not apply: the leader's may differ, and this node must take what it has committed.
+/// Validates an entry's payload. This node's client limits do not apply: the leader's limits may differ, and this node
+/// must accept whatever the leader commits.
 fn check_payload(entry: &Entry) -> Result<(), Refusal> {
     let size_bytes = entry.payload.len();
     let limit_bytes = match entry.kind {
@@ -442,7 +448,9 @@ fn check_payload(entry: &Entry) -> Result<(), Refusal> {
             let membership = membership.map_err(|error| Refusal::Malformed(error.to_string()))?;
             if membership.index != entry.id.index {
                 let (id, index) = (entry.id, membership.index);
-                return Err(Refusal::Malformed(format!("entry {id} holds a configuration of {index}")));
+                return Err(Refusal::Malformed(format!(
+                    "entry {id} holds a configuration with the mismatched index {index}"
+                )));
             }
             MAX_MEMBERSHIP_BYTES
         }
@@ -453,7 +461,7 @@ fn check_payload(entry: &Entry) -> Result<(), Refusal> {
     Err(Refusal::InvalidEntry { id: entry.id, kind: entry.kind, size_bytes, limit_bytes })
 }
 
-/// A message for a peer, as the node hands it out.
+/// An outbound message to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
     /// A heartbeat: the newest one makes older ones redundant.
@@ -462,31 +470,31 @@ pub enum PeerMessage {
     Append {
         /// The request.
         request: raft::AppendEntries,
-        /// Its payloads.
+        /// The payloads of the request's entries.
         payloads: Payloads,
     },
-    /// A vote, or a pre-vote.
+    /// A vote or pre-vote request.
     Vote(raft::RequestVote),
-    /// Campaign at once.
+    /// An instruction to the successor to start an election immediately.
     TimeoutNow(raft::TimeoutNow),
 }
 
 /// Where the payloads of a message are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payloads {
-    /// Here, in order.
+    /// The entries were cached and are included, in order.
     Cached(Vec<Entry>),
-    /// In the log. They are read when the message is delivered. If the log then holds other entries than the request
-    /// names, the message is dropped: they were replaced, so this node no longer leads.
+    /// The payloads are read from the log when the message is sent. If the log no longer holds the requested entries,
+    /// the message is dropped: they were replaced, so this node is no longer the leader.
     InLog,
 }
 
 /// A response to a peer's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerResponse {
-    /// What came in with the request.
+    /// The reply handle that arrived with the request.
     pub reply_to: ReplyTo,
-    /// The response, or why there is none.
+    /// The response, or the reason why the request was rejected.
     pub result: PeerResult,
 }
 

@@ -1,18 +1,18 @@
-//! Which nodes this one is linked with, and what other nodes say about themselves.
+//! Tracks the peers' handshakes, and decides which peers this node links with.
 //!
 //! A node is linked with the other members of its configuration. That configuration may lag, so the node also follows a
 //! leader that is missing from it (thesis §4.1). To forward requests to such a leader, the node needs a link to it. The
-//! leader's handshake says where to reach it.
+//! leader's handshake supplies its peer URLs.
 //!
-//! An address in the configuration may be wrong: an operator mistyped it, or the member has not moved there yet. A
-//! majority that runs must go on all the same, so a peer is also looked for where it was before, where it says that it
-//! is, which includes where a peer has reached it last, and where this node's settings list it.
+//! A URL in the configuration may be wrong: an operator mistyped it, or the member has not moved there yet. A running
+//! majority must still make progress, so a peer is also dialed at its previous URLs, at the URLs that it announces
+//! (which include the one at which it was last reached), and at those in this node's settings.
 //!
 //! # Invariants
 //! - The node reports its peers in the first turn, and again whenever an id, a name or a peer URL among them changes.
-//! - A member whose URL in the configuration is `https://` is never looked for without TLS.
-//! - The link to an outsider stays until another node leads: it does not end while no leader is known.
-//! - The number of outsiders' introductions is bounded. The oldest one goes first, but never the leader's.
+//! - A member whose URL in the configuration is `https://` is never dialed without TLS.
+//! - The link to a non-member leader stays until another node leads, even while no leader is known.
+//! - The number of handshakes kept from non-members is bounded. The oldest is evicted first, but never the leader's.
 
 use std::collections::BTreeMap;
 
@@ -24,51 +24,51 @@ use crate::memberships::Memberships;
 use crate::peer::Envelope;
 use crate::stale_directory::DiskWatermark;
 
-/// The most introductions kept from nodes that are neither members nor the leader.
+/// The most handshakes kept from nodes that are neither members nor the leader.
 ///
 /// 16: a configuration that lags lacks only the few members that were added since.
 const MAX_NON_MEMBERS: usize = 16;
 
-/// The most URLs at which a peer is looked for. Each of those that are wrong can take a second.
+/// The most URLs at which a peer is dialed. Each wrong URL can cost a second.
 const MAX_PEER_URLS: usize = 8;
 
-/// The largest introduction that is kept, in bytes of its name and its URLs.
+/// The largest handshake accepted, in bytes of its name and URLs.
 ///
 /// 16 KiB: 32 URLs of the greatest length that a configuration allows.
 pub const MAX_HANDSHAKE_BYTES: usize = 16 << 10;
 
-/// How long a copy of a data directory is reported after it was refused: it tries again several times in a second.
+/// How long a rejected copy of a data directory stays in the status. A running copy retries several times per second.
 const COPY_MS: u64 = 5000;
 
-/// What a node says about itself in a handshake.
+/// The metadata that a node announces in its handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HandshakeInfo {
-    /// Its name.
+    /// The sender's member name.
     pub name: String,
-    /// The URLs at which clients reach it.
+    /// The sender's advertised client URLs.
     pub client_urls: Vec<String>,
-    /// The URLs at which its peers reach it.
+    /// The sender's advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// Its feature level.
+    /// The highest feature level that the sender supports.
     pub feature_level: u32,
-    /// The incarnation of its data directory.
+    /// The incarnation of the sender's data directory.
     pub incarnation: u64,
-    /// The index of the configuration entry that added it; 0 for a first member.
+    /// The index of the configuration entry that added the sender; 0 for an initial member.
     pub added_index: LogIndex,
-    /// Identifies its process: drawn at its start, never 0.
+    /// Identifies the sender's process: random at each start, never 0.
     pub run_id: u64,
-    /// It has certificates for its peers, whether it uses them or not.
+    /// Whether the sender has peer certificates, even if it does not use them yet.
     pub has_peer_tls: bool,
 }
 
 impl HandshakeInfo {
-    /// The process that says this.
+    /// The identity of the process that sent this handshake.
     pub fn process(&self) -> Process {
         Process { incarnation: self.incarnation, run_id: self.run_id }
     }
 
-    /// A process stays where it is, and its handshakes on two connections can overtake each other: what it has said
-    /// earlier still holds.
+    /// Keeps the peer URLs from an earlier handshake of the same process. They remain valid, and handshakes on two
+    /// connections can arrive out of order.
     fn keep_urls_of(&mut self, earlier: &Self) {
         if self.process() == earlier.process() {
             for url in &earlier.peer_urls {
@@ -79,10 +79,10 @@ impl HandshakeInfo {
         }
     }
 
-    /// Whether it is small enough to be kept, and plain enough to be logged.
+    /// Whether the handshake is within the size limit and has no control characters, so that it is safe to log.
     pub(crate) fn is_valid(&self) -> bool {
         let texts = || self.client_urls.iter().chain(&self.peer_urls).chain([&self.name]);
-        // An empty URL takes space, too.
+        // Count the `String` overhead, because even an empty URL takes memory.
         let size_bytes: usize = texts().map(|text| text.len() + size_of::<String>()).sum();
         size_bytes <= MAX_HANDSHAKE_BYTES && !texts().any(|text| text.contains(char::is_control))
     }
@@ -91,7 +91,7 @@ impl HandshakeInfo {
 /// A process that runs a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// The incarnation of its data directory.
+    /// The incarnation of the process's data directory.
     pub incarnation: u64,
     /// See [`HandshakeInfo::run_id`].
     pub run_id: u64,
@@ -104,7 +104,7 @@ impl Process {
     }
 }
 
-/// A process that was refused, because it runs with a copy of a member's data directory.
+/// A process that was rejected because it runs with a copy of a member's data directory.
 #[derive(Debug)]
 struct RefusedProcess {
     handshake_info: HandshakeInfo,
@@ -117,31 +117,31 @@ pub(crate) struct Peers {
     records: BTreeMap<NodeId, PeerRecord>,
     /// The processes to which this node has links.
     links: BTreeMap<NodeId, Process>,
-    /// The last copy of each node's directory.
+    /// For each node, the last process rejected for running with a copy of its data directory.
     copies: BTreeMap<NodeId, RefusedProcess>,
 
     /// Counts the handshakes.
     handshakes: u64,
     /// The last leader that this node knew, itself included.
     leader: Option<NodeId>,
-    /// The peers last reported, and the incarnations of their directories; `None` before the first turn.
+    /// The peers last reported in the effects, and their directories' incarnations; `None` before the first turn.
     reported: Option<(Vec<Member>, Vec<u64>)>,
-    /// The peers may have changed since then.
+    /// Whether the peers may have changed since they were last reported.
     is_due: bool,
     refused_messages: u64,
-    /// How often this node found that a member had lost entries that it had acknowledged.
+    /// For each member, how often it was found to have lost acknowledged entries.
     losses: BTreeMap<NodeId, u64>,
     /// The member whose acknowledgement has last raised the commit index.
     last_of_majority: NodeId,
 }
 
-/// An introduction, and the number of the handshake that brought it.
+/// A peer's latest handshake, that handshake's sequence number, and the peer's disk watermark.
 #[derive(Debug)]
 struct PeerRecord {
     handshake_info: HandshakeInfo,
     handshake: u64,
     watermark: DiskWatermark,
-    /// When it last said anything; `None` once a connection with it has broken.
+    /// When the peer's last message arrived; `None` once a connection to it has broken.
     last_contact_ms: Option<u64>,
 }
 
@@ -161,12 +161,12 @@ impl Peers {
         }
     }
 
-    /// What this node has said about itself.
+    /// The latest handshake of node `id`, if any.
     pub(crate) fn handshake_info(&self, id: NodeId) -> Option<&HandshakeInfo> {
         self.records.get(&id).map(|known| &known.handshake_info)
     }
 
-    /// A node introduces itself. It need not be a member here: a later configuration may have added it.
+    /// Records a node's handshake. The node need not be a known member: a later configuration may have added it.
     pub(crate) fn record_handshake(
         &mut self,
         id: NodeId,
@@ -174,7 +174,7 @@ impl Peers {
         memberships: &Memberships,
     ) {
         self.handshakes += 1;
-        // It was no copy, but a node that had started again before its end was noticed here.
+        // The rejected process was not a copy: the node had restarted before its exit was noticed here.
         if self.copies.get(&id).is_some_and(|copy| copy.handshake_info.process() == handshake_info.process())
         {
             self.copies.remove(&id);
@@ -191,8 +191,8 @@ impl Peers {
         self.members_changed(memberships);
     }
 
-    /// What was heard of this node's disk. If it was nothing, the incarnation is that of the committed configuration, so
-    /// that each side of a link knows which directory the other one means.
+    /// The watermark recorded for node `id`'s disk. Without a record, the incarnation comes from the committed
+    /// configuration, so that both ends of a link can check which directory the other expects.
     pub(crate) fn watermark(&self, id: NodeId, committed: &Membership) -> DiskWatermark {
         let watermark = self.records.get(&id).map(|known| known.watermark).unwrap_or_default();
         let pinned = committed.member(id).map_or(0, |member| member.incarnation);
@@ -203,7 +203,7 @@ impl Peers {
         }
     }
 
-    /// A message has passed all checks. Remembers when it came, and the term that it shows to be on the sender's disk.
+    /// Records the arrival time of a valid message, and the term that it proves to be durable on the sender's disk.
     pub(crate) fn received(&mut self, envelope: &Envelope, durable_term: Option<Term>, now_ms: u64) {
         let Some(known) = self.records.get_mut(&envelope.from) else { return };
         known.last_contact_ms = Some(now_ms);
@@ -212,8 +212,8 @@ impl Peers {
         }
     }
 
-    /// A peer has responded to this node as the leader. Remembers what it has acknowledged, as far as that is
-    /// committed: such entries are never replaced.
+    /// On the leader: records the last entry that a peer has acknowledged. Only committed entries count, because they
+    /// are never replaced.
     pub(crate) fn acknowledged(&mut self, envelope: &Envelope, raft: &Raft, commit: LogIndex) {
         let Some((match_index, _)) = raft.progress(envelope.from) else { return };
         let index = match_index.min(commit);
@@ -226,7 +226,7 @@ impl Peers {
         }
     }
 
-    /// A connection with this node has broken: its process may have ended.
+    /// Records that a connection to node `id` broke, so its process may have exited.
     pub(crate) fn disconnected(&mut self, id: NodeId) {
         self.links.remove(&id);
         if let Some(known) = self.records.get_mut(&id) {
@@ -234,13 +234,13 @@ impl Peers {
         }
     }
 
-    /// This node has a link to this process.
+    /// Records that this node has a link to `process`.
     pub(crate) fn linked(&mut self, id: NodeId, process: Process) {
         self.links.insert(id, process);
     }
 
-    /// Whether another process with the same data directory has said something since then, or this node has a link to it.
-    /// Followers say nothing to each other, but each has links to all others.
+    /// Whether another process with the same data directory has sent a message after `since_ms`, or is linked to this
+    /// node. Followers send each other no messages, but they do have links to each other.
     pub(crate) fn is_duplicate_process(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
         let linked = self.links.get(&id).copied();
         let known = self.records.get(&id).filter(|known| known.last_contact_ms > Some(since_ms));
@@ -248,7 +248,7 @@ impl Peers {
         linked.into_iter().chain(recently_active).any(|other| process.is_copy_of(other))
     }
 
-    /// A process was refused, because it runs with a copy of this member's data directory.
+    /// Records a process that was rejected for running with a copy of member `id`'s data directory.
     pub(crate) fn remember_copy(&mut self, id: NodeId, handshake_info: HandshakeInfo, now_ms: u64) {
         if handshake_info.is_valid() {
             self.copies.retain(|_, copy| now_ms < copy.refused_ms + COPY_MS);
@@ -256,7 +256,7 @@ impl Peers {
         }
     }
 
-    /// Where a process runs with a copy of this member's data directory: the URLs for its clients.
+    /// The client URLs of a process recently rejected for running with a copy of member `id`'s data directory.
     pub(crate) fn copy_urls_for(&self, id: NodeId, now_ms: u64) -> Vec<String> {
         let copy = self.copies.get(&id).filter(|copy| now_ms < copy.refused_ms + COPY_MS);
         copy.map(|copy| copy.handshake_info.client_urls.clone()).unwrap_or_default()
@@ -271,7 +271,7 @@ impl Peers {
         self.refused_messages
     }
 
-    /// This member has lost entries that it had acknowledged.
+    /// Counts that member `id` has lost entries that it had acknowledged.
     pub(crate) fn count_loss(&mut self, id: NodeId) {
         *self.losses.entry(id).or_default() += 1;
     }
@@ -280,7 +280,7 @@ impl Peers {
         self.losses.get(&id).copied().unwrap_or(0)
     }
 
-    /// The acknowledgement of this member has raised the commit index.
+    /// Records that the acknowledgement of member `id` advanced the commit index.
     pub(crate) fn completed_majority(&mut self, id: NodeId) {
         self.last_of_majority = id;
     }
@@ -289,14 +289,14 @@ impl Peers {
         self.last_of_majority
     }
 
-    /// The members, their names or their peer URLs have changed, or what is committed of them. Everything that changes
+    /// Schedules a recomputation of the links after a membership has changed or was committed. Everything that changes
     /// [`Memberships::members`] must call this.
     pub(crate) fn members_changed(&mut self, memberships: &Memberships) {
         self.is_due = true;
         self.evict_non_members(memberships);
     }
 
-    /// Forgets the oldest introductions of outsiders beyond [`MAX_NON_MEMBERS`].
+    /// Evicts the oldest handshakes of non-members beyond [`MAX_NON_MEMBERS`].
     fn evict_non_members(&mut self, memberships: &Memberships) {
         let known = self.records.iter();
         let non_members = known.filter(|(id, _)| !memberships.is_member(**id) && self.leader != Some(**id));
@@ -358,7 +358,7 @@ impl Peers {
         wanted
     }
 
-    /// Where to look for a member, in this order.
+    /// The URLs at which to dial a member, in order of preference.
     fn urls_of(&self, member: &Member, config: &NodeConfig, committed: &Membership) -> Vec<String> {
         let committed = committed.member(member.id).map(|member| &member.peer_urls);
         let announced = self.handshake_info(member.id).map(|announced| &announced.peer_urls);
@@ -371,7 +371,7 @@ impl Peers {
             }
         }
         if config.has_peer_tls {
-            // Whoever has begun to speak TLS meanwhile is at the same place.
+            // A peer that has since enabled TLS listens on the same host and port.
             let secure = |url: &String| Some(format!("https://{}", url.strip_prefix("http://")?));
             let secure: Vec<_> = urls.iter().filter_map(secure).filter(|url| !urls.contains(url)).collect();
             urls.extend(secure);

@@ -1,12 +1,12 @@
 //! Pending requests, and what each of them waits for.
 //!
 //! # Invariants
-//! - Every request in here is answered exactly once: when what it waits for happens, or when it times out.
+//! - Every pending request is answered exactly once: when the event that it waits for occurs, or when it times out.
 //! - A write that entered the log waits for its entry, not for its leader. It does not fail when this node stops
 //!   leading, because another leader may commit it.
 //! - Known and unknown outcomes stay distinct: a request whose stage is [`Stage::Parked`] has had no effect.
-//! - Each list holds exactly the requests whose stage says so: a request that was answered, for whatever reason, is
-//!   in none of them. What a list waits for may never happen.
+//! - Each list holds exactly the requests in the corresponding stage. An answered request is removed from its list
+//!   immediately, because the event that the list waits for may never occur.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use slab::Slab;
 use crate::event::{ForwardId, ForwardToken};
 use crate::request::{ClientResponse, ClientToken};
 
-/// A request that waits.
+/// A pending request.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     pub(crate) operation: Operation,
@@ -29,23 +29,23 @@ pub(crate) struct Waiter {
     id: WaiterId,
 }
 
-/// What is asked, and by whom.
+/// The operation that a request asks for, and its requester.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
     /// A command, encoded.
     Write { payload: Bytes, origin: Origin },
-    /// Nothing any more: this is the response, which waits until this node has applied what it tells. So whoever writes
-    /// through a node can read that there, unless its disk takes no writes or the request's time is up.
+    /// A forwarded write that the leader has applied. The response is held until this node has applied the write too,
+    /// so that the client can read its own write here. It is released early if the disk rejects writes or on timeout.
     Answered { response: Box<ClientResponse>, token: ClientToken },
-    /// A read of this node's map, for a client.
+    /// A client's read of the local store.
     Read { read: Read, token: ClientToken },
-    /// The index at which a peer may read its own map.
+    /// A peer's request for a read index.
     ReadIndex { token: ForwardToken },
-    /// How much time is left of a lease. With `keeps_alive`, the whole from now on.
+    /// A query of a lease's remaining time. With `keeps_alive`, also resets the lease to its full TTL.
     Lease { lease: LeaseId, keeps_alive: bool, origin: Origin },
-    /// Hand leadership over to this node, or to the best successor.
+    /// A leadership handover to `to`, or to the best successor if `None`.
     HandOver { to: Option<NodeId>, origin: Origin },
-    /// Change the members.
+    /// A membership change.
     Change { changes: Vec<MemberChange>, origin: Origin },
 }
 
@@ -70,7 +70,7 @@ impl Operation {
         }
     }
 
-    /// Who asked.
+    /// The client or peer that sent the request.
     pub(crate) const fn origin(&self) -> Origin {
         match self {
             Self::Write { origin, .. }
@@ -83,63 +83,63 @@ impl Operation {
     }
 }
 
-/// What is read.
+/// The kind of a read.
 #[derive(Clone, Debug)]
 pub(crate) enum Read {
     Get(Bytes),
     List(Box<Selection>),
     View,
-    /// Nothing: only checks that a read could be served.
+    /// Reads nothing, and only checks that a linearizable read could be served.
     Barrier,
-    /// Whether a write was carried out before.
+    /// Checks whether the write with this request ID was already applied.
     WasDone(RequestMark),
 }
 
-/// Who asks.
+/// The sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// A client of this node.
     Client(ClientToken),
-    /// A peer that takes this node for the leader.
+    /// A peer that considers this node the leader.
     Peer(ForwardToken),
 }
 
 /// Identifies a waiting request in the table; later requests have larger ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WaiterId {
-    /// No two requests have the same.
+    /// A unique sequence number in order of arrival.
     arrival: u64,
-    /// Its place in the table, which a later request may take.
+    /// The request's slot in the table, which a later request may reuse.
     slot: usize,
 }
 
 /// What a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// For a leader, for credit, or for the end of the turn.
+    /// Waiting for a leader, for log credit, or for the end of the turn.
     Parked,
-    /// For the next tick: the leader did not take it just now.
+    /// Waiting to be retried at the next tick.
     Delayed,
-    /// For this entry to be applied, or replaced.
+    /// Waiting for this entry to be applied or replaced.
     Proposed(EntryId),
-    /// For the leader's response to this.
+    /// Waiting for the leader's response to this forward.
     Forwarded(ForwardId),
-    /// For this node's leadership to be confirmed.
+    /// Waiting for a quorum to confirm this node's leadership.
     Confirming(ReadId),
-    /// For this index to be applied.
+    /// Waiting for this index to be applied.
     Applying(LogIndex),
-    /// For the handover to this node to succeed or fail.
+    /// Waiting for the handover to the given node to succeed or fail.
     HandingOver(NodeId),
-    /// For the final configuration that follows this joint one to be applied.
+    /// Waiting for the final configuration that follows the joint one at this index to be applied.
     Changing(LogIndex),
 }
 
-/// What a forwarded message was for.
+/// The pending requests that a forwarded message serves.
 #[derive(Debug)]
 pub(crate) enum ForwardedFor {
     Write(WaiterId),
     Reads(BTreeSet<WaiterId>),
-    /// A handover, a change of the members, or a request for a lease.
+    /// A handover, membership change or lease request.
     Control(WaiterId),
 }
 
@@ -150,7 +150,7 @@ pub(crate) struct Pending {
     now_tick: u64,
     tick_ms: u64,
     requests: Slab<Waiter>,
-    /// No request times out before this tick. Hardly any ever does, so they are not kept in that order.
+    /// No request times out before this tick. Timeouts are rare, so requests are not sorted by deadline.
     next_deadline_tick: u64,
     parked: BTreeMap<Kind, BTreeSet<WaiterId>>,
     delayed: BTreeSet<WaiterId>,
@@ -161,7 +161,7 @@ pub(crate) struct Pending {
     handing_over: BTreeSet<WaiterId>,
     changing: BTreeSet<WaiterId>,
     next_waiter: u64,
-    /// Never 0, which marks a keepalive on the wire.
+    /// The next forward ID. Never 0, which marks a keepalive on the wire.
     next_forward: u64,
     next_read: u64,
 }
@@ -182,7 +182,7 @@ impl Pending {
         self.parked.entry(kind).or_default().insert(id);
     }
 
-    /// Adds a read that every state of the map can serve from this entry on. It is served at the end of a turn.
+    /// Adds a read that is served at the end of the first turn in which `index` is applied.
     pub(crate) fn read_at(&mut self, index: LogIndex, operation: Operation, timeout_ms: u64) {
         let id = self.insert(operation, Stage::Applying(index), timeout_ms);
         self.applying.entry(index).or_default().insert(id);
@@ -197,7 +197,7 @@ impl Pending {
         id
     }
 
-    /// A tick has passed: delayed requests are parked again. Returns the requests that have timed out.
+    /// Advances the clock by one tick and parks the delayed requests again. Returns the requests that have timed out.
     pub(crate) fn tick(&mut self) -> Vec<Waiter> {
         self.now_tick += 1;
         for id in std::mem::take(&mut self.delayed) {
@@ -213,7 +213,7 @@ impl Pending {
         over
     }
 
-    /// Ends the wait of a request. `None` if it was answered already.
+    /// Removes and returns a pending request; `None` if it was already answered.
     pub(crate) fn finish(&mut self, id: WaiterId) -> Option<Waiter> {
         self.get(id)?;
         let waiter = self.requests.remove(id.slot);
@@ -241,7 +241,7 @@ impl Pending {
         Some(waiter)
     }
 
-    /// Ends the wait of all these requests.
+    /// Removes and returns all requests that match `which`.
     pub(crate) fn finish_all(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
         let ids: BTreeSet<_> = self.all().filter(|waiter| which(waiter)).map(|waiter| waiter.id).collect();
         ids.into_iter().filter_map(|id| self.finish(id)).collect()
@@ -257,12 +257,12 @@ impl Pending {
         self.parked.values().flatten().map(|id| (*id, &self.requests[id.slot]))
     }
 
-    /// How long a request still waits, in milliseconds: the time that a leader has to handle it.
+    /// The milliseconds until a request times out, which is how long the leader has to handle it.
     pub(crate) fn left_ms(&self, waiter: &Waiter) -> u64 {
         (waiter.deadline_tick - self.now_tick) * self.tick_ms
     }
 
-    /// The leases that somebody asks to keep alive.
+    /// The leases with a pending keep-alive.
     pub(crate) fn kept_alive(&self) -> BTreeSet<LeaseId> {
         let lease = |waiter: &Waiter| match waiter.operation {
             Operation::Lease { lease, keeps_alive: true, .. } => Some(lease),
@@ -284,19 +284,19 @@ impl Pending {
         self.requests.iter().map(|(_, waiter)| waiter)
     }
 
-    /// A parked write became this entry.
+    /// Records that a parked request was proposed as `entry`.
     pub(crate) fn proposed(&mut self, id: WaiterId, entry: EntryId) {
         self.unpark(id, Stage::Proposed(entry));
         self.proposed.insert((entry.index, id));
     }
 
-    /// Takes a request that waits for this index or a lower one out of its list. Returns it with the entry that it proposed.
+    /// Dequeues a request that was proposed at or below `index`. Returns it with the entry that it proposed.
     pub(crate) fn take_proposed_through(&mut self, index: LogIndex) -> Option<(WaiterId, EntryId)> {
         self.proposed.first().filter(|(proposed, _)| *proposed <= index)?;
         let (_, id) = self.proposed.pop_first()?;
         match self.requests[id.slot].stage {
             Stage::Proposed(entry) => Some((id, entry)),
-            stage => unreachable!("it is in the list of another stage than {stage:?}"),
+            stage => unreachable!("a request in the proposed list has stage {stage:?}"),
         }
     }
 
@@ -305,7 +305,7 @@ impl Pending {
         self.now_tick * self.tick_ms
     }
 
-    /// Parked requests go to the leader under the returned id.
+    /// Marks parked requests as forwarded to the leader. Returns the ID of the forward.
     pub(crate) fn forward(&mut self, purpose: ForwardedFor) -> ForwardId {
         let id = ForwardId(self.next_forward);
         self.next_forward += 1;
@@ -356,7 +356,7 @@ impl Pending {
         self.confirming.remove(&id).unwrap_or_default()
     }
 
-    /// Reads that were taken from another list wait for this index to be applied.
+    /// Makes requests wait for `index` to be applied. They must already have been removed from their previous list.
     pub(crate) fn apply_first(&mut self, waiters: BTreeSet<WaiterId>, index: LogIndex) {
         for waiter in &waiters {
             self.set_stage(*waiter, Stage::Applying(index));
@@ -364,7 +364,8 @@ impl Pending {
         self.applying.entry(index).or_default().extend(waiters);
     }
 
-    /// The leader's response to a forwarded write waits for this index to be applied. It was taken from its list.
+    /// Holds the leader's response to a forwarded write until `index` is applied locally. The write must not be in a
+    /// list.
     pub(crate) fn answered(&mut self, id: WaiterId, response: ClientResponse, index: LogIndex) {
         let Some(waiter) = self.get_mut(id) else { return };
         if let Origin::Client(token) = waiter.operation.origin() {
@@ -373,14 +374,14 @@ impl Pending {
         }
     }
 
-    /// The writes that have their response, and wait for an index to be applied.
+    /// The forwarded writes whose response is held until they are applied locally.
     pub(crate) fn answered_writes(&self) -> Vec<WaiterId> {
         let is_answered =
             |id: &WaiterId| matches!(self.requests[id.slot].operation, Operation::Answered { .. });
         self.applying.values().flatten().copied().filter(is_answered).collect()
     }
 
-    /// Takes a read that has waited for this index or a lower one out of its list.
+    /// Dequeues a request that was waiting for an index up to `applied`.
     pub(crate) fn take_applied(&mut self, applied: LogIndex) -> Option<WaiterId> {
         let mut first = self.applying.first_entry().filter(|entry| *entry.key() <= applied)?;
         let waiter = first.get_mut().pop_first();
@@ -390,7 +391,7 @@ impl Pending {
         waiter
     }
 
-    /// A parked request waits for a handover to this node to succeed or fail.
+    /// Makes a parked request wait for the outcome of the handover to `to`.
     pub(crate) fn hand_over(&mut self, id: WaiterId, to: NodeId) {
         self.unpark(id, Stage::HandingOver(to));
         self.handing_over.insert(id);
@@ -401,7 +402,7 @@ impl Pending {
         self.handing_over.iter().copied().collect()
     }
 
-    /// A request waits for the final configuration, now that its joint one was applied. It must not be in any list.
+    /// Makes a request whose joint configuration was applied wait for the final one. The request must not be in a list.
     pub(crate) fn change(&mut self, id: WaiterId, joint: LogIndex) {
         self.set_stage(id, Stage::Changing(joint));
         self.changing.insert(id);
@@ -412,14 +413,14 @@ impl Pending {
         self.changing.iter().copied().collect()
     }
 
-    /// The leader did not take this request, so it is sent again after the next tick. Without the delay, the node would
-    /// ask an unreachable leader in a tight loop. The request must have been taken from its list.
+    /// Schedules a retry after the next tick for a request that the leader did not accept. Without the delay, the node
+    /// would retry an unreachable leader in a tight loop. The request must not be in a list.
     pub(crate) fn delay(&mut self, id: WaiterId) {
         self.set_stage(id, Stage::Delayed);
         self.delayed.insert(id);
     }
 
-    /// Whether every list is empty: nothing leaks.
+    /// Whether the table and all lists are empty, which shows that no request has leaked.
     pub(crate) fn is_idle(&self) -> bool {
         self.requests.is_empty()
             && self.parked.is_empty()
@@ -437,16 +438,16 @@ impl Pending {
         remove_from_list(&mut self.parked, kind, |waiters| remove(waiters, id));
     }
 
-    /// Returns the kind of the request.
+    /// Sets a request's stage, and returns the request's kind.
     fn set_stage(&mut self, id: WaiterId, stage: Stage) -> Kind {
-        let waiter = self.get_mut(id).expect("only requests that wait are in a list");
+        let waiter = self.get_mut(id).expect("only pending requests are in a list");
         waiter.stage = stage;
         waiter.operation.kind()
     }
 }
 
-/// Takes something out of the list for `key`, and removes the list if that empties it. The list is gone already if the
-/// event it waits for has just happened.
+/// Calls `take_out` on the list for `key`, and removes the list if `take_out` reports it empty. The list may be missing
+/// if the event that it waited for has just occurred.
 fn remove_from_list<K: Ord, L>(lists: &mut BTreeMap<K, L>, key: K, take_out: impl FnOnce(&mut L) -> bool) {
     if let Some(list) = lists.get_mut(&key)
         && take_out(list)
@@ -455,7 +456,7 @@ fn remove_from_list<K: Ord, L>(lists: &mut BTreeMap<K, L>, key: K, take_out: imp
     }
 }
 
-/// Removes a request. Returns whether none is left.
+/// Removes a request from `waiters`. Returns whether the set is now empty.
 fn remove(waiters: &mut BTreeSet<WaiterId>, id: WaiterId) -> bool {
     waiters.remove(&id);
     waiters.is_empty()

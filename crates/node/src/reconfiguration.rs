@@ -1,4 +1,4 @@
-//! Plans changes of the members, on request or when the core says that a configuration is due.
+//! Plans membership changes, on request or when the core reports that a configuration is due.
 //!
 //! A request becomes a joint configuration if this node leads and the core allows it. It is answered once the final
 //! configuration has been applied: from then on, nothing depends on the removed members.
@@ -21,26 +21,26 @@ use crate::disk_probe::{self, ChangeCause, DiskProbe, DiskProbes, ProbeResult};
 use crate::memberships::configuration;
 use crate::peer::Refusal;
 
-/// If its clock is of no use, a restored cluster begins at least this many revisions after its backup, and at most twice as
-/// many.
+/// If the clock is implausible, a restored cluster starts between one and two times this many revisions after its
+/// backup.
 ///
-/// 2^40: no cluster writes as much between a backup and its end. After a thousand restores, revisions are still exact where
-/// JSON numbers are floating-point ones.
+/// 2^40: no cluster writes that much after its last backup. Even after a thousand restores, revisions remain exact as
+/// floating-point JSON numbers.
 const REVISION_GAP: u64 = 1 << 40;
 
-/// A clock that says more is wrong, and would use up the revisions that are exact in JSON.
+/// The latest plausible clock value. A later one would use up the revisions that are exact in JSON.
 ///
 /// 2^52: the year 2112.
 const MAX_CLOCK_US: u64 = 1 << 52;
 
-/// What to do about a request for changes.
+/// The next step for a requested membership change.
 #[derive(Debug)]
 pub(crate) enum Plan {
     /// There is nothing to change.
     Done,
-    /// A new leader has not heard from all members yet: ask again soon.
+    /// The new leader has not heard from all members yet: retry soon.
     Wait,
-    /// Hand leadership to this node first: the leader would lose its vote.
+    /// Hand leadership over to the given node first, because the change removes the leader's vote.
     HandOver(NodeId),
     /// Append this joint configuration.
     Change(Membership),
@@ -49,7 +49,7 @@ pub(crate) enum Plan {
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Reconfiguration {
-    /// For the ids of new members, and the revision of a restored cluster.
+    /// Generates the IDs of new members, and the fallback revision of a restored cluster.
     rng: Xoshiro256PlusPlus,
     /// For how many ticks each learner has been caught up.
     caught_up_ticks: BTreeMap<NodeId, u32>,
@@ -71,7 +71,7 @@ impl Reconfiguration {
         }
     }
 
-    /// The role, the term or the leader has changed.
+    /// Records when the role, term or leader changed.
     pub(crate) const fn role_changed(&mut self, now_ms: u64) {
         self.role_since_ms = now_ms;
     }
@@ -85,28 +85,29 @@ impl Reconfiguration {
             let members = latest.members.iter().filter(|member| due.contains(member.id)).cloned().collect();
             return Some(Membership { index, outgoing: Vec::new(), members, ..latest.clone() });
         }
-        // The first configuration says that the cluster has begun: the revision must be above the backup's by then.
+        // The first configuration marks the cluster as started, so a restored cluster must raise its revision before
+        // that.
         first_membership(view, index).filter(|_| !self.must_raise_revision(view))
     }
 
-    /// On a leader: the command that raises the revision, if this restored cluster has just begun. It must be proposed
-    /// before any other.
+    /// On the leader of a newly restored cluster: returns the command that raises the revision. It must be proposed
+    /// before any other command.
     ///
-    /// Clients may still know revisions of the lives that were lost: in conditions, as positions of watches, and as the fencing
-    /// numbers of locks. An earlier restore of the same backup may have been one of those lives, and only the clock tells of
-    /// it. So the new revision is the time in microseconds, which no cluster overtakes by writing. The log decides on it,
-    /// so that all members agree.
+    /// Clients may still hold revisions from the lost cluster: in conditions, as watch positions, and as fencing
+    /// tokens. They may also hold revisions from an earlier restore of the same backup, which only the clock can
+    /// account for. So the new revision is the wall-clock time in microseconds, which no cluster can outpace by
+    /// writing. It is replicated through the log so that all members agree.
     pub(crate) fn revision_bump(&mut self, view: ClusterView<'_>, revision: Revision) -> Option<Command> {
         self.must_raise_revision(view).then(|| {
             let now_us = view.config.started_us + view.now_ms * 1000;
             let is_plausible = (revision.get().max(2 * REVISION_GAP) + 1..MAX_CLOCK_US).contains(&now_us);
-            // Chance at least makes it another one each time.
+            // With an implausible clock, a random gap at least gives each restore a different revision.
             let random_revision = revision.get() + REVISION_GAP + self.rng.next_u64() % REVISION_GAP;
             Command::Bump { revision: Revision::new(if is_plausible { now_us } else { random_revision }) }
         })
     }
 
-    /// The command of [`Self::revision_bump`] was proposed in this term.
+    /// Records that the command from [`Self::revision_bump`] was proposed in `term`.
     pub(crate) const fn revision_raised(&mut self, term: Term) {
         self.raised_in = Some(term);
     }
@@ -117,10 +118,10 @@ impl Reconfiguration {
             && self.raised_in != Some(view.raft.term())
     }
 
-    /// Decides what to do about these changes.
+    /// Validates the requested membership changes, and decides on the next step.
     ///
     /// # Errors
-    /// Why they cannot be made, and what would help.
+    /// Fails with the reason and a remedy if the changes are invalid or cannot be made now.
     pub(crate) fn plan(&mut self, view: ClusterView<'_>, changes: &[MemberChange]) -> Result<Plan, String> {
         let latest = view.latest();
         let index = latest.index;
@@ -128,10 +129,12 @@ impl Reconfiguration {
         let mut next = joint_membership(view);
         let is_update = |change: &MemberChange| matches!(change, MemberChange::Update { .. });
         if changes.is_empty() {
-            return Err("no change was asked for".to_owned());
+            return Err("no membership change was requested".to_owned());
         }
         if changes.len() > 1 && changes.iter().any(is_update) {
-            return Err("an update stands alone: ask for it by itself".to_owned());
+            return Err(
+                "a member update cannot be combined with other changes: request it separately".to_owned()
+            );
         }
         let is_new_in_role = view.now_ms < self.role_since_ms + view.config.election_timeout_ms();
         let mut is_done = true;
@@ -142,12 +145,12 @@ impl Reconfiguration {
             return if is_settled { Ok(Plan::Done) } else { Err(under_way(view, index)) };
         }
         if next.voters.is_empty() {
-            return Err("the last voter cannot go: promote another member first".to_owned());
+            return Err("the last voter cannot be removed: promote another member first".to_owned());
         }
         if next.members.len() > MAX_MEMBERS {
             return Err(format!("a cluster has at most {MAX_MEMBERS} members: remove one first"));
         }
-        // What is made of a joint configuration may be none.
+        // Changes applied on top of an unfinished change may give an invalid membership.
         next.encode().map_err(|error| if is_settled { error.to_string() } else { under_way(view, index) })?;
         match view.raft.may_configure(&configuration(&next)) {
             Ok(()) => {}
@@ -163,7 +166,7 @@ impl Reconfiguration {
         Ok(Plan::Change(next))
     }
 
-    /// Whether the disks are known to work that this joint configuration needs.
+    /// Evaluates whether the disks required by the joint configuration `next` are known to work.
     pub(crate) fn probe_result(
         &mut self,
         cause: ChangeCause,
@@ -173,7 +176,7 @@ impl Reconfiguration {
         let result = self.probes.result(cause, view, &configuration(next));
         match (cause, &result) {
             (ChangeCause::Promotion, ProbeResult::Passed) => self.caught_up_ticks.clear(),
-            // The others are due at once, before a slow one is back.
+            // Restart the wait only for the slow learners, so that the others are promoted without them.
             (ChangeCause::Promotion, ProbeResult::Failed(missing)) => {
                 self.caught_up_ticks.retain(|id, _| !missing.contains(id));
             }
@@ -183,7 +186,7 @@ impl Reconfiguration {
         result
     }
 
-    /// The probe that was due has been appended.
+    /// Records that the due probe was appended.
     pub(crate) const fn probed(&mut self, cause: ChangeCause, probe: DiskProbe) {
         self.probes.appended(cause, probe);
     }
@@ -215,7 +218,10 @@ impl Reconfiguration {
                     return Ok(false);
                 }
                 if view.raft.is_full(member.id) {
-                    return Err(format!("the disk of {} is full: promote it when it has room", member.name));
+                    return Err(format!(
+                        "the disk of {} is full: free disk space before promoting it",
+                        member.name
+                    ));
                 }
                 next.learners.retain(|id| *id != member.id);
                 insert(&mut next.voters, member.id);
@@ -234,7 +240,7 @@ impl Reconfiguration {
             MemberChange::Pin { name, incarnation, feature_level } => {
                 let id = member_named(next, name)?.id;
                 let needed = next.feature_level;
-                let member = next.member_mut(id).expect("it was found");
+                let member = next.member_mut(id).expect("the member was just looked up");
                 if member.incarnation == *incarnation {
                     return Ok(false);
                 }
@@ -251,7 +257,7 @@ impl Reconfiguration {
             MemberChange::Update { member, peer_urls } => {
                 let member = member_named(next, member)?;
                 reachable(view, next, &member.name, peer_urls)?;
-                let member = next.member_mut(member.id).expect("it was found");
+                let member = next.member_mut(member.id).expect("the member was just looked up");
                 let before = std::mem::replace(&mut member.peer_urls, peer_urls.clone());
                 Ok(before != *peer_urls)
             }
@@ -274,7 +280,8 @@ impl Reconfiguration {
                 return Ok(false);
             }
             return Err(format!(
-                "{name} is a member already, at {}: choose another name, or move it with an update",
+                "{name} is already a member at {}: choose another name, or change its URL with `lograft member \
+                 update`",
                 known.peer_urls.join(", ")
             ));
         }
@@ -291,16 +298,16 @@ impl Reconfiguration {
         Ok(true)
     }
 
-    /// A tick has passed: once a learner has been caught up for long enough, it gets its vote, together with all others
-    /// that have caught up. Returns the configuration that is due for that.
+    /// Called every tick. Once a learner has been caught up for long enough, returns the joint configuration that
+    /// promotes it together with all other learners that have caught up.
     pub(crate) fn promotion(
         &mut self,
         view: ClusterView<'_>,
         mut has_credit_for: impl FnMut(&Membership) -> bool,
     ) -> Option<Membership> {
         let changes = self.due_promotions(view);
-        // If all together could cost the majority, one alone may not. An obstacle may be temporary: the next tick tries
-        // again.
+        // If promoting all learners at once could lose the quorum, try each one alone. On failure, the next tick
+        // retries.
         for changes in changes.chunks(MAX_MEMBERS).chain(changes.chunks(1)) {
             if let Ok(Plan::Change(membership)) = self.plan(view, changes)
                 && missing_for(view, &membership).is_none()
@@ -313,7 +320,8 @@ impl Reconfiguration {
         None
     }
 
-    /// Counts a tick for the learners that have caught up. Once one has waited long enough, returns the promotions of all.
+    /// Counts a tick for the learners that have caught up. Once one has waited long enough, returns the promotions of
+    /// all.
     fn due_promotions(&mut self, view: ClusterView<'_>) -> Vec<MemberChange> {
         if !view.raft.takes_changes() {
             self.caught_up_ticks.clear();
@@ -342,7 +350,7 @@ impl Reconfiguration {
     }
 }
 
-/// The first members with what they have said about themselves. `None` until that is known of all.
+/// Builds the first configuration from the initial members' handshakes. `None` until all incarnations are known.
 fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership> {
     let mut membership = Membership { index, ..view.latest().clone() };
     for member in &mut membership.members {
@@ -354,7 +362,7 @@ fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership
             Some(announced) => {
                 (member.incarnation, member.feature_level) = (announced.incarnation, announced.feature_level)
             }
-            // It has said so before the cluster began.
+            // This member's incarnation was recorded during bootstrap.
             None if member.incarnation != 0 => {}
             None => return None,
         }
@@ -368,18 +376,18 @@ fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership
 fn member_named(membership: &Membership, named: &str) -> Result<ConfiguredMember, String> {
     membership.find(named).cloned().ok_or_else(|| {
         let names: BTreeSet<_> = membership.members.iter().map(|member| &*member.name).collect();
-        format!("{named} is no member: the members are {}", Vec::from_iter(names).join(", "))
+        format!("{named} is not a member: the members are {}", Vec::from_iter(names).join(", "))
     })
 }
 
-/// A joint configuration without any change yet.
+/// A joint configuration whose old and new voters are both the current voters.
 fn joint_membership(view: ClusterView<'_>) -> Membership {
     let latest = view.latest().clone();
     Membership { index: view.raft.last().index.next(), outgoing: latest.voters.clone(), ..latest }
 }
 
-/// The configuration that raises the feature level, if every member understands more than the cluster uses. An obstacle
-/// may be temporary: the next tick tries again.
+/// Returns the configuration that raises the feature level, if every member supports a higher one and the core allows a
+/// change now. Called again at every tick.
 pub(crate) fn higher_level(view: ClusterView<'_>) -> Option<Membership> {
     let latest = view.latest();
     let lowest = latest.members.iter().map(|member| view.level_of(member)).min().unwrap_or_default();
@@ -394,7 +402,7 @@ pub(crate) fn higher_level(view: ClusterView<'_>) -> Option<Membership> {
     view.raft.may_configure(&configuration(&next)).is_ok().then_some(next)
 }
 
-/// Checks that members can reach another one at these URLs, and that nobody else is there.
+/// Checks that the members can reach member `name` at `peer_urls`, and that no other member uses these URLs.
 fn reachable(
     view: ClusterView<'_>,
     next: &Membership,
@@ -402,12 +410,12 @@ fn reachable(
     peer_urls: &[String],
 ) -> Result<(), String> {
     if peer_urls.is_empty() {
-        return Err(format!("{name} needs a URL at which its peers reach it"));
+        return Err(format!("{name} needs a peer URL"));
     }
     let is_secure = |url: &String| url.starts_with("https://");
     if let Some(secure) = peer_urls.iter().find(|url| is_secure(url) && !view.config.has_peer_tls) {
         return Err(format!(
-            "{secure} needs TLS, and {} has no certificate for its peers: write http://, or first give all members \
+            "{secure} needs TLS, and {} has no peer certificate: use http://, or first give all members \
              --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
             view.config.name
         ));
@@ -416,17 +424,17 @@ fn reachable(
         member.name != name && (next.voters.contains(&member.id) || next.learners.contains(&member.id))
     };
     let others = || next.members.iter().filter(stays);
-    // A new member that has never run proves nothing.
+    // A member that has never started is no evidence that TLS is in use.
     let has_run = |member: &ConfiguredMember| member.incarnation != 0 || member.added_index == LogIndex::ZERO;
     let has_tls = |member: &&ConfiguredMember| has_run(member) && member.peer_urls.iter().any(is_secure);
-    // Whoever answers there would get the whole log, without a certificate.
+    // Any host at a plaintext URL would receive the whole log without presenting a certificate.
     if let Some(plain) = peer_urls.iter().find(|url| !is_secure(url))
         && let Some(secure) = others().find(has_tls)
     {
         let why = format!("{plain} has no TLS, and {} is at {}", secure.name, secure.peer_urls.join(", "));
         return Err(format!("{why}: give an address that begins with https://"));
     }
-    // The first one that speaks TLS takes all others with it.
+    // Once one member uses TLS, all others need certificates to reach it.
     let lacks_tls = |member: &&ConfiguredMember| {
         let announced =
             || view.peers.handshake_info(member.id).is_some_and(|announced| announced.has_peer_tls);
@@ -437,7 +445,7 @@ fn reachable(
         && let Some(other) = others().find(lacks_tls)
     {
         return Err(format!(
-            "{secure} needs TLS, and {} has not said yet that it has certificates for its peers: give it --peer-cert-file, \
+            "{secure} needs TLS, and {} has not yet reported having peer certificates: give it --peer-cert-file, \
              --peer-key-file and --peer-trusted-ca-file, and start it",
             other.name
         ));
@@ -445,7 +453,8 @@ fn reachable(
     let taken = |member: &&ConfiguredMember| member.peer_urls.iter().any(|url| peer_urls.contains(url));
     match others().find(taken) {
         Some(other) => Err(format!(
-            "{0} is at {1} already; if it has moved, too, first give it any free address: `lograft member update {0} URL`",
+            "{0} already uses {1}; if it has also moved, first assign it an unused URL: `lograft member update {0} \
+             URL`",
             other.name,
             peer_urls.join(", ")
         )),
@@ -453,7 +462,7 @@ fn reachable(
     }
 }
 
-/// On a leader: why this learner has no vote yet, and what helps.
+/// On the leader: explains why `learner` has not been promoted yet, and suggests a remedy.
 pub(crate) fn vote_waits_for(view: ClusterView<'_>, learner: &ConfiguredMember) -> Option<String> {
     if !view.raft.is_leader() {
         return None;
@@ -466,7 +475,7 @@ pub(crate) fn vote_waits_for(view: ClusterView<'_>, learner: &ConfiguredMember) 
         return Some(format!("`lograft member promote {name}`"));
     }
     if view.raft.is_full(learner.id) {
-        return Some("room on its disk".to_owned());
+        return Some("free space on its disk".to_owned());
     }
     if !view.raft.has_caught_up(learner.id) {
         return Some("it has not caught up yet".to_owned());
@@ -476,37 +485,40 @@ pub(crate) fn vote_waits_for(view: ClusterView<'_>, learner: &ConfiguredMember) 
     insert(&mut next.voters, learner.id);
     missing_for(view, &next).or_else(|| {
         let missing = disk_probe::check_flushed(view, &configuration(&next), view.commit).err()?;
-        Some(format!("a flush on {}: if that lasts, look at the disk", names_of(view, missing)))
+        Some(format!("a flush on {}: if this persists, check the disk", names_of(view, missing)))
     })
 }
 
-/// On a leader: who is missing for the cluster to get these voters without being asked, and what helps. An operator may
-/// know better.
+/// On the leader: names the unavailable voters that block an automatic promotion to `next`, with a remedy. An operator
+/// may still promote manually.
 fn missing_for(view: ClusterView<'_>, next: &Membership) -> Option<String> {
     let missing = view.raft.may_gain_votes(&configuration(next).without_outgoing()).err()?;
     Some(format!(
-        "{}, which is down: without it, a cluster with one more voter could stop; start it or remove it",
+        "{}, which is down: without it, adding a voter could lose the quorum; start it or remove it",
         names_of(view, missing)
     ))
 }
 
 fn refusal_reason(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
     match refusal {
-        ChangeRefusal::NotLeader => format!("{} does not lead", view.config.name),
+        ChangeRefusal::NotLeader => format!("{} is not the leader", view.config.name),
         ChangeRefusal::TermUncommitted | ChangeRefusal::HandingOver { .. } => {
-            format!("{} has just begun to lead, or is about to end: try again in a moment", view.config.name)
+            format!(
+                "{} was just elected or is handing over leadership: try again in a moment",
+                view.config.name
+            )
         }
         ChangeRefusal::InProgress { index: LogIndex::ZERO } => {
             let members = view.latest().members.iter();
             let silent = members.filter(|member| view.level_of(member) == 0);
             let names: Vec<_> = silent.map(|member| &*member.name).collect();
             format!(
-                "the first configuration is not in the log yet: every member must have run once; start {}",
+                "the first configuration is not in the log yet: every member must have started once; start {}",
                 names.join(", ")
             )
         }
         ChangeRefusal::InProgress { index } => under_way(view, index),
-        ChangeRefusal::NotNext => unreachable!("every plan begins with today's voters"),
+        ChangeRefusal::NotNext => unreachable!("every plan starts from the current voters"),
         ChangeRefusal::Behind { node, match_index, last_index } => format!(
             "{} is too far behind to vote ({match_index} of {last_index} entries): promote it when it has caught up",
             view.name_of(node)
@@ -515,19 +527,20 @@ fn refusal_reason(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
     }
 }
 
-/// Why a change is refused whose probe has failed.
+/// The error message for a membership change whose disk probe failed.
 pub(crate) fn not_flushed(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
     format!(
-        "it needs members that have not flushed an entry in time: {}: look at their disks, or remove them first",
+        "the change needs members that have not flushed an entry in time: {}: check their disks, or remove them \
+         first",
         names_of(view, missing)
     )
 }
 
-/// Why a change is refused that needs these voters.
+/// The error message for a membership change that cannot reach a quorum without the `missing` voters.
 fn no_majority(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
     format!(
-        "no majority could commit it; down, too far behind, or unable to write: {}: start them, look at their disks, or \
-         remove them first",
+        "no majority could commit the change; down, too far behind, or unable to write: {}: start them, check their \
+         disks, or remove them first",
         names_of(view, missing)
     )
 }
@@ -536,10 +549,10 @@ fn under_way(view: ClusterView<'_>, index: LogIndex) -> String {
     let advice = match view.raft.can_commit() {
         Ok(()) => "try again in a moment".to_owned(),
         Err(missing) => {
-            format!("it waits for {}: start them, or look at their disks", names_of(view, missing))
+            format!("it waits for {}: start them, or check their disks", names_of(view, missing))
         }
     };
-    format!("another change has not ended yet (entry {index}): {advice}")
+    format!("another change is still in progress (entry {index}): {advice}")
 }
 
 fn names_of(view: ClusterView<'_>, ids: BTreeSet<NodeId>) -> String {

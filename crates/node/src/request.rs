@@ -1,4 +1,4 @@
-//! What clients ask of a node and what it responds, as domain types independent of any wire format.
+//! Client requests and responses, as domain types independent of any wire format.
 
 use std::sync::Arc;
 
@@ -16,39 +16,40 @@ use crate::write_blocker::WriteBlocker;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientToken(pub u64);
 
-/// What a client asks.
+/// A request from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientRequest {
-    /// A change of the store.
+    /// Applies a command to the store.
     Write(Command),
-    /// One key.
+    /// Reads one key.
     Get {
         /// The key.
         key: Bytes,
         /// How fresh the response must be.
         consistency: Consistency,
     },
-    /// Keys in order.
+    /// Lists keys in order.
     List {
-        /// Which ones. A search takes long; a caller can make it itself in a [`ClientRequest::View`]. In a box, so that all other requests are small.
+        /// The keys to list. Searches are slow, so a caller may instead run them itself on a [`ClientRequest::View`].
+        /// Boxed to keep the other variants small.
         selection: Box<Selection>,
         /// How fresh the response must be.
         consistency: Consistency,
     },
-    /// The whole store as it is now.
+    /// Returns a point-in-time clone of the whole store.
     View {
-        /// How fresh it must be.
+        /// How fresh the view must be.
         consistency: Consistency,
     },
-    /// Whether a linearizable read can be served: handled like one, but nothing is read.
+    /// Checks that a linearizable read can be served, without reading anything.
     Barrier,
-    /// Whether a write with an id was carried out before.
+    /// Checks whether the write with this request ID was already applied.
     WasDone(RequestMark),
-    /// How much time is left of a lease.
+    /// Queries or renews a lease.
     Lease {
         /// The lease.
         lease: LeaseId,
-        /// Its holder lives: the whole time is left from now on.
+        /// Whether this is a keep-alive, which resets the lease to its full TTL.
         keeps_alive: bool,
     },
     /// Hand leadership over to another node.
@@ -56,16 +57,16 @@ pub enum ClientRequest {
         /// The successor; `None`: the most up-to-date node.
         to: Option<NodeId>,
     },
-    /// Make all these changes of the members at once.
+    /// Applies these membership changes atomically.
     ChangeMembers(Vec<MemberChange>),
     /// The members as of the last entry that this node knows to be committed.
     Members,
     /// The members as of the last entry of this node's log, which may not be committed.
     NewestMembers,
-    /// A database file of this node that covers everything it has applied. The response comes when that file is
-    /// written, however long it takes.
+    /// Requests a local snapshot that covers everything applied so far. The response is sent when the snapshot is
+    /// written, with no timeout.
     Snapshot,
-    /// What such a file would hold, for a caller that needs no file on this node's disk.
+    /// Requests the contents of a snapshot without writing one to this node's disk.
     Export,
 }
 
@@ -93,72 +94,72 @@ impl ClientRequest {
 /// How fresh the response to a read must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// It reflects every write that was acknowledged before the read began (thesis §6.4).
+    /// The read reflects every write that was acknowledged before it began (thesis §6.4).
     Linearizable,
-    /// It reflects some earlier state of the store, as this node has it.
+    /// The read is served from the local store, and may be stale.
     Serializable,
 }
 
 /// The response to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientResponse {
-    /// Which node responds, and when.
+    /// The responding node, its term, and the revision.
     pub header: Header,
-    /// What was asked for.
+    /// The result of the request.
     pub body: ResponseBody,
-    /// Who may do what, in the state from which this response was made; `None`: rights are not checked. Whoever passes
-    /// on what was read must check that.
+    /// The users and roles in the state that this response was read from; `None` if auth is disabled. The caller must
+    /// check permissions against it before it returns any data.
     pub auth_state: Option<Arc<Access>>,
 }
 
-/// Which node responds, and at which point of the cluster's history.
+/// Identifies the responding node and the point in the cluster's history that the response reflects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The cluster.
     pub cluster: ClusterId,
     /// The node that responds.
     pub node: NodeId,
-    /// Its term.
+    /// The responding node's current term.
     pub term: Term,
-    /// For an effective write, its own revision; for a read, that of the map it was read from.
+    /// For a write that changed the store, the write's revision; for a read, the revision of the store that was read.
     pub revision: Revision,
 }
 
 /// The result of a [`ClientRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseBody {
-    /// To a write: it was applied, here or at the leader.
+    /// The outcome of a write that was applied, here or on the leader.
     Applied(Outcome),
-    /// To a Get; `None`: no such key.
+    /// The result of a Get; `None` if the key does not exist.
     Got(Option<KeyValue>),
-    /// To a List.
+    /// One page of a List.
     Listed(Page),
-    /// To a View. Whoever keeps it keeps old values in memory.
+    /// The result of a View. Holding this clone keeps overwritten values in memory.
     Viewed(Box<Store>),
-    /// To a Barrier.
+    /// The result of a Barrier: a linearizable read can be served.
     Reached,
-    /// To a WasDone: it was, or may have been and is forgotten.
+    /// The result of a WasDone: true if the write was applied, or may have been but its request ID has expired.
     WasDone(bool),
-    /// To a Lease; `None`: it has ended, or was never granted.
+    /// The result of a Lease request; `None` if the lease has expired, was revoked or never existed.
     Lease(Option<LeaseTime>),
-    /// To a HandOver: this node leads now, elected in this term.
+    /// The result of a successful HandOver.
     HandedOver {
-        /// The leader.
+        /// The new leader.
         leader: NodeId,
-        /// Its term.
+        /// The new leader's term.
         term: Term,
     },
-    /// To a ChangeMembers: the members after the change. To a Members or a NewestMembers: the members requested.
+    /// The membership after a ChangeMembers, or the one requested by Members or NewestMembers.
     Members(Membership),
-    /// To a Snapshot: the newest database file.
+    /// The result of a Snapshot request: the newest snapshot.
     Snapshot(SnapshotInfo),
-    /// To an Export: the header of the file, and the store that it is made from. Whoever keeps it keeps old values in
+    /// The result of an Export: a snapshot header and the matching store. Holding the store keeps overwritten values in
     /// memory.
     Exported(Box<(SnapshotHeader, Store)>),
 }
 
 impl ResponseBody {
-    /// The bytes of its keys and values, without the one that a Set or a Delete replaced.
+    /// The size of the keys and values in the response, excluding the previous value of a Set or Delete.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Got(Some(kv)) => kv.size_bytes(),
@@ -177,30 +178,30 @@ impl ResponseBody {
     }
 }
 
-/// What a leader says about the time of a lease.
+/// A lease's TTL and remaining time, as reported by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTime {
-    /// How long it lives after it was granted or kept alive, in milliseconds.
+    /// The lease's lifetime after a grant or keep-alive, in milliseconds.
     pub ttl_ms: u64,
-    /// How much of that is left. After a keep-alive: the whole, counted from when the holder sent it.
+    /// The remaining milliseconds. After a keep-alive this is the full TTL, counted from when the holder sent it.
     pub left_ms: u64,
 }
 
 /// Why a request failed.
 ///
-/// For a write, every variant except [`RequestError::UnknownOutcome`] means that it was not applied and never
+/// For a write, every variant except [`RequestError::UnknownOutcome`] means that the write was not applied and never
 /// will be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// Too many requests wait already.
-    #[error("not applied: {what} is used up (limit {limit}): send it again later")]
+    /// Too many requests are pending on this node.
+    #[error("not applied: {what} is exhausted (limit {limit}): retry later")]
     Overloaded {
-        /// Which limit.
+        /// The name of the exhausted resource.
         what: &'static str,
-        /// The limit.
+        /// The value of the limit that was reached.
         limit: usize,
     },
-    /// Too many requests wait already at the leader.
+    /// Too many requests are pending on the leader.
     #[error("not applied: the leader is overloaded: {0}")]
     LeaderOverloaded(String),
     /// The leader's disk has no space for the entry.
@@ -208,57 +209,61 @@ pub enum RequestError {
         "not applied: the disk of {node} is full, or its directory cannot be written: writes are refused until it has space again"
     )]
     DiskFull {
-        /// The name of the node whose disk it is.
+        /// The names of the nodes whose disks are full, separated by commas.
         node: String,
     },
-    /// It waited for a leader until it timed out.
-    #[error("not applied: no leader took it within {waited_ms} ms: is a majority of the cluster running?")]
+    /// The request timed out waiting for a leader.
+    #[error(
+        "not applied: no leader accepted the request within {waited_ms} ms: is a majority of the cluster running?"
+    )]
     NoLeader {
-        /// How long it waited.
+        /// How long the request waited.
         waited_ms: u64,
     },
-    /// It was sent to a node that does not lead.
-    #[error("not applied: node {node} does not lead")]
+    /// The request was sent to a node that is not the leader.
+    #[error("not applied: node {node} is not the leader")]
     NotLeader {
-        /// The node.
+        /// The node that received the request.
         node: NodeId,
         /// The leader that this node knows of.
         leader: Option<NodeId>,
     },
-    /// A member does not understand it yet.
-    #[error("not applied: this needs a newer version on {members}: upgrade it, or try again in a moment")]
+    /// The command needs a feature level that the cluster has not reached.
+    #[error(
+        "not applied: this request needs a newer version on {members}: upgrade it, or try again in a moment"
+    )]
     NotUnderstood {
-        /// The names of the members.
+        /// The names of the members that must be upgraded.
         members: String,
     },
-    /// Another leader's entry is at its index.
-    #[error("not applied: a new leader's entry took its place: it may be sent again")]
+    /// The request's entry was overwritten by a new leader's entry.
+    #[error("not applied: the entry was overwritten by a new leader: the request can be retried")]
     Replaced,
-    /// The leader refused it.
-    #[error("not applied: the leader refused it: {0}")]
+    /// The leader rejected the forwarded request.
+    #[error("not applied: the leader rejected the request: {0}")]
     Refused(String),
     /// Leadership was not handed over.
     #[error("not handed over: {0}")]
     NotHandedOver(String),
-    /// The members have not changed.
+    /// The membership change was rejected.
     #[error("not changed: {0}")]
     NotChanged(String),
-    /// The node has applied nothing yet that a database file could hold.
+    /// The node has applied no entries yet, so there is nothing to snapshot.
     #[error("this node has applied no entry yet: is a majority of the cluster running?")]
     NothingApplied,
-    /// A database file could not be written.
-    #[error("no database file was written: {reason}")]
+    /// A snapshot could not be written.
+    #[error("snapshot failed: {reason}")]
     SnapshotFailed {
-        /// What happened.
+        /// Why the snapshot could not be written.
         reason: String,
     },
     /// The node is shutting down.
     #[error("not applied: the node is shutting down")]
     ShuttingDown,
-    /// It may have been applied, or may be applied later.
+    /// The write may have been applied, or may be applied later.
     #[error("outcome unknown: {reason}: the write may or may not have been applied")]
     UnknownOutcome {
-        /// What happened.
+        /// Why the outcome is unknown.
         reason: String,
     },
     /// A read found no leader that could confirm it in time.
@@ -266,16 +271,16 @@ pub enum RequestError {
         "no leader confirmed the read within {waited_ms} ms; a serializable read needs this node only, but may be stale"
     )]
     ReadTimedOut {
-        /// How long it waited.
+        /// How long the read waited.
         waited_ms: u64,
     },
-    /// A read was confirmed, but this node's map is too far behind to serve it.
+    /// The leader confirmed the read, but this node did not apply the read index in time.
     #[error(
-        "this node did not catch up with the leader within {waited_ms} ms, it has applied {applied}: ask another node; \
-         a serializable read needs no catching up, but may be stale"
+        "this node did not catch up with the leader within {waited_ms} ms (applied index {applied}): try another \
+         node, or use a serializable read, which may be stale"
     )]
     ReadBehind {
-        /// How long it waited.
+        /// How long the read waited.
         waited_ms: u64,
         /// The last index that was applied here.
         applied: LogIndex,
@@ -285,11 +290,11 @@ pub enum RequestError {
 /// The status of a node and its cluster, as the node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Which node responds.
+    /// The responding node, its term, and the revision.
     pub header: Header,
     /// The node's name.
     pub name: String,
-    /// Its role.
+    /// The node's Raft role.
     pub role: RoleName,
     /// The leader, if one is known.
     pub leader: Option<NodeId>,
@@ -301,72 +306,72 @@ pub struct Status {
     pub persisted_index: LogIndex,
     /// The last index that is committed, as far as this node knows.
     pub commit_index: LogIndex,
-    /// The last index that was applied to the map.
+    /// The last index that was applied to the store.
     pub applied_index: LogIndex,
     /// The state's hash at `applied_index`.
     pub state_hash: u128,
-    /// Keys in the map.
+    /// The number of keys in the store.
     pub keys: u64,
-    /// Leases.
+    /// The number of leases in the store.
     pub leases: u64,
-    /// Bytes of the log's files.
+    /// The total size of the log's files.
     pub log_size_bytes: u64,
-    /// The newest database file covers the entries up to this one; 0: there is none.
+    /// The last index covered by the newest snapshot; 0 if there is no snapshot.
     pub snapshot_index: LogIndex,
-    /// The size of that file.
+    /// The size of the newest snapshot.
     pub snapshot_size_bytes: u64,
-    /// Requests that wait for a response.
+    /// The number of requests waiting for a response.
     pub pending_requests: u64,
-    /// Messages from peers that were refused.
+    /// The number of peer messages rejected since the node started.
     pub refused_messages: u64,
-    /// Writes are refused because the disk is full.
+    /// Whether writes are rejected because the disk is full.
     pub disk_full: bool,
     /// Why the node rejects writes or cannot store them; empty if it is healthy.
     pub write_blockers: Vec<WriteBlocker>,
-    /// The committed configuration pins the data directory of every member.
+    /// Whether the committed configuration pins the data directory of every member.
     pub all_pinned: bool,
-    /// The feature level that the cluster uses. It rises to the lowest of the members' levels soon after they have announced
-    /// them.
+    /// The feature level that the cluster uses. It rises to the lowest of the members' levels soon after they have
+    /// announced them.
     pub feature_level: u32,
-    /// The entry of the committed configuration, as far as this node knows; 0: the first members.
+    /// The index of the latest configuration known to be committed; 0 for the initial members.
     pub configuration_index: LogIndex,
-    /// The members.
+    /// The members of the latest configuration, sorted by name.
     pub members: Vec<MemberStatus>,
 }
 
 /// The status of a member, as the responding node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its id.
+    /// The member's ID, which is never reused.
     pub id: NodeId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Where its peers reach it.
+    /// The member's peer URLs, from the configuration.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty while unknown.
+    /// The member's advertised client URLs; empty while unknown.
     pub client_urls: Vec<String>,
-    /// On the leader: the last index known to be durable there.
+    /// On the leader: the last index known to be durable on the member.
     pub match_index: Option<LogIndex>,
-    /// On the leader: "probe", "replicate" or "snapshot".
+    /// On the leader: the member's replication state, "probe", "replicate" or "snapshot".
     pub progress: Option<&'static str>,
-    /// It receives the log and has no vote.
+    /// Whether the member is a learner, which receives the log but has no vote.
     pub learner: bool,
-    /// It is being removed, and has a vote until that is complete.
+    /// Whether the member is being removed. It keeps its vote until the removal is complete.
     pub leaving: bool,
-    /// The incarnation of its data directory; 0 while no configuration names one.
+    /// The incarnation of the member's data directory; 0 until a configuration records one.
     pub incarnation: u64,
-    /// A committed configuration names its incarnation.
+    /// Whether a committed configuration records the member's incarnation.
     pub pinned: bool,
-    /// The entry that added it; 0 for a first member.
+    /// The index of the entry that added the member; 0 for an initial member.
     pub added_index: LogIndex,
-    /// What it understands; 0 while unknown.
+    /// The highest feature level that the member supports; 0 while unknown.
     pub feature_level: u32,
-    /// It gets a vote only on request.
+    /// Whether the learner is promoted only on request.
     pub no_auto_promote: bool,
     /// How often this node, as the leader, has found that the member had lost entries that it had acknowledged.
     pub losses: u64,
-    /// On the leader: why a learner has no vote yet, and what helps.
+    /// On the leader: why a learner has not been promoted yet, and a remedy.
     pub waits_for: Option<String>,
-    /// Where clients reach another process that runs with a copy of its data directory, and is refused.
+    /// The client URLs of a rejected process that runs with a copy of the member's data directory.
     pub copy_urls: Vec<String>,
 }

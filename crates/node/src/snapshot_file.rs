@@ -1,4 +1,4 @@
-//! Database files as the node needs them: loads a map from one, checks one, and writes one that is checked.
+//! Snapshot files: loading a store from one, verifying one, and writing one with verification.
 
 use std::path::Path;
 
@@ -9,16 +9,16 @@ use lograft_storage::snapshot::{
 };
 use lograft_types::EntryId;
 
-/// A database file, durable under its name.
+/// Describes a snapshot that is durable under its final name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// What identifies it.
+    /// The snapshot's index and checksum.
     pub id: SnapshotId,
-    /// The last entry that it covers.
+    /// The last entry that the snapshot covers.
     pub last: EntryId,
-    /// The keys in it.
+    /// The number of keys in the snapshot.
     pub keys: u64,
-    /// Its size in bytes.
+    /// The file size in bytes.
     pub size_bytes: u64,
 }
 
@@ -29,7 +29,7 @@ impl<O: Os> From<&SnapshotFile<O>> for SnapshotInfo {
     }
 }
 
-/// The lines of a store, as the writer of a database file takes them.
+/// Adapts a store's lines to the input of a snapshot writer.
 pub fn snapshot_lines(mut lines: StoreLines) -> Lines {
     Box::new(move |out| {
         lines.next(out);
@@ -37,11 +37,11 @@ pub fn snapshot_lines(mut lines: StoreLines) -> Lines {
     })
 }
 
-/// Loads the map from a database file, on up to `threads` threads. Everything is checked: the bytes, the order of the
-/// keys, their number, and the state hash.
+/// Loads the store from a snapshot, using up to `threads` threads. Verifies the checksums, the key order, the key count
+/// and the state hash.
 ///
 /// # Errors
-/// What is wrong with the file.
+/// Fails if the snapshot is unreadable or corrupt, or was written by a newer version.
 pub fn load<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<Store, SnapshotError> {
     let blocks = read_blocks(file, threads, WITH_PAIRS)?;
     let header = file.header();
@@ -51,10 +51,10 @@ pub fn load<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<Store, Snap
     Ok(store)
 }
 
-/// Checks everything that [`load`] checks, without holding the map in memory.
+/// Checks everything that [`load`] checks, without holding the store in memory.
 ///
 /// # Errors
-/// What is wrong with the file.
+/// Fails if the snapshot is unreadable or corrupt, or was written by a newer version.
 pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), SnapshotError> {
     let mut sums = StoreCheck::default();
     for block in read_blocks(file, threads, WITHOUT_PAIRS)? {
@@ -63,11 +63,11 @@ pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), Snaps
     check_sums(file, sums)
 }
 
-/// A writer of the database file of a state. What it reads back from the disk must pass the checks of [`load`]: once the
-/// file has its name, the log before it goes, and no bug that loses a line may go unseen until then.
+/// Creates a snapshot writer that reads the file back and runs the checks of [`load`]. The log is compacted once the
+/// file has its final name, so any lost line must be detected before then.
 ///
 /// # Panics
-/// As [`SnapshotWriter::new`].
+/// Panics in the same cases as [`SnapshotWriter::new`].
 pub fn snapshot_writer<O: Os>(os: O, dir: &Path, header: SnapshotHeader, lines: Lines) -> SnapshotWriter<O> {
     let (mut sums, mut number) = (StoreCheck::default(), 0);
     let check: CheckLines<O> = Box::new(move |file, block| {
@@ -85,21 +85,21 @@ fn check_sums<O: Os>(file: &SnapshotFile<O>, sums: StoreCheck) -> Result<(), Sna
     check(file, keys, hash)
 }
 
-/// Checks that a file holds what its header says.
+/// Checks that a snapshot's key count and state hash match its header.
 fn check<O: Os>(file: &SnapshotFile<O>, keys: u64, state_hash: u128) -> Result<(), SnapshotError> {
     let header = file.header();
     if keys != header.keys {
-        return Err(file.corrupt(format!("it has {keys} keys, its header says {}", header.keys)));
+        return Err(file.corrupt(format!("it has {keys} keys, but its header specifies {}", header.keys)));
     }
     if state_hash != header.state_hash {
         let expected = header.state_hash;
-        let reason = format!("its state hash is {state_hash:032x}, its header says {expected:032x}");
+        let reason = format!("its state hash is {state_hash:032x}, but its header specifies {expected:032x}");
         return Err(file.corrupt(reason));
     }
     Ok(())
 }
 
-/// Parses the lines of a block, and says how many keys they have.
+/// Parses the lines of a block, and returns their key count with the result.
 type Parser<T> = fn(&[u8]) -> Result<(u64, T), LineError>;
 
 const WITH_PAIRS: Parser<StoreBlock> = |lines| StoreBlock::parse(lines).map(|block| (block.keys(), block));

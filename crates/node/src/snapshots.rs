@@ -1,20 +1,21 @@
-//! Decides when to write the map to a database file and how far to compact the log, and starts transfers to peers.
+//! Decides when to write a snapshot and how far to compact the log, and starts snapshot transfers to peers.
 //!
-//! A file is due once the log has grown by a share of the state and by a number of entries since the last one. The node
-//! then clones its map at exactly that entry. Replicas with the same files therefore write identical next ones, and a
-//! transfer can continue under another leader. A separate thread writes the clone once its last entry is durable here.
-//! Replicas that share a disk must not all write at once, so each waits for its turn, the leader longest, but never so
-//! long that the next file would be late.
+//! A snapshot is due once the log has grown by both a fraction of the state size and a number of entries. The node
+//! clones its store at exactly that entry. Replicas with the same snapshots therefore write identical next ones, and a
+//! transfer can resume under another leader. A separate thread writes the clone once its last entry is durable locally.
+//! Replicas may share a disk, so they stagger their writes, with the leader last, but never wait so long that the next
+//! snapshot would be late.
 //!
-//! The node keeps two files. The log reaches back to the older one, and a bit further for peers that lag a little.
+//! The node keeps two snapshots. The log reaches back to the older one, plus a short tail for lagging peers.
 //!
-//! A file may turn out to be damaged when it is sent to a peer or read for a backup. The node still has the state in
-//! memory, so it writes another file at once. In the same way, a new file makes up for an entry of the log that cannot be
-//! read: the log is then compacted past that entry, and peers that need it get the file.
+//! A snapshot may turn out to be corrupt when it is sent to a peer or read for a backup. The node still has the state
+//! in memory, so it writes a new snapshot immediately. A new snapshot also replaces an unreadable log entry: the log is
+//! compacted past that entry, and peers that need it receive the snapshot.
 //!
 //! # Invariants
-//! - One file is written at a time. If another becomes due meanwhile, it waits until this one is done.
-//! - `files` are durable under their names, newest first, at most [`RETAINED_SNAPSHOTS`], and the log reaches back to each.
+//! - One snapshot is written at a time. If another becomes due meanwhile, it waits.
+//! - `files` are durable under their names, newest first, at most [`RETAINED_SNAPSHOTS`], and the log reaches back to
+//!   each.
 //! - Every requested transfer ends: the peer responds, or the transfer is reported as failed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,50 +36,49 @@ use crate::limits::Limits;
 use crate::request::ClientToken;
 use crate::snapshot_file::SnapshotInfo;
 
-/// How many database files are kept: the newest may turn out to be unreadable.
+/// The number of snapshots kept. The older one is a fallback in case the newest is unreadable.
 pub const RETAINED_SNAPSHOTS: usize = 2;
-/// A file is due when the log has grown by the state's size divided by this. The log since the older file then has half
-/// the state's size.
+/// A snapshot is due when the log has grown by the state size divided by this. The log since the older snapshot is then
+/// half the size of the state.
 const STATE_DIVISOR: u64 = 4;
-/// For slow peers, the log keeps a tail of the state's size divided by this, less what it grew by while the newest file
-/// was written: it will grow by as much again before the next compaction.
+/// The log keeps a tail for slow peers: the state size divided by this, minus the log's growth while the newest
+/// snapshot was written, because it will grow by as much again before the next compaction.
 const TAIL_DIVISOR: u64 = 5;
-/// The lowest rate limit for writing a file: a fraction of what a modest disk does. Bytes per second.
+/// The lowest rate limit for writing a snapshot, in bytes per second: a fraction of a modest disk's throughput.
 const MIN_FILE_BYTES_PER_S: u64 = 32 << 20;
-/// A file is written this many times faster than the log grows. Otherwise the next file could be due before this one is
-/// written and read back.
+/// A snapshot is written this many times faster than the log grows. Otherwise the next one could be due before this one
+/// is written and verified.
 const FILE_SPEEDUP: u64 = 6;
-/// The pause after a file that could not be written. Milliseconds.
+/// The delay before retrying a failed snapshot write. Milliseconds.
 const RETRY_MS: u64 = 10_000;
 /// The lowest rate limit for a transfer. Bytes per second.
 const MIN_TRANSFER_BYTES_PER_S: u64 = 64 << 20;
 /// A transfer is this many times faster than the log grows, or its peer would never catch up.
 const TRANSFER_SPEEDUP: u64 = 4;
-/// The log holds at most this many bytes of entries for running transfers, or as many as
-/// the state has if that is more.
+/// The most log bytes retained for snapshot transfers in progress. The state size applies instead if it is larger.
 const MAX_HELD_BYTES: u64 = 1 << 30;
 
-/// A database file to be written.
+/// A snapshot to be written.
 #[derive(Clone, Debug)]
 pub struct SnapshotOrder {
-    /// The file's header.
+    /// The snapshot's header.
     pub header: SnapshotHeader,
-    /// Its lines, from a clone of the map.
+    /// The snapshot's lines, produced from a clone of the store.
     pub lines: StoreLines,
-    /// The rate limit: the log's flushes must not wait for this file.
+    /// The write rate limit, which keeps the snapshot from delaying log flushes.
     pub bytes_per_second: u64,
 }
 
-/// A database file to be sent to a peer: the newest.
+/// A request to send the newest snapshot to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
     /// The peer.
     pub to: NodeId,
-    /// The leader's term. It comes back if the transfer fails.
+    /// The leader's term, which is reported back if the transfer fails.
     pub term: Term,
-    /// Which file; a newer one may take its place.
+    /// The snapshot to send; the sender may substitute a newer one.
     pub id: SnapshotId,
-    /// The rate limit.
+    /// The rate limit of the transfer.
     pub bytes_per_second: u64,
 }
 
@@ -88,33 +88,33 @@ pub(crate) struct Snapshots {
     files: Vec<SnapshotInfo>,
     since: Growth,
     stage: SnapshotStage,
-    /// Ticks before the next attempt after one that failed.
+    /// The ticks remaining before a failed snapshot write is retried.
     pause_ticks: u64,
-    /// Clients that wait for a file that covers this index.
+    /// The clients waiting for a snapshot, each with the index that it must cover.
     pending: Vec<(ClientToken, LogIndex)>,
-    /// For each peer that is being sent a file: the term in which the transfer was requested, and the file's index.
+    /// For each peer with a transfer in progress: the term in which it was requested, and the snapshot's index.
     transfers: BTreeMap<NodeId, (Term, LogIndex)>,
-    /// Peers that have installed a file and still need entries that a compaction would drop.
+    /// Peers that have installed a snapshot and still need entries that a compaction would drop.
     catching_up: BTreeSet<NodeId>,
-    /// A file that covers this entry is due at once, because another one is damaged, or the entry itself.
+    /// A snapshot covering this index is due immediately, to replace a corrupt snapshot or log entry.
     missing: LogIndex,
-    /// The last entry that could not be read from the log. Once a file covers it, the log begins after that file.
+    /// The last unreadable log entry. Once a snapshot covers it, the log is compacted through that snapshot.
     unreadable: LogIndex,
-    /// The log may hold entries that nobody needs.
+    /// Whether the log may hold entries that are no longer needed.
     compaction_is_due: bool,
-    /// There may be files that nobody needs.
+    /// Whether there may be snapshots that are no longer needed.
     pruning_is_due: bool,
-    /// The disk has so little space that the log must be compacted early.
+    /// Whether disk space is so low that the log must be compacted early.
     space_is_low: bool,
     /// Bytes of entries handed to the log in this second, and in the one before it.
     appended_bytes: (u64, u64),
 }
 
-/// What was applied since the last entry of the newest file or clone.
+/// The entries applied since the newest snapshot or clone.
 #[derive(Clone, Copy, Debug, Default)]
 struct Growth {
     entries: u64,
-    /// As records of the log.
+    /// The size of those entries as log records.
     bytes: u64,
 }
 
@@ -122,9 +122,9 @@ struct Growth {
 enum SnapshotStage {
     #[default]
     Idle,
-    /// The clone is taken, and waits for its turn and for its last entry to be durable.
+    /// The store is cloned. Writing waits for the stagger delay and for the last entry to be durable.
     Taken { order: Box<SnapshotOrder>, delay_ticks: u64, before: Growth },
-    /// The file is being written. If that fails, `before` counts towards the next one again.
+    /// The snapshot is being written. If that fails, `before` counts towards the next snapshot again.
     Writing { last: EntryId, before: Growth },
 }
 
@@ -133,34 +133,34 @@ impl Snapshots {
         Self { files, compaction_is_due: true, pruning_is_due: true, ..Self::default() }
     }
 
-    /// The newest file.
+    /// The newest snapshot, if any.
     pub(crate) fn newest(&self) -> Option<&SnapshotInfo> {
         self.files.first()
     }
 
-    /// The indexes of the files that are kept.
+    /// The indexes of the retained snapshots, newest first.
     pub(crate) fn kept(&self) -> Vec<LogIndex> {
         self.files.iter().map(|file| file.last.index).collect()
     }
 
-    /// The files have changed: drops the files and log entries that nobody needs any more.
+    /// Schedules the removal of snapshots and log entries that are no longer needed.
     pub(crate) fn prune(&mut self) {
         self.pruning_is_due = true;
         self.compaction_is_due = true;
     }
 
-    /// What is under way, if anything.
+    /// Describes the snapshot work in progress, if any.
     pub(crate) fn unfinished(&self) -> Option<&'static str> {
         match self.stage {
-            SnapshotStage::Taken { .. } => Some("a database file to be written"),
-            SnapshotStage::Writing { .. } => Some("a database file being written"),
-            SnapshotStage::Idle if !self.pending.is_empty() => Some("requests for a database file"),
+            SnapshotStage::Taken { .. } => Some("a snapshot to be written"),
+            SnapshotStage::Writing { .. } => Some("a snapshot being written"),
+            SnapshotStage::Idle if !self.pending.is_empty() => Some("snapshot requests"),
             SnapshotStage::Idle if !self.transfers.is_empty() => Some("transfers"),
             SnapshotStage::Idle => None,
         }
     }
 
-    /// Entries of this size were handed to the log.
+    /// Counts appended bytes towards the log's growth rate.
     pub(crate) fn appended(&mut self, bytes: u64) {
         self.appended_bytes.0 += bytes;
     }
@@ -189,7 +189,7 @@ impl Snapshots {
         }
     }
 
-    /// Whether a file is due at once, because no file covers what one should.
+    /// Whether a snapshot is due immediately to replace a corrupt snapshot or log entry.
     fn lacks_snapshot(&self) -> bool {
         self.newest().map_or(LogIndex::ZERO, |newest| newest.last.index) < self.missing
     }
@@ -199,24 +199,24 @@ impl Snapshots {
         let threshold = growth_threshold_bytes(state_bytes, limits);
         let by_growth = entries >= limits.snapshot_count && bytes >= threshold;
         let by_bound = bytes >= threshold.max(limits.max_log_growth_bytes);
-        // With little space left, a file is worth writing even if it frees only a little of the log.
+        // With little space left, a snapshot is worth writing even if it frees only a little of the log.
         let by_space = self.space_is_low && bytes >= threshold / 4;
-        // After many deletes, the files are much larger than the state. Two new ones take their place.
+        // After many deletes, the snapshots are much larger than the state, so replacing both frees space.
         let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + limits.min_snapshot_bytes;
         let by_deletes = self.space_is_low && self.files.iter().any(is_outgrown);
         let is_free = matches!(self.stage, SnapshotStage::Idle) && self.pause_ticks == 0;
         is_free && (self.lacks_snapshot() || entries > 0 && (by_growth || by_bound || by_space || by_deletes))
     }
 
-    /// Counts an applied entry. Checking after every entry makes replicas take their clones at the same one.
+    /// Counts an applied entry. Checking after every entry makes all replicas clone their stores at the same index.
     pub(crate) fn count_applied(&mut self, entry: &Entry, view: ClusterView<'_>, applier: &Applier) {
         self.since.entries += 1;
         self.since.bytes += record_size_bytes(entry.payload.len());
         self.take_if_due(view, applier);
     }
 
-    /// Takes a clone if a file is due. An applied entry can make one due, but so can the end of a pause, the end of the
-    /// previous file, or low disk space.
+    /// Clones the store if a snapshot is due. That can be triggered by an applied entry, the end of the retry delay,
+    /// the completion of the previous snapshot, or low disk space.
     pub(crate) fn take_if_due(&mut self, view: ClusterView<'_>, applier: &Applier) {
         if may_take_snapshot(view, applier) && self.is_due(applier.store().size_bytes(), &view.config.limits)
         {
@@ -225,8 +225,8 @@ impl Snapshots {
         }
     }
 
-    /// Takes a clone. Its writing waits until `turn` other replicas have written theirs, but not so long that the next
-    /// file would be late.
+    /// Clones the store for a snapshot. Writing is delayed until `turn` other replicas should have written theirs, but
+    /// not so long that the next snapshot would be late.
     fn take(&mut self, turn: u64, view: ClusterView<'_>, store: &Store) {
         let header = snapshot_header(view, store);
         let growth = self.growth_per_second();
@@ -235,19 +235,19 @@ impl Snapshots {
         let file_ms = state_bytes * 1000 / bytes_per_second;
         let interval_ms =
             growth_threshold_bytes(state_bytes, &view.config.limits).saturating_mul(1000) / growth.max(1);
-        // The log holds all entries since the older file until this one is done. So it should be done halfway to the
-        // next one. It takes twice as long as writing, because it is also read back.
+        // The log retains all entries since the older snapshot until this one is complete, so aim to finish halfway to
+        // the next. Verification reads the file back, which doubles the write time.
         let spare_ms = (interval_ms / 2).saturating_sub(2 * file_ms);
         let delay_ticks = (turn * file_ms).min(spare_ms) / view.config.tick_ms;
         let order = Box::new(SnapshotOrder { header, lines: store.lines(), bytes_per_second });
-        // What is applied from here on counts towards the next file, however long this one takes: replicas take their
-        // next clone at the same entry, too.
+        // Entries applied from now on count towards the next snapshot, however long this one takes, so that all
+        // replicas also take their next clone at the same index.
         let before = std::mem::take(&mut self.since);
         self.stage = SnapshotStage::Taken { order, delay_ticks, before };
         mark!(SnapshotTaken);
     }
 
-    /// A client wants a file that covers this entry.
+    /// Registers a client's request for a snapshot that covers `index`.
     pub(crate) fn request(&mut self, token: ClientToken, index: LogIndex) {
         self.pending.push((token, index));
         if let SnapshotStage::Taken { delay_ticks, .. } = &mut self.stage {
@@ -255,7 +255,7 @@ impl Snapshots {
         }
     }
 
-    /// Returns the clients whose file is written, and takes the next clone for those still waiting.
+    /// Returns the clients whose snapshot is written, and starts another snapshot for those still waiting.
     pub(crate) fn serve_requests(
         &mut self,
         view: ClusterView<'_>,
@@ -263,7 +263,7 @@ impl Snapshots {
     ) -> Vec<(ClientToken, SnapshotInfo)> {
         let mut served = Vec::new();
         if applier.is_replacing() {
-            // Who may have the installed file is known once its map is loaded.
+            // The permissions in an installed snapshot are unknown until it is loaded.
             return served;
         }
         if let Some(newest) = self.newest().copied() {
@@ -279,12 +279,12 @@ impl Snapshots {
         served
     }
 
-    /// No file will come. Returns the clients that waited for one.
+    /// Removes and returns all clients waiting for a snapshot, so that the caller can fail them.
     pub(crate) fn abandon_requests(&mut self) -> Vec<ClientToken> {
         self.pending.drain(..).map(|(token, _)| token).collect()
     }
 
-    /// The clone to write now: its turn has come, and its last entry is durable.
+    /// Returns the snapshot to write now, once its stagger delay has passed and its last entry is durable.
     pub(crate) fn start_writing(&mut self, persisted: LogIndex) -> Option<SnapshotOrder> {
         match std::mem::replace(&mut self.stage, SnapshotStage::Idle) {
             SnapshotStage::Taken { order, delay_ticks: 0, before }
@@ -300,16 +300,16 @@ impl Snapshots {
         }
     }
 
-    /// The file is durable under its name. It is kept if the log reaches back to it.
+    /// Records a snapshot that is durable under its final name. It is retained if the log reaches back to it.
     pub(crate) fn written(&mut self, info: SnapshotInfo, view: ClusterView<'_>, credit: &LogCredit) {
         let (last, _) = self.end_writing();
-        assert_eq!(info.last, last, "the file that was asked for");
+        assert_eq!(info.last, last, "the written snapshot is the one that was ordered");
         info!(
             node = %view.config.name,
             index = info.last.index.get(),
             keys = info.keys,
             bytes = info.size_bytes,
-            "wrote a database file"
+            "wrote a snapshot"
         );
         let reached = view.raft.first_index() <= info.last.index.next();
         if reached && self.newest().is_none_or(|newest| newest.last.index < info.last.index) {
@@ -319,11 +319,11 @@ impl Snapshots {
         self.prune();
     }
 
-    /// The file could not be written. The next attempt follows a pause.
+    /// Records a failed snapshot write, and schedules a retry after a delay.
     pub(crate) fn not_written(&mut self, reason: &str, config: &NodeConfig) {
         let (_, before) = self.end_writing();
         mark!(SnapshotWriteFailed);
-        warn!(node = %config.name, reason, "cannot write a database file; trying again");
+        warn!(node = %config.name, reason, "cannot write a snapshot; retrying");
         self.since.entries += before.entries;
         self.since.bytes += before.bytes;
         self.pause_ticks = RETRY_MS / config.tick_ms;
@@ -332,35 +332,36 @@ impl Snapshots {
     fn end_writing(&mut self) -> (EntryId, Growth) {
         let SnapshotStage::Writing { last, before } = std::mem::replace(&mut self.stage, SnapshotStage::Idle)
         else {
-            unreachable!("one file is written at a time")
+            unreachable!("one snapshot is written at a time")
         };
         (last, before)
     }
 
-    /// The indexes of the files to keep, if there may be others that can be removed now.
+    /// Returns the indexes of the snapshots to keep, if others may be deleted now.
     pub(crate) fn start_pruning(&mut self, persisted: LogIndex) -> Option<Vec<LogIndex>> {
-        // After an install, the older files stay until the log has durably reached the new file's last entry.
+        // After an install, older snapshots stay until the log is durable through the new snapshot's last entry.
         let is_durable = self.newest().is_none_or(|newest| newest.last.index <= persisted);
         (is_durable && std::mem::take(&mut self.pruning_is_due)).then(|| self.kept())
     }
 
-    /// A file of this node is damaged. It is not used any more, and the next one takes its place on the disk, too.
+    /// Stops using a corrupt snapshot. Its file is deleted once the next snapshot is written.
     pub(crate) fn snapshot_corrupt(&mut self, id: SnapshotId, reason: &str, config: &NodeConfig) {
         let files = &mut self.files;
         let Some(position) = files.iter().position(|file| file.id == id) else {
-            // It was replaced meanwhile, or somebody else has found out first.
+            // The snapshot was already replaced, or already reported as corrupt.
             return;
         };
         files.remove(position);
         let index = id.index.get();
-        error!(node = %config.name, index, reason, "a database file is damaged: writing another one; check the disk");
+        error!(node = %config.name, index, reason, "a snapshot is corrupt: writing a new one; check the disk");
         self.require_snapshot(id.index);
     }
 
-    /// An entry that a peer needs cannot be read from the log.
+    /// Handles an entry that a peer needs but that cannot be read from the log, by scheduling a snapshot that covers
+    /// it.
     ///
     /// # Errors
-    /// If this node leads, and no file can make up for the entry.
+    /// Fails if this node is the leader and the entry is not applied yet, so that no snapshot can cover it.
     pub(crate) fn entry_corrupt(
         &mut self,
         index: LogIndex,
@@ -369,27 +370,27 @@ impl Snapshots {
         applier: &Applier,
     ) -> Result<(), HaltReason> {
         if index < view.raft.first_index() || index <= self.unreadable {
-            // A file covers it meanwhile, or will.
+            // A snapshot already covers the entry, or is scheduled to.
             return Ok(());
         }
         error!(
             node = %view.config.name,
             index = index.get(),
             reason,
-            "an entry of the log is damaged: peers that need it get a database file; check the disk"
+            "a log entry is corrupt: peers that need it will receive a snapshot; check the disk"
         );
         if index <= applier.covered() {
             self.unreadable = index;
             self.compaction_is_due = true;
             self.require_snapshot(index);
         } else if view.raft.is_leader() {
-            // No file can cover it, so the peer never gets it from here. Others can lead.
+            // No snapshot can cover the entry, so this node can never replicate it. Halt so that another node can lead.
             return Err(HaltReason::UnreadableLog { first: index, why: reason });
         }
         Ok(())
     }
 
-    /// A file that covers this entry, which is applied, is due at once.
+    /// Makes a snapshot that covers the applied entry `index` due immediately.
     fn require_snapshot(&mut self, index: LogIndex) {
         self.missing = self.missing.max(index);
         if self.lacks_snapshot()
@@ -407,9 +408,9 @@ impl Snapshots {
 
     /// The index through which to compact the log because of an entry that cannot be read.
     ///
-    /// As soon as a file covers that entry, everything that the file covers is dropped. Peers that need it get that file.
-    /// The segment with the damage goes as early as possible, because a start would refuse it. The log reaches back to an
-    /// older file no longer, so that one goes, too.
+    /// Once a snapshot covers that entry, the log is compacted through the snapshot, and peers that need those entries
+    /// receive the snapshot. The corrupt segment is deleted as early as possible, because startup would reject it. The
+    /// older snapshot is dropped too, because the log no longer reaches back to it.
     pub(crate) fn unreadable_prefix(&mut self, raft: &Raft) -> Option<LogIndex> {
         let newest = self.newest()?.last.index;
         if !(raft.first_index()..=newest).contains(&self.unreadable) || newest > raft.persisted_index() {
@@ -420,8 +421,8 @@ impl Snapshots {
         Some(newest)
     }
 
-    /// The index through which to compact the log: what the older file covers, except a tail for peers that lag a little
-    /// and the entries held for peers that cannot do without them.
+    /// The index through which to compact the log: that of the older snapshot, minus a tail for lagging peers and the
+    /// entries retained for snapshot transfers.
     pub(crate) fn covered_prefix(
         &mut self,
         view: ClusterView<'_>,
@@ -436,7 +437,7 @@ impl Snapshots {
             false => 0,
         };
         let mut through = view.raft.index_before(older, tail_bytes);
-        // An installed file may cover entries that are in the log and not durable yet.
+        // An installed snapshot may cover log entries that are not durable yet.
         through = through.min(view.raft.persisted_index());
         if let Some(held) = self.held_index(view, older, state_bytes.max(MAX_HELD_BYTES)) {
             mark!(CompactionHeld);
@@ -453,8 +454,8 @@ impl Snapshots {
     /// of entries do not count.
     fn held_index(&mut self, view: ClusterView<'_>, older: LogIndex, max_bytes: u64) -> Option<LogIndex> {
         let raft = view.raft;
-        // A peer that has installed a file needs the entries after it. Two newer files may have been written during the
-        // transfer.
+        // A peer that has installed a snapshot needs the entries after it. Two newer snapshots may have been written
+        // during the transfer.
         self.catching_up.retain(|id| {
             let progress = raft.progress(*id);
             progress.is_some_and(|(index, state)| state != "snapshot" && index < older)
@@ -462,17 +463,17 @@ impl Snapshots {
         let caught_up_to = |id: &NodeId| raft.progress(*id).map_or(LogIndex::ZERO, |(index, _)| index);
         let catching_up_indexes = self.catching_up.iter().map(caught_up_to);
         let sent = self.transfers.values().map(|(_, index)| *index);
-        // Gives up only the peers that are too far behind.
+        // Stop retaining entries only for the peers that are too far behind.
         let held = sent.chain(catching_up_indexes);
         held.filter(|index| raft.log_bytes_after(*index) <= max_bytes).min()
     }
 
-    /// The file for a peer that needs one. `None` while an install is under way here.
+    /// The snapshot to send to a peer; `None` if no snapshot connects to the log, as during a local install.
     pub(crate) fn snapshot_to_send(&self, raft: &Raft) -> Option<SnapshotInfo> {
         self.newest().copied().filter(|file| file.last.index >= raft.first_index().prev().unwrap_or_default())
     }
 
-    /// Starts a transfer. The log holds the entries after the file until it ends.
+    /// Starts a transfer. The log retains the entries after the snapshot until the transfer ends.
     pub(crate) fn start_transfer(
         &mut self,
         to: NodeId,
@@ -481,12 +482,12 @@ impl Snapshots {
     ) -> Transfer {
         let (term, index) = (view.raft.term(), file.last.index);
         self.transfers.insert(to, (term, index));
-        info!(node = %view.config.name, member = view.name_of(to), index = index.get(), "sends a database file");
+        info!(node = %view.config.name, member = view.name_of(to), index = index.get(), "sending a snapshot");
         let growth = self.growth_per_second().saturating_mul(TRANSFER_SPEEDUP);
         Transfer { to, term, id: file.id, bytes_per_second: growth.max(MIN_TRANSFER_BYTES_PER_S) }
     }
 
-    /// A peer has responded to a transfer, in this term.
+    /// Handles a peer's response, sent in `term`, to a snapshot transfer.
     pub(crate) fn transfer_answered(&mut self, to: NodeId, term: Term, installed: bool) {
         // The response to an earlier transfer may come late, while another one is under way.
         if self.transfers.get(&to).is_some_and(|(asked_in, _)| *asked_in > term) {
@@ -498,7 +499,7 @@ impl Snapshots {
         self.transfer_ended(to);
     }
 
-    /// A transfer ended without a response.
+    /// Handles a snapshot transfer that ended without a response.
     pub(crate) fn transfer_failed(&mut self, to: NodeId, term: Term) {
         // A transfer that was requested in a later term may be under way.
         if self.transfers.get(&to).is_some_and(|(asked_in, _)| *asked_in == term) {
@@ -506,16 +507,16 @@ impl Snapshots {
         }
     }
 
-    /// A transfer has ended, with a response or without.
+    /// Removes the record of a finished or failed transfer, and schedules a log compaction.
     fn transfer_ended(&mut self, to: NodeId) {
         self.transfers.remove(&to);
         self.compaction_is_due = true;
     }
 
-    /// A database file was installed. Older ones are kept only if the log still reaches back to them.
+    /// Records an installed snapshot. Older snapshots are kept only if the log still reaches back to them.
     pub(crate) fn installed(&mut self, info: SnapshotInfo, view: ClusterView<'_>, credit: &LogCredit) {
         let (index, keys) = (info.last.index.get(), info.keys);
-        info!(node = %view.config.name, index, keys, "takes the state from a database file");
+        info!(node = %view.config.name, index, keys, "installing a snapshot");
         let log_start = view.raft.first_index().prev().unwrap_or_default();
         self.files.retain(|file| file.last.index >= log_start);
         self.files.insert(0, info);
@@ -528,7 +529,7 @@ impl Snapshots {
         }
     }
 
-    /// The free space on the disk was measured. Tells the credit whether it is needed for the next file.
+    /// Handles a free-space measurement, and updates whether `credit` must reserve the rest for the next snapshot.
     pub(crate) fn space_measured(
         &mut self,
         free_bytes: u64,
@@ -538,7 +539,7 @@ impl Snapshots {
         config: &NodeConfig,
     ) {
         let file_bytes = state_bytes / 50 * 51 + (64 << 10);
-        // A file that is being written still needs what it has not taken yet.
+        // A snapshot in progress needs space only for its unwritten part.
         let needed_bytes = file_bytes.saturating_sub(unfinished_bytes) + 2 * credit.segment_bytes();
         self.space_is_low = free_bytes < 2 * needed_bytes;
         let is_short = free_bytes < needed_bytes;
@@ -551,35 +552,35 @@ impl Snapshots {
                 node = %config.name,
                 free_bytes,
                 needed_bytes,
-                "the disk is nearly full: only deletes are taken until the next database file fits again"
+                "the disk is nearly full: accepting only deletes until there is space for the next snapshot"
             );
             self.files.truncate(retention_count(credit));
             self.prune();
         } else {
-            info!(node = %config.name, free_bytes, "the disk has space again: writes are taken");
+            info!(node = %config.name, free_bytes, "the disk has space again: accepting writes");
         }
     }
 }
 
-/// How far the log grows from one file to the next.
+/// The log growth in bytes between two snapshots.
 fn growth_threshold_bytes(state_bytes: u64, limits: &Limits) -> u64 {
     (state_bytes / STATE_DIVISOR).max(limits.min_snapshot_bytes)
 }
 
-/// How many files to keep. With little space left, the next one needs the place of the older one.
+/// How many snapshots to keep. When the disk is nearly full, the older one is deleted to free space for the next.
 fn retention_count(credit: &LogCredit) -> usize {
     if credit.takes_commands() { RETAINED_SNAPSHOTS } else { 1 }
 }
 
-/// Whether the map and the members belong to the same index. A node that was added starts with the members that it
-/// was told when it joined. They belong to a later index until the node has applied its first configuration.
+/// Whether the store and the membership correspond to the same index. A joining node starts with the membership from
+/// its join response, which belongs to a later index until the node has applied its first configuration.
 fn may_take_snapshot(view: ClusterView<'_>, applier: &Applier) -> bool {
     !applier.is_replacing()
         && (view.config.added_index == LogIndex::ZERO
             || view.memberships.at(applier.store().applied()).index > LogIndex::ZERO)
 }
 
-/// How many other members write their file before this one: followers by their ids, the leader last.
+/// How many other members write their snapshot before `me`: followers in ID order, then the leader.
 pub(crate) fn turn_among_replicas(raft: &Raft, me: NodeId) -> u64 {
     let members = raft.configuration().members();
     let before = members.into_iter().filter(|&member| match raft.leader() {
@@ -589,7 +590,7 @@ pub(crate) fn turn_among_replicas(raft: &Raft, me: NodeId) -> u64 {
     before.count() as u64
 }
 
-/// The header of a file that covers everything applied.
+/// The header of a snapshot that covers everything applied.
 pub(crate) fn snapshot_header(view: ClusterView<'_>, store: &Store) -> SnapshotHeader {
     let index = store.applied();
     let term = view.raft.term_at(index).expect("the log holds the last entry applied, or begins after it");

@@ -1,36 +1,37 @@
-//! Detects a stale data directory, by what nodes have heard of each other's disks.
+//! Detects a stale data directory from the watermarks that nodes keep of each other's disks.
 //!
-//! A node speaks only in terms that are on its disk (pre-votes aside), and acknowledges only entries that are. Its
-//! peers therefore know what its data directory must hold. They remember it as long as they run, and tell the node in
-//! each handshake. A node that lacks any of it runs with an older copy of its directory, or its disk has lost writes.
-//! It has forgotten votes and entries that others count on, so it must stop.
+//! A node sends only terms that are durable (except in pre-votes), and acknowledges only durable entries. Its peers
+//! therefore know what its data directory must contain. They keep this watermark in memory and report it in each
+//! handshake. A node that is behind its watermark is running on an older copy of its directory, or its disk has lost
+//! writes. It has lost votes and entries that other nodes rely on, so it must halt.
 //!
-//! Caveat: only peers that have not restarted since then can tell, and only once they are reached.
+//! Caveat: detection needs a peer that has not restarted in the meantime, and happens only once that peer is reached.
 
 use lograft_raft::{NoTerm, Raft, Response};
 use lograft_types::{EntryId, MAX_COUNTER, Term};
 
 use crate::peer::PeerRequest;
 
-/// What one node has heard of another one's disk: that disk must hold at least this.
+/// The minimum state that a peer's disk must contain, judging by the messages received from that peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskWatermark {
-    /// The incarnation of the data directory; 0: it is not known.
+    /// The incarnation of the peer's data directory; 0 if unknown.
     pub incarnation: u64,
-    /// The highest term in which the node has spoken.
+    /// The highest term in the peer's messages, excluding pre-votes.
     pub term: Term,
-    /// The last committed entry that it has acknowledged.
+    /// The last committed entry that the peer has acknowledged.
     pub acknowledged: EntryId,
 }
 
 impl DiskWatermark {
-    /// Whether a cluster can have reached these numbers.
+    /// Whether the terms and the index are small enough for a real cluster.
     pub(crate) fn is_plausible(&self) -> bool {
         let EntryId { term, index } = self.acknowledged;
         [self.term.get(), term.get(), index.get()].iter().all(|number| *number < MAX_COUNTER)
     }
 
-    /// Whether the disk of a node, with this core and this incarnation, lacks something that was heard of it.
+    /// Whether this watermark shows that the local directory, with state `raft` and `incarnation`, has lost a term or
+    /// entry.
     pub(crate) fn proves_stale(&self, raft: &Raft, incarnation: u64) -> bool {
         let holds = match raft.term_at(self.acknowledged.index) {
             Ok(term) => term == self.acknowledged.term,
@@ -42,7 +43,7 @@ impl DiskWatermark {
 }
 
 impl PeerRequest {
-    /// A term that is on the sender's disk.
+    /// The term that this request proves to be durable on the sender's disk; `None` for a pre-vote.
     pub(crate) fn durable_term(&self) -> Option<Term> {
         match self {
             Self::Append(append) => Some(append.term),
@@ -53,7 +54,7 @@ impl PeerRequest {
     }
 }
 
-/// A term that is on the disk of the node that sent this response.
+/// The term that a response proves to be durable on the sender's disk; `None` for a pre-vote.
 pub(crate) fn durable_term(response: &Response) -> Option<Term> {
     match response {
         Response::AppendEntries(answer) => Some(answer.term),

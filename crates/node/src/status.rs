@@ -1,4 +1,4 @@
-//! The status of a member, as this node knows it.
+//! Builds the per-member part of a node's status.
 
 use lograft_types::{ConfiguredMember, Membership};
 
@@ -6,7 +6,7 @@ use crate::cluster_view::ClusterView;
 use crate::reconfiguration::vote_waits_for;
 use crate::request::MemberStatus;
 
-/// The status of a member of this membership.
+/// The status of `member` within `membership`, as seen by this node.
 pub(crate) fn member_status(
     view: ClusterView<'_>,
     member: &ConfiguredMember,
@@ -42,7 +42,7 @@ pub(crate) fn member_status(
     }
 }
 
-/// Whether a configuration pins its data directory.
+/// Whether the configuration pins the member's data directory.
 pub(crate) fn is_pinned(member: &ConfiguredMember) -> bool {
     member.incarnation != 0
 }

@@ -1,27 +1,27 @@
-//! Ends the memory of old deletions. The state machine has no clock, so the leader proposes an entry for that.
+//! Expires old tombstones. The state machine has no clock, so the leader proposes an entry to compact them.
 //!
-//! Every node notes now and then which revision its map has reached. So a new leader knows how old a deletion is, as far
-//! back as its process has run.
+//! Every node periodically samples its store's revision. A new leader can therefore tell the age of a tombstone, as far
+//! back as its own process has been running.
 
 use std::collections::VecDeque;
 
 use lograft_kv::{Command, Store};
 use lograft_types::Revision;
 
-/// How many notes a node makes until deletions are old enough.
+/// The number of revision samples per tombstone retention period.
 const SAMPLES: u64 = 64;
 
-/// When the map was at which revision.
+/// Samples of the store's revision over time.
 #[derive(Debug, Default)]
 pub(crate) struct TombstoneExpiry {
-    /// The time of each note in milliseconds, and the revision; oldest first.
+    /// The time in milliseconds and the revision of each sample, oldest first.
     samples: VecDeque<(u64, Revision)>,
     next_ms: u64,
 }
 
 impl TombstoneExpiry {
-    /// A tick has passed. Returns the command that forgets the deletions of this age, if one is due. If the log does not
-    /// take it, the next note tries again.
+    /// Called every tick. Returns the command that compacts tombstones older than `age_ms`, if one is due. If the log
+    /// rejects the command, it is retried at the next sample.
     pub(crate) fn tick(&mut self, now_ms: u64, age_ms: u64, store: &Store) -> Option<Command> {
         if !self.sample(now_ms, store.revision(), age_ms) {
             return None;
@@ -30,13 +30,13 @@ impl TombstoneExpiry {
         store.has_tombstones_until(through).then_some(Command::CompactTombstones { through })
     }
 
-    /// Makes a note if one is due. Returns whether it was.
+    /// Samples the revision if a sample is due. Returns whether one was taken.
     fn sample(&mut self, now_ms: u64, revision: Revision, age_ms: u64) -> bool {
         let is_due = now_ms >= self.next_ms;
         if is_due {
             self.next_ms = now_ms + age_ms / SAMPLES;
             self.samples.push_back((now_ms, revision));
-            // Of those that are old enough, the last one says all.
+            // Of the samples past the retention period, only the newest is needed.
             while self.samples.get(1).is_some_and(|(sampled_ms, _)| sampled_ms + age_ms <= now_ms) {
                 self.samples.pop_front();
             }
@@ -44,7 +44,7 @@ impl TombstoneExpiry {
         is_due
     }
 
-    /// The last revision that is at least this old.
+    /// The newest sampled revision that is at least `age_ms` old.
     fn expired_revision(&self, now_ms: u64, age_ms: u64) -> Option<Revision> {
         self.samples
             .front()

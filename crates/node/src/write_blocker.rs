@@ -1,8 +1,8 @@
 //! The conditions under which a node rejects all writes or cannot store them.
 //!
-//! The status, the health checks and the doctor report these conditions. [`RequestError::write_blocker`] ties them to the
-//! write path: a new error does not compile until it is mapped to its condition, or declared to have none. Limits that
-//! depend on the caller or the request, such as quotas and overload, have none.
+//! The status, the health checks and the doctor report these conditions. [`RequestError::write_blocker`] ties them to
+//! the write path: a new error does not compile until it is mapped to its condition, or declared to have none. Limits
+//! that depend on the caller or the request, such as quotas and overload, have none.
 //!
 //! `Node::write_blockers` detects the conditions within the node. The server adds `ShuttingDown` and `AuditLog`.
 
@@ -21,7 +21,7 @@ pub enum WriteBlocker {
     /// A leader accepts only deletes, and a follower falls behind.
     #[error("the disk is full, or the data directory cannot be written")]
     DiskFull,
-    /// This leader has space, but accepts only deletes because no quorum has.
+    /// The leader has disk space, but accepts only deletes because too few voters have space to form a quorum.
     #[error("too few voters have disk space to form a quorum")]
     QuorumDiskFull {
         /// The names of the voters whose disks are full.
@@ -47,10 +47,10 @@ impl RequestError {
         match self {
             Self::NoLeader { .. } => Some(WriteBlocker::NoLeader),
             Self::ShuttingDown => Some(WriteBlocker::ShuttingDown),
-            // Or `QuorumDiskFull`: the error does not tell whose disks they are.
+            // The blocker may also be `QuorumDiskFull`: the error does not distinguish the two.
             Self::DiskFull { .. } => Some(WriteBlocker::DiskFull),
-            // These depend on the load, the request or the moment. A stuck disk and a stalled commit have no error of their
-            // own: writes time out.
+            // These errors depend on the load, the request or the timing. A stuck disk and a stalled commit have no
+            // error of their own: writes time out.
             Self::Overloaded { .. }
             | Self::LeaderOverloaded(_)
             | Self::NotLeader { .. }
@@ -58,7 +58,7 @@ impl RequestError {
             | Self::Replaced
             | Self::Refused(_)
             | Self::UnknownOutcome { .. } => None,
-            // No write fails with these.
+            // Writes never fail with these errors.
             Self::NotHandedOver(_)
             | Self::NotChanged(_)
             | Self::NothingApplied

@@ -9,8 +9,7 @@ pub fn system_time() -> SystemTime {
     SystemTime::now()
 }
 
-/// A date in UTC: `2027-01-21T08:30:00Z`. The time is given in seconds since 1970; if it is too far away, the end of the year
-/// 9999.
+/// Formats seconds since the Unix epoch as a UTC date: `2027-01-21T08:30:00Z`. Clamps to the end of the year 9999.
 pub fn date(since_1970_s: u64) -> String {
     /// The end of the year 9999.
     const LAST_S: u64 = 253_402_300_799;

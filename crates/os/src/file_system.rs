@@ -1,4 +1,4 @@
-//! Facts about the file system that holds a directory, for diagnostics only. A simulated machine has none.
+//! File system information, for diagnostics only. Not available on a simulated machine.
 
 use std::fs;
 use std::path::Path;
@@ -13,9 +13,9 @@ const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 /// How much of a file system is in use.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
-    /// By all files.
+    /// The space used by all files on the file system.
     pub used_bytes: u64,
-    /// By the files directly in the directory.
+    /// The total size of the files directly in the directory.
     pub dir_bytes: u64,
 }
 

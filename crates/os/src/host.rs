@@ -1,7 +1,7 @@
-//! What this process runs on: the real machine, or a simulated one.
+//! The machine that this process runs on: real or simulated.
 //!
-//! A simulation runs whole nodes on one thread. There it installs a [`Host`] of its own, and from then on that host has the
-//! disk and the threads of everything that runs on this thread. No other thread notices. Production never installs one.
+//! A simulation runs whole nodes on one thread and installs a [`Host`] there. That host then provides the disk and the
+//! threads for all code on this thread. Other threads are unaffected. Production never installs a host.
 
 use std::cell::RefCell;
 use std::fmt::Debug;
@@ -14,13 +14,13 @@ use crate::{Lock, Os, Output, ReadFile, RealOs, Segment};
 
 /// A simulated machine.
 pub trait Host {
-    /// Its disk.
+    /// Returns the simulated disk.
     fn disk(&self) -> &dyn DynOs;
 
     /// Starts a thread.
     fn spawn(&self, name: &'static str, work: Box<dyn FnOnce() + Send>);
 
-    /// Lets everything else go on. A thread that waits for something calls it until that has happened.
+    /// Yields to the other simulated threads. A blocked thread calls this in a loop until it can proceed.
     fn yield_now(&self);
 
     /// A monotonic clock.
@@ -31,7 +31,7 @@ thread_local! {
     static SIMULATED: RefCell<Option<Rc<dyn Host>>> = const { RefCell::new(None) };
 }
 
-/// Replaces the machine for everything that runs on this thread, as long as the thread lives.
+/// Installs a simulated machine for all code on the calling thread, until the thread exits.
 pub fn simulate(host: Rc<dyn Host>) {
     SIMULATED.set(Some(host));
 }
@@ -42,11 +42,11 @@ pub fn is_simulated() -> bool {
 }
 
 pub(crate) fn simulated() -> Option<Rc<dyn Host>> {
-    // A thread that is ending has no simulated host any more.
+    // The thread-local is already destroyed while a thread exits.
     SIMULATED.try_with(|host| host.borrow().clone()).ok().flatten()
 }
 
-/// The disk of the host.
+/// The current host's disk: the simulated one if a [`Host`] is installed, otherwise [`RealOs`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HostOs;
 
@@ -62,8 +62,8 @@ impl HostOs {
 /// Declares the methods that [`Os`] and [`DynOs`] share.
 macro_rules! shared {
     ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
-        /// An [`Os`] whose type is not known.
-        #[allow(missing_docs, reason = "they are those of `Os`")]
+        /// A type-erased, dyn-compatible [`Os`].
+        #[allow(missing_docs, reason = "the methods are documented on `Os`")]
         pub trait DynOs: Debug {
             $(fn $name(&self, $($argument: $type),*) -> $result;)*
             fn map(&self, path: &Path) -> io::Result<Box<dyn Segment>>;

@@ -1,4 +1,4 @@
-//! The seam to the operating system: everything the log asks of a disk.
+//! The operating system abstraction: all disk operations that the log needs.
 //!
 //! It sits between the log's logic and the mapping, so that a simulated disk sees each write into a segment,
 //! each flush, each rename and each sync of a directory. [`RealOs`] is the machine's own disk; `MemOs` (the
@@ -10,9 +10,8 @@
 //!   returned ok. Until then any subset of the touched 4 KiB pages may be lost, and a page may tear at
 //!   512-byte boundaries.
 //! - A file that grows ([`Output`]) keeps what its last sync covered. Of what was appended since, any subset of the
-//!   pages may be lost, and the file may end at any place where an append ended. A page that was lost before that end
-//!   reads as zeros.
-//! - A failed flush says nothing about any page and is never retried.
+//!   pages may be lost, and the file may end at any append boundary. A lost page before that end reads as zeros.
+//! - After a failed flush, the state of every unflushed page is unknown. The flush is never retried.
 //! - A name (of a new file, or after a rename) is durable after a sync of its directory; so is a removal.
 //!
 //! Caveat: a disk that acknowledges a flush before the data is safe breaks every promise of the log; nothing
@@ -21,7 +20,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "this is the seam: the others come through here"
+    reason = "this crate wraps the OS calls that other crates must not make directly"
 )]
 
 use std::fmt::Debug;
@@ -48,8 +47,7 @@ pub fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether a file cannot be made until somebody mends something: the directory is gone or read-only, or belongs to another
-/// user.
+/// Whether creating a file needs operator intervention: the directory is missing, read-only or owned by another user.
 pub fn is_forbidden(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     matches!(
@@ -58,7 +56,7 @@ pub fn is_forbidden(error: &io::Error) -> bool {
     )
 }
 
-/// Whether this process or the whole system has run out of file descriptors or memory. It says nothing about the file.
+/// Whether this process or the system has run out of file descriptors or memory. The file itself may be intact.
 pub fn is_out_of_resources(error: &io::Error) -> bool {
     let found = rustix::io::Errno::from_io_error(error);
     found.is_some_and(|errno| {
@@ -66,78 +64,78 @@ pub fn is_out_of_resources(error: &io::Error) -> bool {
     })
 }
 
-/// Holds a lock as long as it lives.
+/// A guard that releases a file lock when dropped.
 pub type Lock = Box<dyn Resource>;
 
-/// Something that is released when it is dropped.
+/// An opaque resource that is released when dropped.
 pub trait Resource: Debug + Send + Sync {}
 
 impl<T: Debug + Send + Sync> Resource for T {}
 
-/// A disk.
+/// The file system operations of a real or simulated disk.
 pub trait Os: Clone + Debug + Send + Sync + 'static {
     /// A segment that is mapped for writing.
     type Segment: Segment;
     /// A file that is open for reading.
     type File: ReadFile;
-    /// A file that grows at its end.
+    /// An append-only file.
     type Output: Output;
 
     /// The names of the files in a directory, in no particular order.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Whether there is something at this path.
+    /// Whether a file or directory exists at this path.
     fn exists(&self, path: &Path) -> bool;
 
-    /// Makes a directory for data, and its missing parents. Each new level is durable when this returns.
+    /// Creates a data directory and its missing parents. Each new level is durable on return.
     ///
     /// # Errors
-    /// [`io::ErrorKind::NotADirectory`] if the path is something else, and any I/O error.
+    /// Fails with [`io::ErrorKind::NotADirectory`] if the path exists but is not a directory, or on any I/O error.
     fn make_dir(&self, path: &Path) -> io::Result<()>;
 
     /// Removes an empty directory.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn remove_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// Locks a file, so that no other process can. `for_writing`: makes the file if it is missing, in a directory that can
-    /// be written.
+    /// Locks a file exclusively. With `for_writing`, requires a writable directory and creates the file if it is
+    /// missing.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] if somebody else has locked it, and any I/O error.
+    /// Fails with [`io::ErrorKind::WouldBlock`] if the file is already locked, or on any I/O error.
     fn lock_file(&self, path: &Path, for_writing: bool) -> io::Result<Lock>;
 
     /// Creates a file of `size_bytes` that begins with `header` and is zero after it. The file is really
     /// allocated, and durable except for its name. It replaces any file of that name.
     ///
     /// # Errors
-    /// Any I/O error ([`is_disk_full`] tells whether the disk is full); then no file is left under that name.
+    /// Fails on any I/O error (see [`is_disk_full`]), and then leaves no file under that name.
     fn prepare(&self, path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()>;
 
     /// Maps a prepared segment.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn map(&self, path: &Path) -> io::Result<Self::Segment>;
 
-    /// Creates an empty file that grows as it is written. It replaces any file of that name. Neither its name nor its
-    /// contents are durable yet.
+    /// Creates an empty append-only file, replacing any file of that name. Neither its name nor its contents are
+    /// durable yet.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn create(&self, path: &Path) -> io::Result<Self::Output>;
 
     /// How many bytes this process may still write to the file system of a directory.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 
-    /// A clock for measurements; nothing may depend on it. A simulated disk has none.
+    /// A monotonic clock for metrics only; no behavior may depend on it. Always zero on a simulated disk.
     fn clock(&self) -> Duration {
         Duration::ZERO
     }
@@ -145,37 +143,37 @@ pub trait Os: Clone + Debug + Send + Sync + 'static {
     /// Opens a file for reading.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn open(&self, path: &Path) -> io::Result<Self::File>;
 
     /// Writes a small file: its contents are durable on return, its name is not.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn write_file(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
 
     /// Renames a file. It replaces any file that has the new name.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable.
+    /// Syncs a directory, making file creations, renames and removals in it durable.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Reads a small file. Of a larger one, it reads `max_bytes`.
+    /// Reads a small file into memory, up to `max_bytes`.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn read_file(&self, path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
         let file = self.open(path)?;
         let size_bytes = usize::try_from(file.size_bytes()?).unwrap_or(usize::MAX);
@@ -188,7 +186,7 @@ pub trait Os: Clone + Debug + Send + Sync + 'static {
     /// on return.
     ///
     /// # Errors
-    /// Any I/O error; [`io::ErrorKind::InvalidInput`] for a path without a directory and a name.
+    /// Fails on any I/O error; [`io::ErrorKind::InvalidInput`] for a path without a directory and a name.
     fn write_file_atomically(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -202,56 +200,57 @@ pub trait Os: Clone + Debug + Send + Sync + 'static {
 
 /// A segment that is mapped for writing, owned by one thread at a time.
 pub trait Segment: Debug + Send + 'static {
-    /// Its size.
+    /// Returns the size of the segment file.
     fn size_bytes(&self) -> u64;
 
-    /// Copies bytes into it.
+    /// Copies bytes into the segment at `offset`. They are durable only after a flush.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidInput`] past its end; a simulated disk may inject other errors.
+    /// Fails with [`io::ErrorKind::InvalidInput`] past the end of the segment. A simulated disk may inject other
+    /// errors.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
     /// Makes all earlier writes durable.
     ///
     /// # Errors
-    /// Any I/O error. After one, nothing is known about any byte written since the last flush.
-    /// [`io::ErrorKind::StaleNetworkFileHandle`]: the file was removed, or its path leads somewhere else now.
+    /// Fails on any I/O error; all bytes written since the last flush are then in an unknown state. Fails with
+    /// [`io::ErrorKind::StaleNetworkFileHandle`] if the file was removed, or if the file or its directory was replaced.
     fn flush(&mut self) -> io::Result<()>;
 }
 
-/// A file that grows at its end, owned by one thread at a time.
+/// An append-only file, owned by one thread at a time.
 pub trait Output: Debug + Send + 'static {
     /// Adds bytes at the end of the file. Readers see them at once.
     ///
     /// # Errors
-    /// Any I/O error ([`is_disk_full`] tells whether the disk is full). Then any part of the bytes may have been added.
+    /// Fails on any I/O error (see [`is_disk_full`]). The bytes may then have been partly appended.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
     /// Makes everything appended durable, the file's length too.
     ///
     /// # Errors
-    /// Any I/O error. After one, nothing is known about any byte appended since the last sync.
+    /// Fails on any I/O error; all bytes appended since the last sync are then in an unknown state.
     fn sync(&mut self) -> io::Result<()>;
 }
 
 /// A file that is open for reading, by any number of threads.
 pub trait ReadFile: Debug + Send + Sync + 'static {
-    /// Its size.
+    /// Returns the current size of the file.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn size_bytes(&self) -> io::Result<u64>;
 
     /// Fills `buffer` with the bytes from `offset` on.
     ///
     /// # Errors
-    /// [`io::ErrorKind::UnexpectedEof`] past the end, and any I/O error.
+    /// Fails with [`io::ErrorKind::UnexpectedEof`] past the end of the file, or on any I/O error.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
     /// Makes the file durable, then drops its cached pages, so that reads come from the disk.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     fn sync_and_drop_cache(&self) -> io::Result<()>;
 
     /// Asks the kernel to start reading the whole file, so that later reads wait less. This is only a hint.

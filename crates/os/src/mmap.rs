@@ -1,4 +1,4 @@
-//! Mapping a file, and asking whether others have it open.
+//! Memory-mapped files, and a check whether a file is open elsewhere.
 //!
 //! Caveat: the kernel raises SIGBUS at a store into a page that it cannot provide: past the end of a file
 //! that was shrunk, or in a hole when the disk is full. So segments are really allocated before they are
@@ -15,7 +15,7 @@ use std::os::unix::fs::MetadataExt;
 
 use memmap2::{Advice, MmapMut};
 
-/// Chooses the signal about a lease (`fcntl.h`). The crate `libc` lacks it.
+/// The `fcntl` command that selects the signal for a lease break (`fcntl.h`). The crate `libc` lacks it.
 const F_SETSIG: i32 = 10;
 
 /// A file that is written through its mapping and flushed by its descriptor.
@@ -57,20 +57,20 @@ impl MappedFile {
         self.file.sync_data()
     }
 
-    /// Whether the file has no name any more.
+    /// Whether the file was unlinked.
     pub(crate) fn is_removed(&self) -> io::Result<bool> {
         Ok(self.file.metadata()?.nlink() == 0)
     }
 }
 
-/// Whether this file, which is open for writing, may be open a second time, in this process or any other. Not every file
-/// system can tell.
+/// Whether this file, which is open for writing, may also be open elsewhere, in this or another process. Always true on
+/// file systems without leases.
 pub(crate) fn may_be_open_elsewhere(file: &File) -> bool {
     let descriptor = file.as_raw_fd();
     // SAFETY: these calls take only numbers, and the descriptor is open as long as `file` lives.
     let call = |command, argument: i32| unsafe { libc::fcntl(descriptor, command, argument) } != -1;
-    // The kernel grants a lease for writing only if nobody else has the file open. If somebody opens it just then, it
-    // sends this process a signal: one that is ignored, instead of one that ends it.
+    // The kernel grants a write lease only if the file is not open elsewhere. An open during the lease signals this
+    // process, so select SIGURG, which is ignored, instead of SIGIO, which would kill it.
     let is_alone = call(F_SETSIG, libc::SIGURG) && call(libc::F_SETLEASE, libc::F_WRLCK);
     if is_alone {
         call(libc::F_SETLEASE, libc::F_UNLCK);

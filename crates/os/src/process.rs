@@ -1,4 +1,4 @@
-//! What the operating system allows this process: file descriptors, priorities, and whether a hangup reaches it.
+//! Process control: file descriptor limits, priorities, resource usage and signals.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -13,13 +13,13 @@ use rustix::process::{
 };
 use rustix::time::{ClockId, clock_gettime};
 
-/// The nice value of threads that are not urgent. On Linux, it belongs to the thread that sets it.
+/// The nice value of background threads. On Linux, nice values are per thread.
 const BACKGROUND_NICE: i32 = 10;
 
 /// Raises this process's limit on open file descriptors to the hard limit, and returns it.
 ///
 /// # Errors
-/// The limit cannot be raised: it stays as it was.
+/// Fails if the limit cannot be raised; it is then unchanged.
 pub fn raise_descriptor_limit() -> io::Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
@@ -38,18 +38,18 @@ pub fn descriptor_limit() -> u64 {
 pub fn lower_thread_priority() {
     // Never raise the priority: the whole process may already have a lower one, and root is allowed to raise it.
     if getpriority_process(None).is_ok_and(|nice| nice < BACKGROUND_NICE) {
-        // Anybody may lower a priority. If it fails anyway, the thread keeps the one it has.
+        // Lowering a priority needs no privilege. If it fails anyway, the thread keeps its priority.
         let _ = setpriority_process(None, BACKGROUND_NICE);
     }
 }
 
-/// The processor time that this process has used.
+/// The CPU time that this process has used.
 pub fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// The memory of this process that is not on disk, in bytes.
+/// The resident set size of this process, in bytes.
 pub fn resident_bytes() -> u64 {
     let pages = fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = pages.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
@@ -61,26 +61,26 @@ pub fn open_descriptors() -> usize {
     fs::read_dir("/proc/self/fd").map_or(0, Iterator::count)
 }
 
-/// Asks a child process to end: sends it SIGTERM. The caller must not have waited for its end yet.
+/// Sends SIGTERM to a child process. The caller must not have reaped the child yet.
 ///
 /// # Errors
-/// It cannot be sent.
+/// Fails if the signal cannot be sent.
 pub fn terminate(child: u32) -> io::Result<()> {
     Ok(kill_process(pid(child)?, Signal::TERM)?)
 }
 
-/// The same for all processes of a child's own group: what a script has started goes with it.
+/// Sends SIGTERM to a child's process group, which includes the processes that the child has started.
 ///
 /// # Errors
-/// It cannot be sent.
+/// Fails if the signal cannot be sent.
 pub fn terminate_group(child: u32) -> io::Result<()> {
     Ok(kill_process_group(pid(child)?, Signal::TERM)?)
 }
 
-/// Ends all processes of a child's own group at once.
+/// Sends SIGKILL to a child's process group.
 ///
 /// # Errors
-/// It cannot be sent.
+/// Fails if the signal cannot be sent.
 pub fn kill_group(child: u32) -> io::Result<()> {
     Ok(kill_process_group(pid(child)?, Signal::KILL)?)
 }
@@ -89,23 +89,23 @@ fn pid(child: u32) -> io::Result<Pid> {
     i32::try_from(child).ok().and_then(Pid::from_raw).ok_or_else(|| io::ErrorKind::InvalidInput.into())
 }
 
-/// Whether any process of a child's own group is left. The child counts until somebody has waited for its end.
+/// Whether any process remains in a child's process group. The child itself counts until it is reaped.
 pub fn has_group(child: u32) -> bool {
     pid(child).is_ok_and(|pid| test_kill_process_group(pid).is_ok())
 }
 
-/// Makes a command end when the thread that starts it ends, however that happens: it then gets SIGTERM. The caller starts it
-/// from its main thread, which lives as long as the process.
-#[expect(unsafe_code, reason = "what runs between fork and exec has no safe interface")]
+/// Arranges for the child to receive SIGTERM when the thread that spawns it exits, for any reason. Spawn it from the
+/// main thread, which lives as long as the process.
+#[expect(unsafe_code, reason = "`pre_exec` is unsafe: its closure runs between fork and exec")]
 pub fn terminate_on_parent_exit(command: &mut Command) {
     let parent = getpid();
     let ask = move || {
         set_parent_process_death_signal(Some(Signal::TERM))?;
-        // The parent may have ended before that.
+        // The parent may have exited before the death signal was set.
         if getppid() == Some(parent) { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     };
-    // SAFETY: the closure makes two system calls. It takes no lock and no memory, which another thread might have held
-    // when this process was forked.
+    // SAFETY: the closure only makes two system calls. It neither locks nor allocates, so it cannot block on a lock
+    // that another thread held at the fork.
     unsafe { command.pre_exec(ask) };
 }
 

@@ -1,11 +1,11 @@
-//! The machine's own disk.
+//! The real file system.
 //!
 //! Caveat: preparing a segment writes every byte of the log once more, as zeros. Without that, a flush would
 //! also have to write the file's extent map, and a full disk would raise SIGBUS in the middle of an append.
 //!
 //! Caveat: a file system frees a large removed file in one journal commit, and every flush waits for that commit: 130
-//! ms for 350 MiB. So a removed file is truncated piece by piece, unless anybody still reads it, such as an administrator
-//! who copies it: the copy would be too short, and nobody would know.
+//! ms for 350 MiB. So a removed file is truncated incrementally, unless it is still open elsewhere: an administrator's
+//! copy in progress would be silently cut short.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::Write;
@@ -34,7 +34,7 @@ const FREE_BURST_BYTES: u64 = 4 << 20;
 /// The pause after each piece.
 const FREE_PAUSE: Duration = Duration::from_millis(10);
 
-/// The machine's own disk.
+/// The [`Os`] implementation for the real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealOs;
 
@@ -43,7 +43,7 @@ pub struct RealOs;
 pub struct RealSegment {
     file: MappedFile,
     path: PathBuf,
-    /// The file's device, and its number there.
+    /// The file's device and inode numbers.
     id: (u64, u64),
 }
 
@@ -51,7 +51,7 @@ pub struct RealSegment {
 #[derive(Debug)]
 pub struct RealFile(File);
 
-/// A file that grows at its end.
+/// An append-only file on the real file system.
 #[derive(Debug)]
 pub struct RealOutput(File);
 
@@ -60,7 +60,7 @@ impl Os for RealOs {
     type File = RealFile;
     type Output = RealOutput;
 
-    #[expect(clippy::disallowed_methods, reason = "it only measures")]
+    #[expect(clippy::disallowed_methods, reason = "this clock is used only for metrics")]
     fn clock(&self) -> Duration {
         static START: LazyLock<Instant> = LazyLock::new(Instant::now);
         START.elapsed()
@@ -107,8 +107,8 @@ impl Os for RealOs {
     fn prepare(&self, path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
         let prepared = fill(path, header, size_bytes);
         if prepared.is_err() {
-            // Give the allocated space back: on a full disk others need it. The first error is the one to
-            // report.
+            // Free the allocated space, since the disk may be full. Report the original error, not one from the
+            // cleanup.
             let _ = fs::remove_file(path);
         }
         prepared
@@ -123,7 +123,7 @@ impl Os for RealOs {
     }
 
     fn create(&self, path: &Path) -> io::Result<RealOutput> {
-        // Do not truncate in place: readers of the replaced file must be able to read on.
+        // Do not truncate in place: open readers of the replaced file must be able to continue.
         match fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
@@ -168,8 +168,8 @@ impl Os for RealOs {
     }
 }
 
-/// Makes a directory and its missing parents. Each new level is durable before the next one is made: the votes stored
-/// below are promises, so no name on the path may be lost.
+/// Creates a directory and its missing parents, syncing each new level before creating the next. Raft votes are stored
+/// there, so no path component may be lost in a crash.
 fn make_dir(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     if path.exists() && !path.is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());
@@ -182,13 +182,13 @@ fn make_dir(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<(
     let mut levels: Vec<&Path> = absolute.ancestors().collect();
     levels.reverse();
     let missing = levels.iter().position(|level| !level.is_dir()).unwrap_or(levels.len());
-    // An interrupted start may have made the last level that exists. If somebody else made it, syncing it is not our
-    // task, and may be impossible.
+    // An interrupted startup may have created the deepest existing level without syncing it. Ignore errors: if another
+    // program created that level, syncing it is unnecessary and may be impossible.
     let _ = levels[..missing].last().map(|level| sync_name_of(level));
     for level in &levels[missing..] {
         // `a/..` exists as soon as `a` does.
         if level.file_name().is_some() {
-            // A node that starts beside this one may have made it meanwhile, and not synced it yet.
+            // Another node starting concurrently may have created this level without syncing it yet.
             DirBuilder::new().mode(0o700).recursive(true).create(level)?;
             sync_name_of(level)?;
         }
@@ -196,34 +196,34 @@ fn make_dir(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<(
     Ok(())
 }
 
-/// Has btrfs write new files of this directory where they are, as other file systems do. Otherwise it copies each changed
-/// block, so that a full disk has no room even for a log that was allocated before, and the process ends with SIGBUS.
+/// Disables copy-on-write for new files in this directory on btrfs. Otherwise even writes to a preallocated segment
+/// need new blocks, and a full disk kills the process with SIGBUS.
 fn overwrite_in_place(path: &Path) {
-    // File systems that never copy do not know the flag.
+    // File systems without copy-on-write reject the flag.
     let _ = File::open(path).map(|dir| ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW));
 }
 
-/// Holds a file as long as it is open, so that [`free`] leaves it alone.
+/// Takes a shared lock for as long as the file is open, so that [`free`] does not truncate it.
 fn hold(file: &File) -> io::Result<()> {
     match file.try_lock_shared() {
-        // It was removed after it was opened, and is being freed.
+        // The file was removed after it was opened, and is being truncated.
         Err(TryLockError::WouldBlock) if file.metadata()?.nlink() == 0 => Err(io::ErrorKind::NotFound.into()),
-        // Somebody else's lock also keeps it from being freed. Without support for locks, nothing is freed early.
+        // Another process's lock also prevents truncation. Without lock support, no file is truncated early.
         Ok(()) | Err(TryLockError::WouldBlock | TryLockError::Error(_)) => Ok(()),
     }
 }
 
-/// Frees the space of a file that was removed from `dir`, piece by piece. A file that somebody has open or that has
-/// another name is left to the kernel.
+/// Incrementally frees the space of a file that was removed from `dir`. Skips a file that is open elsewhere or has
+/// another hard link.
 fn free(file: &File, dir: &Path) -> io::Result<()> {
     let metadata = file.metadata()?;
     let mut size_bytes = metadata.len();
     if size_bytes <= FREE_BURST_BYTES || metadata.nlink() > 0 || file.try_lock().is_err() {
         return Ok(());
     }
-    // A crash must not bring back the name of a file that has become shorter.
+    // Make the removal durable first, so that a crash cannot resurrect a truncated file.
     RealOs.sync_dir(dir)?;
-    // Nobody can open it any more, but other programs may have done so before, and hold no lock.
+    // The file can no longer be opened, but other programs may already have it open without a lock.
     if may_be_open_elsewhere(file) {
         return Ok(());
     }
@@ -261,17 +261,17 @@ fn fill(path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
 }
 
 impl RealSegment {
-    /// Checks that the next start would find what was written. Somebody may have removed the data directory, or put another
-    /// one in its place. One that was only moved still has the writes, and can be put back.
+    /// Checks that a restart would find this segment: the data directory may have been removed or replaced. A directory
+    /// that was only moved passes, because it still receives the writes and can be moved back.
     fn check_name(&self) -> io::Result<()> {
-        // Whoever asks for the times of a file has the kernel keep them exactly, at a cost to each write.
+        // Request only the inode: querying timestamps makes the kernel track them precisely, which slows each write.
         let what = match statx(CWD, &self.path, AtFlags::empty(), StatxFlags::INO) {
             Ok(there) if (makedev(there.stx_dev_major, there.stx_dev_minor), there.stx_ino) != self.id => {
-                "another file has taken its place"
+                "the segment file was replaced by another file"
             }
-            Err(Errno::NOENT) if self.file.is_removed()? => "it was removed",
+            Err(Errno::NOENT) if self.file.is_removed()? => "the segment file was removed",
             Err(Errno::NOENT) if self.path.parent().is_some_and(Path::exists) => {
-                "a directory without it has taken the place of its own"
+                "the data directory was replaced by one without this segment file"
             }
             Ok(_) | Err(_) => return Ok(()),
         };

@@ -1,7 +1,7 @@
-//! The threads, channels and locks of a node: those of the standard library.
+//! Threads, channels and locks for a node. In production, these are the standard library's.
 //!
-//! On a simulated [host](crate::host), threads are the simulation's: one runs at a time, until it waits for something.
-//! Whatever may wait there has to do it through this module.
+//! On a simulated [host](crate::host), threads are cooperative: one runs at a time, until it blocks. Code that runs in
+//! the simulation must block only through this module.
 //!
 //! With `--cfg schedules` they are shuttle's. Shuttle runs one thread at a time and picks the next one at random at
 //! each operation; `scripts/schedules` tests the log thread that way. Time does not pass there, so a timed wait may
@@ -22,19 +22,19 @@ pub use shuttle::thread;
 
 use crate::host::simulated;
 
-/// A thread that was started with [`spawn`]. Dropping it lets the thread run on.
+/// A handle to a thread started with [`spawn`]. Dropping the handle detaches the thread.
 #[derive(Debug)]
 pub struct Thread(Kind);
 
 #[derive(Debug)]
 enum Kind {
     Own(thread::JoinHandle<()>),
-    /// Nothing comes from it: it is closed when the thread has ended.
+    /// A channel that carries no messages and closes when the simulated thread exits.
     Simulated(mpsc::Receiver<Infallible>),
 }
 
 impl Thread {
-    /// Waits for its end. If it panicked, that was shown when it happened.
+    /// Waits for the thread to exit. Ignores a panic, which was already printed when it occurred.
     pub fn join(self) {
         match self.0 {
             Kind::Own(thread) => drop(thread.join()),
@@ -46,16 +46,16 @@ impl Thread {
 /// Starts a thread.
 ///
 /// # Panics
-/// If the operating system cannot start one.
+/// Panics if the operating system cannot start a thread.
 pub fn spawn(name: &'static str, work: impl FnOnce() + Send + 'static) -> Thread {
     spawn_boxed(name, Box::new(work))
 }
 
-/// Compiled once, and not for each kind of work.
+/// The non-generic part of [`spawn`], so that it is compiled only once.
 fn spawn_boxed(name: &'static str, work: Box<dyn FnOnce() + Send>) -> Thread {
     let Some(host) = simulated() else {
         let thread = thread::Builder::new().name(name.to_owned()).spawn(work);
-        return Thread(Kind::Own(thread.expect("the system can start a thread")));
+        return Thread(Kind::Own(thread.expect("the operating system should be able to start a thread")));
     };
     let (running, ended) = mpsc::channel();
     let work = move || {
@@ -66,10 +66,10 @@ fn spawn_boxed(name: &'static str, work: Box<dyn FnOnce() + Send>) -> Thread {
     Thread(Kind::Simulated(ended))
 }
 
-/// Starts a thread for long work that is not urgent: it has a lower priority than the others.
+/// Starts a low-priority thread for long-running background work.
 ///
 /// # Panics
-/// If the operating system cannot start one.
+/// Panics if the operating system cannot start a thread.
 pub fn spawn_in_background(name: &'static str, work: impl FnOnce() + Send + 'static) -> Thread {
     spawn(name, move || {
         if simulated().is_none() {
@@ -95,7 +95,7 @@ pub fn sleep(duration: Duration) {
 /// Waits for a message.
 ///
 /// # Errors
-/// [`RecvError`] if there is no sender any more.
+/// Fails with [`RecvError`] if all senders were dropped.
 pub fn recv<T>(receiver: &mpsc::Receiver<T>) -> Result<T, RecvError> {
     let Some(host) = simulated() else { return receiver.recv() };
     loop {
@@ -110,7 +110,7 @@ pub fn recv<T>(receiver: &mpsc::Receiver<T>) -> Result<T, RecvError> {
 /// Waits for a message for at most `timeout`.
 ///
 /// # Errors
-/// [`RecvTimeoutError`]
+/// Fails with [`RecvTimeoutError`] if the timeout expires or all senders were dropped.
 #[cfg(not(schedules))]
 pub fn recv_timeout<T>(receiver: &mpsc::Receiver<T>, timeout: Duration) -> Result<T, RecvTimeoutError> {
     let Some(host) = simulated() else { return receiver.recv_timeout(timeout) };
@@ -125,7 +125,7 @@ pub fn recv_timeout<T>(receiver: &mpsc::Receiver<T>, timeout: Duration) -> Resul
     }
 }
 
-/// The same, but the wait expires at random: a wait on shuttle's own channels would never time out.
+/// Waits for a message under shuttle, timing out at random: shuttle's own channels never time out.
 #[cfg(schedules)]
 pub fn recv_timeout<T>(receiver: &mpsc::Receiver<T>, _timeout: Duration) -> Result<T, RecvTimeoutError> {
     use shuttle::rand::{Rng, thread_rng};

@@ -1,4 +1,4 @@
-//! The messages of [`v1`] as JSON: what HTTP takes and responds with, and what `-w json` prints.
+//! The JSON form of the [`v1`] messages, used by the HTTP API and by `-w json`.
 //!
 //! `build.rs` derives `Serialize` for the responses and `Deserialize` for the bodies of requests, by these rules:
 //! - A message is an object. Its fields have the names of the proto, and are written in the order of their numbers.
@@ -34,30 +34,30 @@ mod generated {
 #[cfg(test)]
 mod tests;
 
-/// An id as text.
+/// Formats an id as a decimal string, its JSON representation.
 pub fn id_text(id: u64) -> String {
     id.to_string()
 }
 
-/// The document of a List that asked only for keys. The message itself cannot tell a missing value from an empty one.
+/// Serializes a keys-only List response without values. The message cannot distinguish omitted from empty values.
 pub fn keys_only(list: &v1::ListResponse) -> impl Serialize {
     Object(list, Values::Omitted)
 }
 
-/// Reads a transaction.
+/// Parses a transaction from JSON.
 ///
 /// # Errors
-/// What is wrong with it, and an example.
+/// Fails if `json` is not a valid transaction. The message includes the parse error and an example.
 pub fn parse_txn(json: &str) -> Result<v1::TxnRequest, String> {
     serde_json::from_str(json).map_err(|why| {
         let example = r#"{"compare":[{"key":"a","version":0}],"success":[{"set":{"key":"a","value":"b"}}]}"#;
-        format!("this is not a transaction ({why}): write, for example, {example}")
+        format!("this is not a transaction ({why}); example: {example}")
     })
 }
 
-/// A response, or a message in one.
+/// A response, or a message nested in a response.
 trait Response {
-    /// Writes its fields.
+    /// Serializes the message's fields into `object`.
     fn write<O: SerializeMap>(&self, object: &mut O, values: Values) -> Result<(), O::Error>;
 }
 
@@ -68,7 +68,7 @@ enum Values {
     Omitted,
 }
 
-/// A message, as it is written.
+/// Serializes a message as a JSON object.
 struct Object<'a, T>(&'a T, Values);
 
 impl<T: Response> Serialize for Object<'_, T> {
@@ -79,7 +79,7 @@ impl<T: Response> Serialize for Object<'_, T> {
     }
 }
 
-/// A list of messages, as it is written.
+/// Serializes messages as a JSON array.
 struct Objects<'a, T>(&'a [T], Values);
 
 impl<T: Response> Serialize for Objects<'_, T> {
@@ -105,7 +105,7 @@ fn write_text_or_bytes<O: SerializeMap>(
     }
 }
 
-/// A deleted key has no value.
+/// Serializes an event's key-value pair, omitting the value for a deletion.
 fn write_event_kv<O: SerializeMap>(event: &v1::Event, object: &mut O) -> Result<(), O::Error> {
     let values = match event.r#type() {
         v1::event::Type::Set => Values::Shown,
@@ -114,7 +114,7 @@ fn write_event_kv<O: SerializeMap>(event: &v1::Event, object: &mut O) -> Result<
     event.kv.as_ref().map_or(Ok(()), |kv| object.serialize_entry("kv", &Object(kv, values)))
 }
 
-/// The keys of a lease come without their values. The list is absent if it is empty.
+/// Serializes a lease's keys without their values. An empty list is omitted.
 fn write_time_to_live_response_kvs<O: SerializeMap>(
     lease: &v1::TimeToLiveResponse,
     object: &mut O,
@@ -125,7 +125,7 @@ fn write_time_to_live_response_kvs<O: SerializeMap>(
     object.serialize_entry("kvs", &Objects(&lease.kvs, Values::Omitted))
 }
 
-/// The latencies are one object, `p99_us`, with a field for each stage.
+/// Serializes the latencies as one object, `p99_us`, with a field per stage.
 fn write_status_response_latencies<O: SerializeMap>(
     status: &v1::StatusResponse,
     object: &mut O,
@@ -135,23 +135,23 @@ fn write_status_response_latencies<O: SerializeMap>(
     object.serialize_entry("p99_us", &by_stage)
 }
 
-/// The body of a request, or a message in one.
+/// A request body, or a message nested in a request body.
 trait Request {
-    /// The fields that it may have.
+    /// The names of the allowed fields.
     const FIELDS: &[&str];
-    /// The fields that it must have.
+    /// The names of the required fields.
     const REQUIRED: &[&str];
-    /// It is nothing but a `oneof`, so it must have exactly one field.
+    /// Whether the message consists only of a `oneof`, and so must have exactly one field.
     const IS_CHOICE: bool;
 
     /// Reads the value of one of [`Self::FIELDS`]. Returns `false` for a `null` that means "absent".
     fn read<'de, O: MapAccess<'de>>(&mut self, name: &str, object: &mut O) -> Result<bool, O::Error>;
 
-    /// Checks the whole message, of which these fields were given.
+    /// Validates the parsed message. `given` lists the fields that were present.
     fn check(&self, given: &[&str]) -> Result<(), &'static str>;
 }
 
-/// Reads an object into a message.
+/// A serde visitor that deserializes a JSON object into a message.
 struct Reader<T>(T);
 
 impl<'de, T: Request> Visitor<'de> for Reader<T> {
@@ -187,31 +187,31 @@ impl<'de, T: Request> Visitor<'de> for Reader<T> {
     }
 }
 
-/// Fills the `oneof` of this name, which must be empty.
+/// Sets the `oneof` called `name`. Fails if it is already set.
 fn choose<T, E: Error>(name: &str, oneof: &mut Option<T>, value: T) -> Result<(), E> {
     oneof.replace(value).map_or(Ok(()), |_| Err(E::custom(format!("more than one {name} is given"))))
 }
 
-/// A value of an enum, by its name in the proto.
+/// Looks up an enum value by its name in the proto.
 fn named<T, E: Error>(name: String, value_of: fn(&str) -> Option<T>) -> Result<T, E> {
-    value_of(&name).ok_or_else(|| E::custom(format!("{name:?} is unknown")))
+    value_of(&name).ok_or_else(|| E::custom(format!("unknown enum value {name:?}")))
 }
 
-/// An empty bound of a range would mean that there is none, and an unset variable must not delete everything.
+/// Rejects an empty range bound. It would mean "unbounded", so an unset shell variable could delete every key.
 fn check_bound<E: Error>(bound: &[u8]) -> Result<(), E> {
     if bound.is_empty() {
-        return Err(E::custom("a start or an end is empty: leave it out if there is none"));
+        return Err(E::custom("range start or end is empty: omit it for an unbounded range"));
     }
     Ok(())
 }
 
-/// A forgotten value must not become an empty one.
+/// Rejects a Set without a value, so that an accidentally omitted value is not stored as an empty one.
 fn check_set_request(set: &v1::SetRequest, given: &[&str]) -> Result<(), &'static str> {
     let has_value = given.contains(&"value") || given.contains(&"value64");
-    if has_value || set.keep_value { Ok(()) } else { Err("a set has no value") }
+    if has_value || set.keep_value { Ok(()) } else { Err("set requires a value") }
 }
 
-/// Two changes share the message `Token`, but not all of its fields.
+/// Checks the `Token` fields that apply to only one of `add_token` and `remove_token`.
 fn check_change_auth_request(request: &v1::ChangeAuthRequest, _: &[&str]) -> Result<(), &'static str> {
     use v1::change_auth_request::Change;
     match &request.change {
@@ -221,7 +221,7 @@ fn check_change_auth_request(request: &v1::ChangeAuthRequest, _: &[&str]) -> Res
     }
 }
 
-/// Bytes that are not text; in a request, any bytes.
+/// Bytes that are represented as a base64 string.
 struct Base64(Bytes);
 
 impl Serialize for Base64 {
@@ -239,13 +239,13 @@ impl<'de> Deserialize<'de> for Base64 {
     }
 }
 
-/// An id in a request: a number, or text as in the responses.
+/// An id in a request, given as a JSON number or a decimal string.
 struct Id(u64);
 
 impl<'de> Deserialize<'de> for Id {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
-        #[serde(untagged, expecting = "an id: a number, or the same as text")]
+        #[serde(untagged, expecting = "an id: a number or a decimal string")]
         enum Either {
             Number(u64),
             Text(String),
@@ -253,7 +253,7 @@ impl<'de> Deserialize<'de> for Id {
         match Either::deserialize(deserializer)? {
             Either::Number(id) => Ok(Self(id)),
             Either::Text(text) => {
-                text.parse().map(Self).map_err(|_| D::Error::custom(format!("{text:?} is no id")))
+                text.parse().map(Self).map_err(|_| D::Error::custom(format!("{text:?} is not a valid id")))
             }
         }
     }

@@ -16,12 +16,12 @@ pub mod v1 {
 }
 
 impl v1::KeyValue {
-    /// The key, whether it is text or not.
+    /// Returns the key as bytes, from either `key` or `key_bytes`.
     pub fn raw_key(&self) -> &[u8] {
         if self.key_bytes.is_empty() { self.key.as_bytes() } else { &self.key_bytes }
     }
 
-    /// The value, whether it is text or not.
+    /// Returns the value as bytes, from either `value` or `value_bytes`.
     pub fn raw_value(&self) -> &[u8] {
         if self.value_bytes.is_empty() { self.value.as_bytes() } else { &self.value_bytes }
     }
@@ -33,8 +33,8 @@ pub const OUTCOME: &str = "lograft-outcome";
 pub const NOT_APPLIED: &str = "not-applied";
 /// Metadata of a failed condition: the key's mod_revision, 0 if the key does not exist.
 pub const FOUND_MOD_REVISION: &str = "lograft-found-mod-revision";
-/// The cluster that a request is meant for, as gRPC metadata and as an HTTP header. A node of another one refuses it,
-/// and names its own in the same metadata.
+/// The id of the cluster that a request is intended for, as gRPC metadata and as an HTTP header. A node of another
+/// cluster rejects the request, and returns its own cluster id under the same name.
 pub const CLUSTER_ID: &str = "lograft-cluster-id";
 
 /// The compiled protos, for server reflection.

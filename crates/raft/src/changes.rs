@@ -20,10 +20,10 @@ use super::handover::Handover;
 use super::quorum::{Configuration, VoteResult};
 use super::{Raft, Role};
 
-/// Why a change of the members is refused.
+/// Why a membership change is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeRefusal {
-    /// This node does not lead.
+    /// This node is not the leader.
     NotLeader,
     /// This node has not committed an entry of its own term yet.
     TermUncommitted,
@@ -32,32 +32,33 @@ pub enum ChangeRefusal {
         /// The successor.
         to: NodeId,
     },
-    /// Another change has not ended yet.
+    /// Another membership change is still in progress.
     InProgress {
-        /// The entry of the latest configuration; 0: the first one is not in the log yet.
+        /// The index of the latest configuration entry; 0 if the initial configuration is not in the log yet.
         index: LogIndex,
     },
-    /// The configuration is neither the one that is due nor a joint one whose outgoing voters are the current voters.
+    /// The proposed configuration is neither [`Raft::due_configuration`] nor a joint configuration whose outgoing
+    /// voters are the current voters.
     NotNext,
     /// A new voter lacks so much of the log that commits would have to wait for it.
     Behind {
         /// The new voter.
         node: NodeId,
-        /// The last index that it is known to have.
+        /// The highest index known to be replicated on the new voter.
         match_index: LogIndex,
-        /// The end of the log.
+        /// The leader's last log index.
         last_index: LogIndex,
     },
-    /// The voters that keep up now are too few to commit anything.
+    /// Too few voters are healthy to form a quorum in the new configuration.
     NoQuorum {
-        /// The voters that are silent or far behind, or that cannot write.
+        /// The voters that are unresponsive, far behind or unable to write.
         missing: BTreeSet<NodeId>,
     },
 }
 
 impl Raft {
-    /// On a leader: the configuration that it has to append next, if there is one. It is the final one of a change, or
-    /// the first one of the cluster.
+    /// Returns the configuration that the leader must append next, if any: the final configuration of a joint change,
+    /// or the cluster's initial configuration.
     pub fn due_configuration(&self) -> Option<Configuration> {
         let (index, configuration) = (self.log.configuration_index(), self.log.configuration());
         if !self.takes_changes() || self.commit < index {
@@ -69,15 +70,15 @@ impl Raft {
         (index == LogIndex::ZERO).then(|| configuration.clone())
     }
 
-    /// Whether this node leads, has committed an entry of its own term, and does not hand over.
+    /// Whether this node is the leader, has committed an entry of its own term, and is not transferring leadership.
     pub fn takes_changes(&self) -> bool {
         self.as_leader().is_some_and(|leader| leader.handover.is_none() && leader.first_own() <= self.commit)
     }
 
-    /// Checks that this configuration may come next.
+    /// Checks that the leader may append `next` as the next configuration.
     ///
     /// # Errors
-    /// If it may not, with the reason.
+    /// Returns a [`ChangeRefusal`] if the change is out of order or would endanger the quorum.
     pub fn may_configure(&self, next: &Configuration) -> Result<(), ChangeRefusal> {
         let leader = self.as_leader().ok_or(ChangeRefusal::NotLeader)?;
         if let Some(Handover { to, .. }) = leader.handover {
@@ -103,14 +104,14 @@ impl Raft {
         {
             return Err(ChangeRefusal::Behind { node, match_index: match_index(node), last_index });
         }
-        // A cluster that takes writes must still take them. One that does not may need the change to get rid of a full disk.
+        // A writable cluster must stay writable. An unwritable cluster may need the change to remove a full disk.
         let has_space = |voter| self.keeps_up(voter) && !self.is_full(voter);
         let takes_writes = majority(now, has_space).is_ok();
         majority(next, |voter| if takes_writes { has_space(voter) } else { self.keeps_up(voter) })
             .map_err(|missing| ChangeRefusal::NoQuorum { missing })
     }
 
-    /// On a leader: whether this peer has said that its disk has no space for more commands.
+    /// On a leader: whether the peer has reported that its disk is full.
     pub fn is_full(&self, peer: NodeId) -> bool {
         self.as_leader().and_then(|leader| leader.progress(peer)).is_some_and(|peer| peer.disk_full())
     }
@@ -118,7 +119,7 @@ impl Raft {
     /// On a leader: checks that enough voters keep up to commit the next entry.
     ///
     /// # Errors
-    /// The voters that are silent or far behind, or that cannot write.
+    /// Without a healthy quorum, returns the voters that are unresponsive, far behind or unable to write.
     pub fn can_commit(&self) -> Result<(), BTreeSet<NodeId>> {
         let is_eligible = |voter| {
             self.as_leader().and_then(|leader| leader.progress(voter)).is_none_or(|peer| peer.can_lead())
@@ -126,10 +127,10 @@ impl Raft {
         majority(self.log.configuration(), |voter| self.keeps_up(voter) && is_eligible(voter))
     }
 
-    /// On a leader: checks that an entry of its own term is durable on a majority of this configuration.
+    /// On a leader: checks that the current-term entry at `index` is durable on a majority of `configuration`.
     ///
     /// # Errors
-    /// The voters that have not flushed it.
+    /// Without such a majority, returns the voters that have not flushed the entry.
     pub fn is_durable_for(
         &self,
         configuration: &Configuration,
@@ -141,11 +142,12 @@ impl Raft {
         })
     }
 
-    /// On a leader: whether the cluster may get these voters without being asked. If some of today's voters are silent, the
-    /// others must stay enough for a majority by themselves: a new voter that fails, too, must not stop the cluster.
+    /// On a leader: checks that learners may be promoted automatically to form `next`. If any current voter is
+    /// unhealthy, the healthy ones must be a majority of `next` alone, so that a failing new voter cannot stop the
+    /// cluster.
     ///
     /// # Errors
-    /// The voters that are silent or far behind, or that lag and cannot write.
+    /// If the promotion is unsafe, returns the voters that are unresponsive, far behind, or lagging and unable to write.
     pub fn may_gain_votes(&self, next: &Configuration) -> Result<(), BTreeSet<NodeId>> {
         let (present, missing): (BTreeSet<_>, BTreeSet<_>) =
             self.log.configuration().incoming().iter().partition(|voter| self.keeps_up(**voter));
@@ -158,7 +160,8 @@ impl Raft {
         self.is_responsive_and_has(peer, self.catch_up_index())
     }
 
-    /// On a leader: whether a commit can count on this node. One whose disk is full or stuck still answers heartbeats.
+    /// On a leader: whether `node` can help commit entries. Responding is not enough: a node with a full or stalled
+    /// disk still answers heartbeats.
     fn keeps_up(&self, node: NodeId) -> bool {
         let Some(leader) = self.as_leader() else { return node == self.config.id };
         let Some(peer) = leader.progress(node) else { return node == self.config.id };
@@ -216,7 +219,7 @@ impl Raft {
     }
 }
 
-/// Checks that the voters which count are a majority. The error has the others.
+/// Checks that the voters for which `counts` is true form a majority. Otherwise returns the remaining voters.
 fn majority(configuration: &Configuration, counts: impl Fn(NodeId) -> bool) -> Result<(), BTreeSet<NodeId>> {
     if configuration.vote_result(|voter| Some(counts(voter))) == VoteResult::Won {
         return Ok(());

@@ -15,16 +15,17 @@ pub const DEFAULT_MAX_INFLIGHT_MESSAGES: usize = 64;
 /// The maximum bytes of entries in flight to a peer.
 pub const DEFAULT_MAX_INFLIGHT_BYTES: usize = 8 << 20;
 
-/// How one node takes part in the protocol.
+/// The Raft settings of one node.
 ///
 /// # Invariants
 /// Checked by [`super::Raft::new`]: no time and no bound is 0, and the heartbeat interval is shorter than the election
 /// timeout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This node.
+    /// This node's id.
     pub id: NodeId,
-    /// The entry that added it; 0 for a first member. An earlier configuration says nothing about it.
+    /// The index of the entry that added this node; 0 for an initial member. Absence from an earlier configuration
+    /// does not mean that the node was removed.
     pub added_index: LogIndex,
     /// A follower stops trusting a leader that sends no request for this long, and a leader steps down if no majority
     /// responds for this long.
@@ -42,7 +43,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The defaults.
+    /// Returns the default settings for an initial member with this id.
     pub const fn new(id: NodeId) -> Self {
         Self {
             id,

@@ -1,7 +1,7 @@
-//! The configurations that the log knows, each with the index from which it is in force.
+//! The configurations in the log, each with the index at which it takes effect.
 //!
 //! A configuration is in force as soon as its entry is appended (Raft §6), so it must be removed together with its
-//! entry. The first one comes from the database file, or from the first start of the cluster; it is committed.
+//! entry. The first configuration comes from the snapshot or from bootstrap, and is always committed.
 
 use std::collections::VecDeque;
 
@@ -12,35 +12,35 @@ use super::quorum::Configuration;
 /// The configurations by index.
 ///
 /// # Invariants
-/// There is at least one, and the indexes rise strictly.
+/// The list is never empty, and its indexes are strictly increasing.
 #[derive(Clone, Debug)]
 pub(super) struct Configurations(VecDeque<(LogIndex, Configuration)>);
 
 impl Configurations {
     /// # Panics
-    /// Without a configuration, or if their indexes do not rise.
+    /// Panics if `configurations` is empty or its indexes are not strictly increasing.
     pub(super) fn new(configurations: impl IntoIterator<Item = (LogIndex, Configuration)>) -> Self {
         let configurations: VecDeque<_> = configurations.into_iter().collect();
-        assert!(!configurations.is_empty(), "a log knows at least one configuration");
+        assert!(!configurations.is_empty(), "a log must have at least one configuration");
         assert!(
             configurations.iter().is_sorted_by(|before, after| before.0 < after.0),
-            "the indexes of configurations rise"
+            "configuration indexes must be strictly increasing"
         );
         Self(configurations)
     }
 
     /// The first index from which a configuration is known.
     pub(super) fn first_index(&self) -> LogIndex {
-        self.0.front().expect("there is at least one").0
+        self.0.front().expect("a log has at least one configuration").0
     }
 
-    /// The last one, committed or not, and its index.
+    /// Returns the latest configuration, committed or not, and its index.
     pub(super) fn latest(&self) -> (LogIndex, &Configuration) {
-        let (index, configuration) = self.0.back().expect("there is at least one");
+        let (index, configuration) = self.0.back().expect("a log has at least one configuration");
         (*index, configuration)
     }
 
-    /// The configuration in force at an index, and the index since which it is.
+    /// Returns the configuration in force at `index`, and the index at which it took effect.
     pub(super) fn at(&self, index: LogIndex) -> Option<(LogIndex, &Configuration)> {
         let found = self.0.iter().rev().find(|(from, _)| *from <= index);
         found.map(|(from, configuration)| (*from, configuration))
@@ -48,28 +48,27 @@ impl Configurations {
 
     /// Adds the configuration that the entry at `index` holds.
     pub(super) fn append(&mut self, index: LogIndex, configuration: Configuration) {
-        assert!(index > self.latest().0, "the indexes of configurations rise");
+        assert!(index > self.latest().0, "configuration indexes must be strictly increasing");
         self.0.push_back((index, configuration));
     }
 
     /// Removes the configurations of the entry at `first` and all entries after it.
     pub(super) fn truncate(&mut self, first: LogIndex) {
-        assert!(first > self.first_index(), "the first configuration is committed and stays");
+        assert!(first > self.first_index(), "cannot truncate the first, committed configuration");
         while self.latest().0 >= first {
             mark!(ConfigurationRolledBack);
             self.0.pop_back();
         }
     }
 
-    /// Forgets the configurations that ended at or before `through`.
+    /// Discards the configurations that were superseded at or before `through`.
     pub(super) fn compact(&mut self, through: LogIndex) {
         while self.0.get(1).is_some_and(|(next, _)| *next <= through) {
             self.0.pop_front();
         }
     }
 
-    /// Replaces everything up to `index` with what a database file says is in force there: `configuration`, since
-    /// `from`.
+    /// Replaces all configurations up to `index` with a snapshot's `configuration`, which took effect at `from`.
     pub(super) fn install(&mut self, index: LogIndex, (from, configuration): (LogIndex, Configuration)) {
         self.0.retain(|(from, _)| *from > index);
         self.0.push_front((from, configuration));

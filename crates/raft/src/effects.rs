@@ -8,22 +8,22 @@ use super::quorum::Configuration;
 /// Everything that the core reacts to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// A unit of time has passed.
+    /// The logical clock advanced by one tick.
     Tick,
     /// A peer sent a request.
     Request {
-        /// The peer. It need not be in this node's configuration, which may be behind (thesis §4.1).
+        /// The sender. It need not be in this node's configuration, which may be out of date (thesis §4.1).
         from: NodeId,
-        /// Returned with the response.
+        /// An opaque token that the core copies into the response.
         reply_to: ReplyTo,
         /// The request.
         request: Request,
     },
     /// A peer responded.
     Response {
-        /// The peer.
+        /// The responding peer.
         from: NodeId,
-        /// Its response.
+        /// The peer's response.
         response: Response,
     },
     /// Commands for the log. Only valid while [`super::Raft::takes_proposals`]. [`Effects::write`] holds their indexes.
@@ -31,13 +31,13 @@ pub enum Input {
         /// The payloads' sizes, in order; not empty.
         sizes_bytes: Vec<u32>,
     },
-    /// A configuration for the log: the one that is due ([`super::Raft::due_configuration`]) or a joint one that begins
-    /// a change. If [`super::Raft::may_configure`] allows it, [`Effects::write`] holds its index; if not, nothing
-    /// happens.
+    /// Proposes a configuration: either [`super::Raft::due_configuration`] or a joint configuration that starts a
+    /// membership change. If [`super::Raft::may_configure`] allows it, [`Effects::write`] holds its index; otherwise
+    /// the input is ignored.
     Configure {
         /// The configuration. It is in force as soon as it is in the log.
         configuration: Configuration,
-        /// The payload's size.
+        /// The size of the entry's payload, in bytes.
         size_bytes: u32,
     },
     /// Linearizable reads need a read index. Only valid while this node leads.
@@ -50,48 +50,47 @@ pub enum Input {
         /// The last write that the flush covered.
         write: WriteSeq,
     },
-    /// The caller's failure detector has begun or ceased to suspect the leader of the current term. A node that suspects
-    /// its leader still takes entries from it, but campaigns and votes as if it had none. A suspicion ends with the term.
+    /// The caller's failure detector started or stopped suspecting the leader of the current term. A node still accepts
+    /// entries from a suspected leader, but campaigns and votes as if it had no leader. A new term clears the suspicion.
     Suspect {
-        /// The new verdict.
+        /// Whether the leader is now suspected.
         is_suspected: bool,
     },
-    /// The link to this peer broke: everything in flight is lost and will not be answered. A transfer of a database
-    /// file has a connection of its own and may go on.
+    /// The connection to a peer broke: all requests in flight are lost and will not be answered. A snapshot transfer
+    /// uses its own connection and may continue.
     LinkLost {
-        /// The peer.
+        /// The disconnected peer.
         to: NodeId,
     },
-    /// A transfer that [`Effects::snapshots`] asked for ended without a response to its
-    /// [`super::InstallSnapshot`]. Every transfer must end in one of these two ways, or its peer never gets another
-    /// one.
+    /// A snapshot transfer requested by [`Effects::snapshots`] ended without a response to its
+    /// [`super::InstallSnapshot`]. Every transfer must end with a response or with this input; otherwise the peer is
+    /// never sent another snapshot.
     SnapshotFailed {
-        /// The peer.
+        /// The snapshot's recipient.
         to: NodeId,
-        /// The term in which the transfer was asked for.
+        /// The term in which the transfer was requested.
         term: Term,
     },
     /// Hand leadership over to this peer. Nothing happens unless [`super::Raft::may_hand_over_to`] allows it.
     HandOver {
-        /// The peer.
+        /// The intended successor.
         to: NodeId,
     },
-    /// The disk of the log has no space for more commands, or has space again.
+    /// The log's disk became full, or has free space again.
     DiskFull {
-        /// Whether it is full.
+        /// Whether the disk is now full.
         full: bool,
     },
-    /// This node has installed a database file and has no state until its content is loaded, or it has it now.
+    /// This node started or finished loading an installed snapshot. It has no state machine while loading.
     Loading {
-        /// Whether it is still being loaded.
+        /// Whether the snapshot is still being loaded.
         loading: bool,
     },
-    /// This node is about to stop: if it leads, it hands over.
+    /// This node is shutting down. If it is the leader, it transfers leadership.
     Leave,
-    /// Drop the entries up to this one, because a database file covers them. The caller may remove them after this
-    /// step.
+    /// Compacts a log prefix that a snapshot covers. The caller may delete those entries after this step.
     Compact {
-        /// The last of them: committed, and durable in the log. Nothing happens if they are gone already.
+        /// The last index to discard; must be committed and durable. Ignored if it is already compacted.
         through: LogIndex,
     },
 }
@@ -108,15 +107,14 @@ pub struct Effects {
     pub write: Option<Write>,
     /// Messages to deliver.
     pub messages: Vec<Outgoing>,
-    /// The commit index has risen to this: entries up to it may be applied.
+    /// The new commit index, if it advanced: entries up to it may be applied.
     pub committed: Option<LogIndex>,
-    /// This step's [`super::InstallSnapshot`] is news: take the state from its file, which covers entries up to and
-    /// including this one, and apply the entries after it from the log.
+    /// The last entry covered by this step's [`super::InstallSnapshot`], if the snapshot was accepted. The caller must
+    /// load the state machine from the snapshot, then apply later entries from the log.
     pub installed: Option<EntryId>,
-    /// These peers need entries that this leader's log no longer holds. Send each of them a database file that covers
-    /// at least the entries up to the log start. The core does not name a peer again in the same term until its
-    /// transfer has ended. A transfer that still runs from an earlier term ends, or goes on in this one. A transfer to
-    /// a node that is no longer a member ends without a word.
+    /// The peers that need entries which the leader has compacted. Send each a snapshot that reaches at least the log
+    /// start. Within a term, a peer is not listed again until its transfer has ended. A transfer still running from an
+    /// earlier term may be aborted or continued in this term. A transfer to a removed member ends without a report.
     pub snapshots: Vec<NodeId>,
     /// The outcomes of linearizable reads.
     pub reads: Vec<ReadOutcome>,
@@ -124,32 +122,32 @@ pub struct Effects {
     pub loss: Option<Loss>,
     /// The role, the term or the known leader changed.
     pub changed: bool,
-    /// Another node or this node's disk broke a promise of the protocol: stop, and touch nothing.
+    /// Set if a peer or the local disk violated a Raft safety guarantee. The caller must stop without modifying any data.
     pub halt: Option<Halt>,
 }
 
-/// A follower has lost log entries that it had acknowledged as durable to this leader. Its disk returned to an older
-/// state, or somebody replaced its data directory. The leader sends the entries again, but cannot know what else the
-/// follower has forgotten: a vote, or entries that only it and a minority held.
+/// A follower has lost log entries that it had acknowledged as durable to this leader: its disk was rolled back, or its
+/// data directory was replaced. The leader resends the entries, but cannot detect what else the follower has lost,
+/// such as a vote or entries that the leader does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
-    /// The follower.
+    /// The follower that lost entries.
     pub peer: NodeId,
-    /// The last entry that it had acknowledged.
+    /// The last index that the follower had acknowledged.
     pub acknowledged: LogIndex,
-    /// The last entry that it may still have.
+    /// The last index that the follower may still have.
     pub kept: LogIndex,
 }
 
 /// A batch for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// Its number: one more than the previous write's.
+    /// The write's sequence number: one more than the previous write's.
     pub seq: WriteSeq,
     /// The term and vote to store, if they changed.
     pub hard_state: Option<HardState>,
-    /// Drop the whole log and begin anew after this entry, the last one that an installed file covers. That file must
-    /// be durable under its name before this write is. The same write has no entries.
+    /// If set, discard the whole log and restart it after this entry, the last one in an installed snapshot. The
+    /// snapshot must be durable under its final name before this write is. A write with a reset has no entries.
     pub reset: Option<EntryId>,
     /// The entries to append.
     pub entries: NewEntries,
@@ -158,27 +156,27 @@ pub struct Write {
 /// Which entries a write appends. The step's caller holds the payloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewEntries {
-    /// None: only the hard state.
+    /// No entries: the write only stores the hard state or resets the log.
     Nothing,
     /// The entries of this step's request, from this index to the request's last. They replace the log from `first`
     /// on.
     FromRequest {
-        /// The first one.
+        /// The index of the first entry to write.
         first: LogIndex,
     },
     /// The proposals of this step, all in the same term, at consecutive indexes.
     Proposals {
-        /// The first one.
+        /// The id of the first proposal's entry.
         first: EntryId,
     },
-    /// The configuration of this step.
+    /// The configuration proposed in this step.
     Configuration {
-        /// Its id.
+        /// The id of the configuration entry.
         id: EntryId,
     },
-    /// A new leader's entry without a command.
+    /// The no-op entry with which a new leader starts its term.
     NoOp {
-        /// Its id.
+        /// The id of the no-op entry.
         id: EntryId,
     },
 }
@@ -186,16 +184,16 @@ pub enum NewEntries {
 /// The outcome of the linearizable reads of one [`ReadId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// Leadership is confirmed: the reads may be served from a map that has applied this index.
+    /// Leadership is confirmed: the reads may be served once the state machine has applied the read index.
     ReadAt {
-        /// Which reads.
+        /// The batch of reads that was confirmed.
         id: ReadId,
         /// The read index.
         index: LogIndex,
     },
-    /// Leadership was lost before it was confirmed: ask the next leader.
+    /// Leadership was lost before it was confirmed: retry the reads with the next leader.
     Lost {
-        /// Which reads.
+        /// The batch of reads that failed.
         id: ReadId,
     },
 }
@@ -203,27 +201,27 @@ pub enum ReadOutcome {
 /// Why the node must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Halt {
-    /// A leader's entry contradicts one that is committed here, which Raft §5.4.3 rules out.
+    /// A leader's entry conflicts with a locally committed entry, which Raft §5.4.3 rules out.
     #[error(
-        "the leader {from} of this term sent entry {theirs} where {ours} is committed here: \
-         one of the two has lost durable data; this node keeps its log untouched"
+        "leader {from} sent entry {theirs}, which conflicts with committed entry {ours}: \
+         the leader or this node has lost durable data; the local log was not modified"
     )]
     CommittedConflict {
-        /// The leader.
+        /// The leader that sent the conflicting entry.
         from: NodeId,
-        /// Its entry.
+        /// The leader's entry.
         theirs: EntryId,
-        /// Ours, at the same index.
+        /// The locally committed entry at the same index.
         ours: EntryId,
     },
     /// Two leaders in one term, which Raft §5.2 rules out.
-    #[error("both {first} and {second} lead term {term}: one of them has forgotten a vote")]
+    #[error("both {first} and {second} lead term {term}: some node has lost a persisted vote")]
     TwoLeaders {
-        /// The term.
+        /// The term that has two leaders.
         term: Term,
-        /// The leader that this node knew.
+        /// The leader that this node saw first.
         first: NodeId,
-        /// The other leader.
+        /// The second node that claimed leadership.
         second: NodeId,
     },
 }

@@ -24,7 +24,7 @@ use super::message::{Outgoing, ReplyTo, Request, RequestVote, RequestVoteRespons
 use super::quorum::VoteResult;
 use super::{Raft, Role};
 
-/// Follows a leader, or waits for one.
+/// The state of a follower, with or without a known leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
     leader: Option<NodeId>,
@@ -32,7 +32,7 @@ pub(super) struct Follower {
     silent_ticks: u32,
 }
 
-/// Asks to be elected in the current term.
+/// The state of a candidate in the current term.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Candidate {
     votes: Votes,
@@ -45,17 +45,18 @@ type Votes = BTreeSet<NodeId>;
 /// can still win this one with a vote that arrives late.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Election {
-    /// The pre-votes of the latest poll. Without this node's own, it has yielded to a better candidate and cannot win.
+    /// The pre-votes granted in the latest round. If this node's own pre-vote is missing, the node has yielded to a
+    /// better candidate and cannot win the round.
     poll: Option<Votes>,
     /// A node yields only once, because the better candidate may be cut off from a majority.
     has_yielded: bool,
-    /// Ticks until the next poll. 0 while a leader is trusted, so that the first poll follows its loss at once.
+    /// Ticks until the next pre-vote round. 0 while a leader is trusted, so that losing the leader starts one at once.
     wait_ticks: u32,
     /// The last backoff step; 0 before the first.
     step_ticks: u32,
     /// Ticks for which pre-votes are refused because this node has just voted.
     guard_ticks: u32,
-    /// While the leader is suspected: where this node's log ended when the suspicion began.
+    /// While the leader is suspected: this node's last entry at the time the suspicion began.
     suspected_at: Option<EntryId>,
 }
 
@@ -66,7 +67,8 @@ impl Election {
 }
 
 impl Raft {
-    /// The leader that this node trusts: itself, or a leader that it hears and does not suspect.
+    /// Returns the leader that this node trusts: itself, or a leader that it has heard from within the election timeout
+    /// and does not suspect.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(Follower { leader, silent_ticks }) => leader.filter(|_| {
@@ -81,7 +83,7 @@ impl Raft {
         if let Role::Follower(follower) = &mut self.role {
             follower.silent_ticks = follower.silent_ticks.saturating_add(1);
         }
-        // Votes and vote requests wait for the disk. The election that they belong to has not had its time yet.
+        // Votes and vote requests are withheld until the hard state is durable, so pause the election timers until then.
         if !self.promises.hard_state_is_durable() {
             return;
         }
@@ -92,7 +94,7 @@ impl Raft {
         }
     }
 
-    /// A request from the leader of the current term has arrived.
+    /// Records a request from the leader of the current term, which resets the election timeout.
     pub(super) fn record_leader_contact(&mut self, leader: NodeId) {
         self.role = Role::Follower(Follower { leader: Some(leader), silent_ticks: 0 });
         self.stop_polling_if_led();
@@ -128,7 +130,7 @@ impl Raft {
         self.election.wait_ticks = step + self.rng.next_u32() % step;
     }
 
-    /// Closes an open poll, and waits for the first backoff step.
+    /// Abandons the current pre-vote round and resets the election backoff to its first step.
     pub(super) fn restart_backoff(&mut self) {
         self.election.poll = None;
         self.election.step_ticks = 0;
@@ -159,10 +161,10 @@ impl Raft {
         self.count_votes(out);
     }
 
-    /// A learner that no longer hears the leader may have been removed: nobody sends it the entry that says so. Whoever
-    /// answers a removed node refuses it, and any other answer is of no use to a learner.
+    /// Checks whether this learner, which has lost contact with the leader, was removed: a removed node is never sent
+    /// the entry that removes it. Pre-votes serve as the probe, since peers reject requests from removed nodes.
     fn probe_membership(&mut self, out: &mut Effects) {
-        // It may not have received the entry that added it, and then it never will.
+        // A node that is removed before it receives the entry that added it will never receive that entry.
         let index = self.log.configuration_index();
         let is_uninitialized = index == LogIndex::ZERO || index < self.config.added_index;
         if is_uninitialized || self.log.configuration().contains(self.config.id) {
@@ -178,7 +180,8 @@ impl Raft {
         out.messages.extend(self.vote_requests(pre_vote));
     }
 
-    /// Takes the next term, votes for itself and asks for votes (§5.2). `leadership_transfer`: the leader asked for it.
+    /// Increments the term, votes for itself and requests votes (§5.2). `leadership_transfer` is set if the leader
+    /// requested this election.
     pub(super) fn campaign(&mut self, leadership_transfer: bool, out: &mut Effects) {
         let term = self.term().next();
         self.enter_term(HardState { term, vote: Some(self.config.id) }, out);
@@ -196,7 +199,7 @@ impl Raft {
         others.map(|to| Outgoing::Request { to, request: Request::RequestVote(request) }).collect()
     }
 
-    /// The node's own vote counts like any other: once it is durable.
+    /// Counts the candidate's vote for itself, once that vote is durable.
     pub(super) fn count_own_vote(&mut self, out: &mut Effects) {
         let durable = self.promises.hard_state_is_durable();
         if let Role::Candidate(candidate) = &mut self.role
@@ -220,7 +223,7 @@ impl Raft {
         }
     }
 
-    /// A candidate asks for a vote or a pre-vote.
+    /// Handles a candidate's request for a vote or a pre-vote.
     pub(super) fn handle_vote_request(
         &mut self,
         from: NodeId,
@@ -314,7 +317,7 @@ impl Raft {
         }
     }
 
-    /// A voter's response.
+    /// Handles a response to a vote or pre-vote request.
     pub(super) fn handle_vote_response(
         &mut self,
         from: NodeId,
@@ -322,7 +325,7 @@ impl Raft {
         out: &mut Effects,
     ) {
         let promised_only = response.pre_vote && response.granted;
-        // A granted pre-vote carries the term that was asked for, which nobody has taken yet.
+        // A granted pre-vote echoes the proposed term, which no node has entered yet.
         if !promised_only && response.term > self.term() {
             self.adopt_term(response.term, out);
             return;
@@ -338,7 +341,7 @@ impl Raft {
             (_, Role::Candidate(candidate)) if has_asked && !response.pre_vote && response.term == term => {
                 &mut candidate.votes
             }
-            // A late response: its election is over, one way or another.
+            // Ignore a late response to an election that is already over.
             _ => {
                 mark!(LateVoteResponse);
                 return;
@@ -348,8 +351,7 @@ impl Raft {
         self.count_votes(out);
     }
 
-    /// A higher term was seen (§5.1). In it, this node has no leader and has not voted; a response never sets its
-    /// vote.
+    /// Becomes a follower in a higher term (§5.1), with no known leader and no vote.
     pub(super) fn adopt_term(&mut self, term: Term, out: &mut Effects) {
         if matches!(self.role, Role::Leader(_)) {
             mark!(LeaderDeposed);
@@ -364,7 +366,7 @@ impl Raft {
         self.step_down(out);
     }
 
-    /// Becomes a follower without a leader. An election may be under way, so the first poll waits for one step.
+    /// Becomes a follower without a leader. An election may be under way, so the first pre-vote waits one backoff step.
     pub(super) fn step_down(&mut self, out: &mut Effects) {
         self.fail_pending_reads(out);
         self.role = Role::Follower(Follower::default());

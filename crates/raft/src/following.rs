@@ -12,7 +12,7 @@ use super::log_view::NoTerm;
 use super::message::{AppendEntries, AppendEntriesResponse, AppendResult, Outgoing, ReplyTo, Response};
 
 impl Raft {
-    /// A leader's entries, or its heartbeat.
+    /// Handles an `AppendEntries` request, with entries or as a heartbeat.
     pub(super) fn handle_append_request(
         &mut self,
         from: NodeId,
@@ -21,8 +21,8 @@ impl Raft {
         out: &mut Effects,
     ) -> Result<(), Halt> {
         if request.term < self.term() {
-            // The response tells an old leader that it was deposed, and tells a cluster with lower terms this node's
-            // term. A node that refused silently would be stuck.
+            // Respond with the higher term, so that the stale leader steps down and its cluster catches up to this
+            // term. If the request were dropped silently, this node could never rejoin.
             mark!(StaleLeaderRejected);
             let conflict = self.conflict(request.prev);
             self.respond_to_append(
@@ -73,7 +73,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Where a leader should look next, if this log lacks `prev`.
+    /// Returns the conflict hint for a rejected `prev`: the entry at which the leader should probe next.
     fn conflict(&self, prev: EntryId) -> EntryId {
         self.log.last_at_most(prev.term, prev.index).unwrap_or(EntryId::ORIGIN)
     }
@@ -91,8 +91,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether this log has an entry of the leader's. Entries before the log start were committed, so both logs have
-    /// them.
+    /// Whether the local log contains the leader's entry `theirs`. Compacted entries were committed, so they match.
     pub(super) fn has(&self, leader: NodeId, theirs: EntryId) -> Result<bool, Halt> {
         match self.log.term_at(theirs.index) {
             Ok(term) if term == theirs.term => Ok(true),

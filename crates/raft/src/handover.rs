@@ -1,10 +1,9 @@
-//! Handing leadership over (thesis §3.10): the leader brings a peer's log up to its own, takes no proposals meanwhile,
-//! and then tells the peer to campaign at once. The peer's vote requests say that the leader asked for the election, so
-//! voters that still hear the leader grant them too. If the peer does not lead within an election timeout, the leader
-//! carries on.
+//! Leadership transfer (thesis §3.10). The leader stops accepting proposals, brings the successor's log up to date, and
+//! sends it `TimeoutNow`. The successor's vote requests carry the transfer flag, so voters grant them even while they
+//! still hear from the leader. If the successor is not elected within an election timeout, the leader resumes.
 //!
-//! A leader whose disk takes no writes, or that is about to stop, hands over by itself, to a peer that can lead. A node
-//! that cannot lead does not campaign while another node might.
+//! A leader that cannot write to its disk, or is shutting down, hands over automatically to an eligible peer. An
+//! ineligible node delays its campaign so that an eligible node can win first.
 
 use std::collections::BTreeSet;
 
@@ -17,47 +16,49 @@ use super::quorum::VoteResult;
 use super::replication::Leader;
 use super::{Halt, Raft, Role};
 
-/// A node that cannot lead lets this many election timeouts pass before it campaigns, so that any other node goes
-/// first. It campaigns in the end because reads need a leader, even an unfit one.
+/// An ineligible node waits this many election timeouts before it campaigns, so that an eligible node can win first.
+/// It campaigns eventually because reads need a leader, even one that cannot write.
 const DEFERRED_TIMEOUTS: u32 = 3;
 
-/// A leader whose flush is stuck hands over only if a successor stays better off for the election timeout divided by this.
+/// A leader with a stalled flush hands over only after a healthier successor has been available for the election
+/// timeout divided by this value.
 ///
-/// Disks that are one stall together. But under load, a follower that has just flushed is stuck a little later than the leader,
-/// and says so only with its next response. And when the disk comes back, any of the flushes may end first.
+/// The delay avoids useless transfers between nodes that share a disk and stall together. Under load, a follower may
+/// stall slightly later than the leader and reports it only in its next response. When the disk recovers, the flushes
+/// may complete in any order.
 const OUTPACED_DIVISOR: u32 = 2;
 
-/// Leadership is being handed over.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Handover {
     pub(super) to: NodeId,
-    /// The leader gives up after this many more ticks.
+    /// Ticks until the leader abandons the transfer.
     pub(super) left_ticks: u32,
 }
 
-/// What keeps a node from leading.
+/// The conditions that make a node ineligible to lead.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Eligibility {
     /// The disk of the log has no space for more commands.
     full: bool,
-    /// It is about to stop.
+    /// The node is shutting down.
     leaving: bool,
-    /// It has installed a database file, whose content is still being loaded.
+    /// The node is still loading an installed snapshot.
     loading: bool,
     /// Ticks since the log last reported a flush, while writes wait for one.
     flushing_ticks: u32,
-    /// Ticks since a leader was heard, or since the last change of `full` or `loading`.
+    /// Ticks since the last contact with a leader, or since the last change of `full` or `loading`.
     leaderless_ticks: u32,
 }
 
 /// Why a handover is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandoverRefusal {
-    /// This node does not lead.
+    /// This node is not the leader.
     NotLeader,
-    /// The successor leads already.
+    /// The successor is already the leader.
     AlreadyLeader,
-    /// The successor has no vote.
+    /// The successor is not a voter.
     NotVoter,
     /// Leadership is being handed over already.
     InProgress {
@@ -68,12 +69,12 @@ pub enum HandoverRefusal {
     Silent,
     /// The successor lacks so much of the log that catching up would take too long.
     Behind {
-        /// The last index that it is known to have.
+        /// The highest index known to be replicated on the successor.
         match_index: LogIndex,
-        /// The end of the log.
+        /// The leader's last log index.
         last_index: LogIndex,
     },
-    /// The successor's disk is full or stuck in a flush, it is about to stop, or it still loads its state.
+    /// The successor's disk is full or stalled, or the successor is shutting down or loading a snapshot.
     CannotLead,
     /// No other node can lead now.
     NoSuccessor,
@@ -94,7 +95,7 @@ impl Eligibility {
         self.leaderless_ticks = 0;
     }
 
-    /// Whether anything but a slow flush keeps it from leading.
+    /// Whether the node is ineligible for a reason other than a stalled flush.
     fn is_blocked(&self) -> bool {
         self.full || self.leaving || self.loading
     }
@@ -114,14 +115,14 @@ impl Eligibility {
 }
 
 impl Raft {
-    /// Whether this node's disk takes writes: it is not full, and no flush takes longer than an election timeout.
+    /// Whether this node's disk accepts writes: it is not full, and no flush has stalled for an election timeout.
     pub fn can_write(&self) -> bool {
         !self.eligibility.full && !self.is_stuck()
     }
 
-    /// The voters whose disks have no space for more commands, as far as this leader knows, if the others are no majority;
-    /// otherwise nobody. If the leader filled up their logs, not even deletes could be committed any more. A silent voter is no
-    /// help: without it, a commit needs those that are full.
+    /// On a leader: returns the voters with full disks if a commit needs at least one of them, that is, if the
+    /// responsive voters with free space are not a majority. Otherwise returns an empty list. If the leader filled those
+    /// voters' logs completely, not even deletes could be committed.
     pub fn full_majority(&self) -> Vec<NodeId> {
         let Some(leader) = self.as_leader() else { return Vec::new() };
         let is_full =
@@ -134,28 +135,28 @@ impl Raft {
         }
     }
 
-    /// Whether this node can lead: it is fit, and has not lost its vote.
+    /// Whether this node can lead: it is eligible, and no committed configuration has removed it from the voters.
     pub(super) fn can_lead(&self) -> bool {
         self.is_eligible() && !self.is_retired()
     }
 
-    /// Whether its disk takes writes, it has its state, and it is not about to stop.
+    /// Whether this node's disk accepts writes, and the node is neither loading a snapshot nor shutting down.
     pub(super) fn is_eligible(&self) -> bool {
         !self.is_stuck() && !self.eligibility.is_blocked()
     }
 
-    /// Whether a flush of this node has taken longer than an election timeout, and has not ended.
+    /// Whether a log flush on this node has been pending for at least an election timeout.
     pub fn is_stuck(&self) -> bool {
         self.eligibility.flushing_ticks >= self.config.election_timeout_ticks
     }
 
-    /// Whether this leader's flush is stuck, and it waits to see whether a successor stays better off.
+    /// Whether this leader's flush has stalled and it is delaying the handover to confirm that a successor stays healthy.
     pub fn waits_to_hand_over(&self) -> bool {
         let ticks = 1..=self.config.election_timeout_ticks / OUTPACED_DIVISOR;
         self.is_stuck() && self.as_leader().is_some_and(|leader| ticks.contains(&leader.outpaced_ticks))
     }
 
-    /// Whether this node may ask for pre-votes. The only voter always may.
+    /// Whether this node may start a pre-vote round. A sole voter always may.
     pub(super) fn may_campaign(&self) -> bool {
         if self.can_lead() || self.is_only_voter() {
             return true;
@@ -170,7 +171,7 @@ impl Raft {
         Some(self.as_leader()?.handover?.to)
     }
 
-    /// Whether this node takes proposals: it leads and does not hand over.
+    /// Whether this node accepts proposals: it is the leader and is not transferring leadership.
     pub fn takes_proposals(&self) -> bool {
         self.is_leader() && self.handing_over_to().is_none()
     }
@@ -178,7 +179,8 @@ impl Raft {
     /// Checks that leadership can be handed over to a node.
     ///
     /// # Errors
-    /// If it cannot, with the reason.
+    /// Returns a [`HandoverRefusal`] unless this node is the leader, no transfer is in progress, and `to` is another
+    /// voter that is responsive, caught up and eligible.
     pub fn may_hand_over_to(&self, to: NodeId) -> Result<(), HandoverRefusal> {
         let leader = self.as_leader().ok_or(HandoverRefusal::NotLeader)?;
         if let Some(Handover { to, .. }) = leader.handover {
@@ -198,7 +200,7 @@ impl Raft {
         if match_index < self.catch_up_index() {
             return Err(HandoverRefusal::Behind { match_index, last_index });
         }
-        // What was flushed there while this node's own flush is stuck shows that its disk works.
+        // If the leader's flush has stalled, the peer must have flushed further, which shows that its disk works.
         let has_flushed = !self.is_stuck() || match_index > self.log.persisted();
         if !peer.can_lead() || !has_flushed {
             return Err(HandoverRefusal::CannotLead);
@@ -206,19 +208,19 @@ impl Raft {
         Ok(())
     }
 
-    /// On a leader: a peer that has the log up to this index has almost all of it. The rest is little enough to be in
-    /// flight at once.
+    /// On a leader: returns the match index at which a peer counts as caught up. The entries after that index fit into
+    /// the in-flight window.
     pub(super) fn catch_up_index(&self) -> LogIndex {
         let first_own = self.as_leader().map_or(LogIndex::ZERO, Leader::first_own);
-        // A stuck leader calls this at each tick, so it looks at no more of the log than that.
+        // A stalled leader calls this on every tick, so scan at most one in-flight window of the log.
         let near = self.log.index_before(self.log.last().index, self.config.max_inflight_bytes as u64);
         near.max(first_own)
     }
 
-    /// The best successor. While voters are being removed, one that stays is better than one that goes.
+    /// Returns the best successor. During a membership change, prefers voters that remain in the new configuration.
     ///
     /// # Errors
-    /// If there is none, with the reason.
+    /// Fails if this node is not the leader, a transfer is in progress, or no voter is eligible.
     pub fn successor(&self) -> Result<NodeId, HandoverRefusal> {
         let configuration = self.log.configuration();
         match self.successor_among(configuration.incoming()) {
@@ -227,10 +229,10 @@ impl Raft {
         }
     }
 
-    /// The best successor among these voters: of those that can lead, the one that has the most of the log.
+    /// Returns the eligible node among `voters` that has the highest match index.
     ///
     /// # Errors
-    /// If there is none, with the reason.
+    /// Fails if this node is not the leader, a transfer is in progress, or none of `voters` is eligible.
     pub fn successor_among(&self, voters: &BTreeSet<NodeId>) -> Result<NodeId, HandoverRefusal> {
         let leader = self.as_leader().ok_or(HandoverRefusal::NotLeader)?;
         if let Some(Handover { to, .. }) = leader.handover {
@@ -253,7 +255,7 @@ impl Raft {
         self.advance_handover(out);
     }
 
-    /// Tells the successor to campaign, if it has the whole log.
+    /// Sends `TimeoutNow` to the successor once it has the whole log.
     pub(super) fn advance_handover(&mut self, out: &mut Effects) {
         let (term, last) = (self.term(), self.log.last());
         let Some(to) = self.handing_over_to() else { return };
@@ -265,7 +267,8 @@ impl Raft {
         self.promises.send(Outgoing::Request { to, request }, WriteSeq::ZERO, out);
     }
 
-    /// Time passes for a leader: a handover may have taken too long, or this node may have to begin one.
+    /// Advances the leader's handover timers: abandons a transfer that timed out, or starts one if the leader is
+    /// ineligible.
     pub(super) fn tick_handover(&mut self, out: &mut Effects) {
         let is_outpaced = self.is_stuck() && self.successor() != Err(HandoverRefusal::NoSuccessor);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -286,26 +289,26 @@ impl Raft {
         self.hand_over_if_ineligible(out);
     }
 
-    /// The disk of the log has filled up, or has space again.
+    /// Records whether the log's disk is full, and hands over leadership if necessary.
     pub(super) fn set_disk_full(&mut self, full: bool, out: &mut Effects) {
         self.eligibility.set_full(full);
         self.hand_over_if_ineligible(out);
     }
 
-    /// The state of an installed database file is being loaded, or is there.
+    /// Records whether an installed snapshot is being loaded, and hands over leadership if necessary.
     pub(super) fn set_loading(&mut self, loading: bool, out: &mut Effects) {
         self.eligibility.set_loading(loading);
         self.hand_over_if_ineligible(out);
     }
 
-    /// This node is about to stop.
+    /// Records that this node is shutting down, and hands over leadership if possible.
     pub(super) fn leave(&mut self, out: &mut Effects) {
         self.eligibility.leaving = true;
         self.hand_over_if_ineligible(out);
     }
 
-    /// If this leader is no longer fit to lead, it hands over to a node that is. If there is none, it goes on leading,
-    /// unless it has lost its vote: then it steps down.
+    /// Transfers leadership if this leader has become ineligible. Without an eligible successor it remains the leader,
+    /// unless it is no longer a voter, in which case it steps down.
     pub(super) fn hand_over_if_ineligible(&mut self, out: &mut Effects) {
         let Some(leader) = self.as_leader() else { return };
         let is_outpaced = self.is_stuck() && leader.outpaced_ticks > 0 && !self.waits_to_hand_over();
@@ -327,7 +330,7 @@ impl Raft {
         }
     }
 
-    /// The leader tells this node to campaign at once.
+    /// Handles `TimeoutNow`, the leader's request to campaign immediately.
     pub(super) fn timeout_now(
         &mut self,
         from: NodeId,
@@ -347,7 +350,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Campaigns, unless the log does not end with `last`: then the leader has gone on since.
+    /// Campaigns if this node is an eligible voter and its log ends with `last`. A different last entry means that the
+    /// `TimeoutNow` request is stale.
     fn take_over(&mut self, last: EntryId, out: &mut Effects) {
         let able = self.log.configuration().is_voter(self.config.id) && self.can_lead();
         if !able || self.log.last() != last {
@@ -358,7 +362,8 @@ impl Raft {
         self.campaign(true, out);
     }
 
-    /// The response of the node that was told to campaign: in a higher term it has, in this one it does not.
+    /// Handles the response to `TimeoutNow`. A higher term means that the successor campaigned; the current term means
+    /// that it declined.
     pub(super) fn handle_timeout_now_response(&mut self, from: NodeId, term: Term, out: &mut Effects) {
         if term > self.term() {
             self.adopt_term(term, out);

@@ -1,9 +1,8 @@
-//! Installing a database file in place of the log, or of its first part (Raft §7, thesis §5).
+//! Installing a snapshot in place of the whole log or a prefix of it (Raft §7, thesis §5).
 //!
-//! The core learns of a file only when it has arrived in full and was checked. A file covers only committed entries, so
-//! it is either news or stale, and the commit index alone decides which. The file's last entry decides whether the log
-//! may stay: a log that holds that entry agrees with the file up to there (§5.3), and the entries after it may have
-//! been acknowledged.
+//! The core sees a snapshot only after it has been fully received and verified. A snapshot covers only committed
+//! entries, so the commit index alone determines whether it is stale. If the log contains the snapshot's last entry,
+//! the log is kept: it matches the snapshot up to that entry (§5.3), and later entries may have been acknowledged.
 //!
 //! The response acknowledges everything up to the commit index as durable, so it waits for the write that makes that
 //! true.
@@ -15,7 +14,7 @@ use super::effects::{Effects, Halt};
 use super::message::{InstallSnapshot, InstallSnapshotResponse, Outgoing, ReplyTo, Response};
 
 impl Raft {
-    /// A leader's database file has arrived.
+    /// Handles a fully received snapshot from a leader.
     pub(super) fn handle_install_request(
         &mut self,
         from: NodeId,
@@ -24,10 +23,10 @@ impl Raft {
         out: &mut Effects,
     ) -> Result<(), Halt> {
         let InstallSnapshot { term, last, configuration } = request;
-        assert!(last.term <= term, "the file of a leader of term {term} ends with {last}");
+        assert!(last.term <= term, "snapshot ends with {last}, above its leader's term {term}");
         if term < self.term() {
-            // Another leader may send the rest of its log. The file is right nevertheless: whoever holds its bytes may
-            // offer them to the next leader.
+            // Reject the stale leader. The snapshot itself is still valid, so the caller may keep the received bytes
+            // and reuse them with the next leader.
             mark!(StaleLeaderRejected);
             self.respond_to_install(from, reply_to, false, WriteSeq::ZERO, out);
             return Ok(());

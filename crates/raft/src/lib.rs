@@ -6,40 +6,40 @@
 //! and so is the report that a write is durable. Payloads never enter: the core sees entries as ids and sizes
 //! ([`LogView`]), and effects refer to ranges.
 //!
-//! Where to read on:
-//! - `election`: pre-votes and votes, who leads (paper §5.2, §5.4.1; thesis §9.6)
+//! Modules:
+//! - `election`: pre-votes and votes (paper §5.2, §5.4.1; thesis §9.6)
 //! - `replication`: the leader's side of the log (§5.3, §5.4.2), with one `progress` for each peer
 //! - `following`: the follower's side of the log
-//! - `installing`: replacing the log with a database file (§7)
+//! - `installing`: replacing the log with a snapshot (§7)
 //! - `changes`: membership changes (§6)
-//! - `handover`: making another node lead on purpose (thesis §3.10)
+//! - `handover`: leadership transfer (thesis §3.10)
 //! - `reads`: confirming leadership for linearizable reads (thesis §6.4)
-//! - `promises`: why no promise is sent before it is durable
+//! - `promises`: withholding messages until the state they depend on is durable
 //! - `quorum`: majorities, including joint ones (§6)
 //!
 //! # Invariants
 //! - A term has at most one leader; a node that sees two halts.
 //! - A leader never overwrites or drops entries; it commits only entries of its own term by counting.
 //! - Committed entries are never dropped: a node halts if a leader asks it to drop one.
-//! - Each request is answered exactly once, at the latest when the term moves on.
-//! - A database file covers only committed entries, and installing one never lowers a node's commit index.
+//! - Each request is answered exactly once, at the latest when the term changes.
+//! - A snapshot covers only committed entries, and installing one never lowers a node's commit index.
 //!
 //! # Differences from the paper
 //! - A leader steps down if no majority responds (check-quorum, thesis §6.2), and candidates ask for pre-votes first.
 //! - A voter that hears from its leader refuses votes and keeps its term (thesis §4.2.3).
 //! - A node without a trusted leader asks for pre-votes with randomized backoff, instead of after a random timeout.
-//! - A node installs a database file only if the file covers more than the node has committed. The core sees one
-//!   message for the whole transfer.
-//! - A node may start with the commit index that its disk proves, instead of 0.
+//! - A node installs a snapshot only if it extends past the node's commit index. The core sees one message for the
+//!   whole transfer.
+//! - A node may start with a commit index recovered from its disk, instead of 0.
 //! - Responses to heartbeats wait for a new term to be durable, but not for entries, and may overtake the responses
 //!   to entries.
 //!
 //! # What is not here
 //! - Details of members: addresses, names, and who may join. The core knows only ids.
-//! - Database files: the caller writes, sends, receives and checks them, and decides how far the log is compacted. The
-//!   core says who needs one, and takes part when one has arrived in full.
+//! - Snapshot files: the caller writes, sends, receives and verifies them, and decides how far to compact the log. The
+//!   core reports which peers need a snapshot, and handles one once it is fully received.
 //!
-//! The core expects checked messages: entries without a gap, terms that do not go back, and numbers far from 2^64.
+//! The core expects validated messages: contiguous entries, non-decreasing terms, and numbers far below 2^64.
 //! Otherwise it panics.
 
 #![forbid(unsafe_code)]
@@ -84,11 +84,11 @@ use handover::Eligibility;
 use promises::Promises;
 use replication::Leader;
 
-/// One node's part in the protocol.
+/// The Raft state of one node.
 ///
 /// # Invariants
-/// - The commit index is between the log start and the end of the log, and never goes back.
-/// - After [`Effects::halt`] it must not be stepped again.
+/// - The commit index is between the log start and the end of the log, and never decreases.
+/// - After [`Effects::halt`], the node must not be stepped again.
 #[derive(Clone, Debug)]
 pub struct Raft {
     config: Config,
@@ -120,11 +120,11 @@ enum Role {
 pub enum RoleName {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether it would be elected.
+    /// Collects pre-votes, without incrementing its term.
     PreCandidate,
-    /// Asks to be elected.
+    /// Collects votes in the current term.
     Candidate,
-    /// Leads.
+    /// Has won the current term's election, and replicates the log.
     Leader,
 }
 
@@ -141,15 +141,15 @@ impl RoleName {
 }
 
 impl Raft {
-    /// A node after its start: a follower.
+    /// Creates a node from its recovered state. It starts as a follower.
     ///
     /// `hard_state` and `log` are what was recovered from the disk, all of it durable. Entries up to `commit` are known
     /// to be committed; the first configuration of the log is among them. `seed` must differ between nodes and between
     /// starts, or elections run in lockstep.
     ///
     /// # Panics
-    /// If the settings make no sense, the log has an entry above the term, or the commit index is not between the log
-    /// start and the end of the log.
+    /// Panics if `config` is invalid, the log has an entry above the current term, or the commit index is not between
+    /// the log start and the end of the log.
     pub fn new(config: Config, hard_state: HardState, log: LogView, commit: LogIndex, seed: u64) -> Self {
         config.check();
         let (start, last) = (log.log_start(), log.last());
@@ -170,7 +170,7 @@ impl Raft {
             log,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
         };
-        // Another voter may lead already, and its heartbeat should arrive first.
+        // Another voter may already be the leader: leave time for its heartbeat before campaigning.
         if !raft.is_only_voter() {
             raft.restart_backoff();
         }
@@ -190,47 +190,35 @@ impl Raft {
 
     fn handle(&mut self, input: Input, out: &mut Effects) -> Result<(), Halt> {
         match input {
-            // Time: elections and heartbeats become due.
             Input::Tick => self.tick(out),
-            // A leader's entries, or its heartbeat.
             Input::Request { from, reply_to, request: Request::AppendEntries(request) } => {
                 return self.handle_append_request(from, reply_to, &request, out);
             }
-            // A candidate asks for a vote or a pre-vote.
             Input::Request { from, reply_to, request: Request::RequestVote(request) } => {
                 self.handle_vote_request(from, reply_to, request, out);
             }
-            // A leader's database file has arrived.
             Input::Request { from, reply_to, request: Request::InstallSnapshot(request) } => {
                 return self.handle_install_request(from, reply_to, request, out);
             }
-            // The leader tells this node to take over.
             Input::Request { from, reply_to, request: Request::TimeoutNow(request) } => {
                 return self.timeout_now(from, reply_to, request, out);
             }
-            // A follower's response.
             Input::Response { from, response: Response::AppendEntries(response) } => {
                 self.handle_append_response(from, response, out);
             }
-            // The response of a follower that has a database file.
             Input::Response { from, response: Response::InstallSnapshot(response) } => {
                 self.handle_install_response(from, response, out);
             }
-            // A voter's response.
             Input::Response { from, response: Response::RequestVote(response) } => {
                 self.handle_vote_response(from, response, out);
             }
-            // The response of a node that was told to take over.
             Input::Response { from, response: Response::TimeoutNow(response) } => {
                 self.handle_timeout_now_response(from, response.term, out);
             }
-            // Commands for the log.
             Input::Propose { sizes_bytes } => self.propose(&sizes_bytes, out),
-            // A new configuration for the log.
             Input::Configure { configuration, size_bytes } => self.configure(configuration, size_bytes, out),
-            // Reads that need confirmed leadership.
             Input::Read { id } => self.read(id, out),
-            // A flush completed: promises that rest on it may be sent, and the node may count its own vote and
+            // A completed flush releases the messages that depend on it, and lets the node count its own vote and
             // entries.
             Input::Persisted { write } => {
                 self.promises.persist(write, out);
@@ -239,21 +227,13 @@ impl Raft {
                 self.count_own_vote(out);
                 self.advance_commit(out);
             }
-            // The failure detector has changed its verdict on the leader.
             Input::Suspect { is_suspected } => self.suspect(is_suspected, out),
-            // Everything in flight to a follower is lost.
             Input::LinkLost { to } => self.link_lost(to, out),
-            // A follower still needs a database file.
             Input::SnapshotFailed { to, term } => self.snapshot_failed(to, term),
-            // Leadership should go to another node.
             Input::HandOver { to } => self.hand_over(to, out),
-            // The disk has filled up, or has space again.
             Input::DiskFull { full } => self.set_disk_full(full, out),
-            // The state of an installed database file is missing, or is there.
             Input::Loading { loading } => self.set_loading(loading, out),
-            // This node is about to stop.
             Input::Leave => self.leave(out),
-            // The log drops its first entries, which followers may still need.
             Input::Compact { through } => self.compact(through, out),
         }
         Ok(())
@@ -267,7 +247,7 @@ impl Raft {
         }
     }
 
-    /// This node.
+    /// Returns this node's id.
     pub fn id(&self) -> NodeId {
         self.config.id
     }
@@ -298,7 +278,7 @@ impl Raft {
         self.promises.term()
     }
 
-    /// The role.
+    /// Returns the current role. A follower with an open pre-vote round is reported as a pre-candidate.
     pub fn role(&self) -> RoleName {
         match self.role {
             Role::Follower(_) if self.election.is_polling() => RoleName::PreCandidate,
@@ -308,12 +288,12 @@ impl Raft {
         }
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Whether this node considers itself the leader. It may have been deposed without noticing yet.
     pub fn is_leader(&self) -> bool {
         self.role() == RoleName::Leader
     }
 
-    /// The node that has led in the current term, even if this one follows nobody now.
+    /// Returns the leader seen in the current term, even if this node no longer follows it.
     pub fn term_leader(&self) -> Option<NodeId> {
         self.term_leader
     }
@@ -335,17 +315,17 @@ impl Raft {
         self.log.last()
     }
 
-    /// The first index that the log holds, or would hold.
+    /// Returns the index after the log start: the first index in the log, unless the log is empty.
     pub fn first_index(&self) -> LogIndex {
         self.log.log_start().index.next()
     }
 
-    /// The last index up to which this node's log is durable; 0 until the log start of an install is durable.
+    /// Returns the last durable log index; 0 while the log reset of a snapshot install is not yet durable.
     pub fn persisted_index(&self) -> LogIndex {
         self.log.persisted()
     }
 
-    /// The last entry that is durable here and, if this node leads, on every peer.
+    /// Returns the last index that is durable locally and, on a leader, also on every peer.
     pub fn replicated_index(&self) -> LogIndex {
         let Role::Leader(leader) = &self.role else { return self.log.persisted() };
         leader.match_indexes().fold(self.log.persisted(), LogIndex::min)
@@ -354,13 +334,13 @@ impl Raft {
     /// The term of an entry.
     ///
     /// # Errors
-    /// If the log does not hold it.
+    /// Fails if `index` is compacted or past the end of the log.
     pub fn term_at(&self, index: LogIndex) -> Result<Term, NoTerm> {
         self.log.term_at(index)
     }
 
-    /// The lowest index after which the entries up to `last` have at most this many bytes of payload; not below the log
-    /// start. Takes time in proportion to those entries.
+    /// Returns the lowest index such that the entries after it, up to `last`, total at most `max_bytes` of payload.
+    /// Never below the log start. Takes time linear in the number of those entries.
     pub fn index_before(&self, last: LogIndex, max_bytes: u64) -> LogIndex {
         self.log.index_before(last, max_bytes)
     }

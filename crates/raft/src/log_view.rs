@@ -3,7 +3,7 @@
 //! It holds no payloads. Terms are kept as runs, because there are few; sizes are kept per entry, to fill messages.
 //! Configurations are kept beside the entries that hold them.
 //!
-//! The log start moves when the log drops a prefix that a database file covers (Raft §7), and when an installed file
+//! The log start advances when a prefix covered by a snapshot is compacted (Raft §7), and when an installed snapshot
 //! replaces the whole log.
 
 use std::collections::VecDeque;
@@ -31,7 +31,7 @@ pub struct LogView {
     pending: VecDeque<PendingWrite>,
 }
 
-/// Entries of one term, up to the next run.
+/// Consecutive entries of one term, from `first` to the start of the next run.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     first: LogIndex,
@@ -45,27 +45,27 @@ struct PendingWrite {
     last: LogIndex,
 }
 
-/// Why an index has no term here.
+/// Why the log has no term for an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoTerm {
-    /// It is before the log start: its entry was committed, and the log no longer holds it.
-    #[error("the log starts after this index")]
+    /// The index is before the log start: its entry was committed and compacted.
+    #[error("the index has been compacted")]
     Compacted,
-    /// It is past the last entry.
-    #[error("the log ends before this index")]
+    /// The index is past the last entry.
+    #[error("the index is past the end of the log")]
     Unavailable,
 }
 
 impl LogView {
-    /// A recovered log: all of it is durable.
+    /// Creates the view of a recovered log, in which every entry is durable.
     ///
-    /// `log_start` is the entry before the first one that the log holds. `configurations` are those of the database
-    /// file, or of the first start, and of later entries, each with the index from which it is in force. The first
-    /// one is committed.
+    /// `log_start` is the entry before the first one that the log holds. `configurations` lists the committed
+    /// configuration from the snapshot or from bootstrap, then those of later entries, each with the index at which it
+    /// takes effect.
     ///
     /// # Panics
-    /// If the entries do not follow `log_start` without a gap, or their terms go back. If there is no configuration,
-    /// or their indexes do not rise or pass the log's end.
+    /// Panics if the entries are not contiguous from `log_start` or their terms decrease, or if `configurations` is
+    /// empty, out of order or past the end of the log.
     pub fn new(
         log_start: EntryId,
         configurations: impl IntoIterator<Item = (LogIndex, Configuration)>,
@@ -127,7 +127,7 @@ impl LogView {
     /// The term of the entry at an index, or of the log start.
     ///
     /// # Errors
-    /// If the log does not hold the index. A missing entry has no term, not term 0: only the origin has term 0.
+    /// Fails if `index` is compacted or past the end of the log. A missing entry never has term 0; only the origin does.
     pub fn term_at(&self, index: LogIndex) -> Result<Term, NoTerm> {
         if index < self.log_start.index {
             return Err(NoTerm::Compacted);
@@ -159,18 +159,18 @@ impl LogView {
         (start.index <= index && start.term <= term).then_some(start)
     }
 
-    /// The lowest index after which the entries up to `last` have at most this many bytes of payload. Not below the log
-    /// start.
+    /// Returns the lowest index such that the entries after it, up to `last`, total at most `max_bytes` of payload.
+    /// Never below the log start.
     pub fn index_before(&self, last: LogIndex, max_bytes: u64) -> LogIndex {
         let mut left_bytes = max_bytes;
         let mut index = last.min(self.last().index).max(self.log_start.index);
         while let Some(position) =
             index.distance_from(self.log_start.index).and_then(|position| position.checked_sub(1))
         {
-            let position = usize::try_from(position).expect("sizes are in memory");
+            let position = usize::try_from(position).expect("the position fits in usize");
             let Some(left) = left_bytes.checked_sub(u64::from(self.sizes_bytes[position])) else { break };
             left_bytes = left;
-            index = index.prev().expect("it is past the log start");
+            index = index.prev().expect("the index is past the log start");
         }
         index
     }
@@ -182,11 +182,11 @@ impl LogView {
         self.sizes_bytes.range(skipped..).map(|&size_bytes| u64::from(size_bytes)).sum()
     }
 
-    /// The entries from `first` on, within both bounds. Returns at least one entry if there is one.
+    /// Returns the entries from `first` on, limited by `max_entries` and `max_bytes`, but at least one if any exists.
     pub fn entries(&self, first: LogIndex, max_entries: usize, max_bytes: usize) -> Vec<EntryMeta> {
         assert!(
             first > self.log_start.index,
-            "entry {first} is gone: the log starts after {}",
+            "entry {first} is compacted: the log starts after {}",
             self.log_start.index
         );
         let skip = first.distance_from(self.log_start.index.next()).expect("first is past the log start");
@@ -207,7 +207,7 @@ impl LogView {
         entries
     }
 
-    /// Appends an entry that becomes durable with a write.
+    /// Appends an entry that becomes durable when `write` is flushed.
     pub(super) fn append(&mut self, entry: EntryMeta, write: WriteSeq) {
         self.push(entry);
         match self.pending.back_mut() {
@@ -216,15 +216,14 @@ impl LogView {
         }
     }
 
-    /// The entry at `index`, which was just appended, holds this configuration.
+    /// Records the configuration carried by the newly appended entry at `index`.
     pub(super) fn append_configuration(&mut self, index: LogIndex, configuration: Configuration) {
         self.configurations.append(index, configuration);
     }
 
     /// Drops the entry at `first` and all entries after it, with their configurations.
     ///
-    /// The write of the dropped entries may complete only after this:
-    /// that says nothing about the durability of the entries that replace them.
+    /// A pending write of the dropped entries may complete later. That does not make their replacements durable.
     pub(super) fn truncate(&mut self, first: LogIndex) {
         assert!(first > self.log_start.index, "the log start cannot be dropped");
         self.configurations.truncate(first);
@@ -244,8 +243,8 @@ impl LogView {
         }
     }
 
-    /// Drops the entries up to `through`, which a database file covers: `through` is the log start from here on. Nothing
-    /// happens if the log starts there already or later.
+    /// Discards the entries up to `through`, which a snapshot covers, and makes `through` the log start. Does nothing
+    /// if they are already compacted.
     ///
     /// # Panics
     /// If `through` is not durable.
@@ -253,10 +252,10 @@ impl LogView {
         let Some(dropped) = through.distance_from(self.log_start.index).filter(|&dropped| dropped > 0) else {
             return;
         };
-        assert!(through <= self.persisted, "entry {through} is dropped before it is durable");
-        let term = self.term_at(through).expect("what is durable is in the log");
+        assert!(through <= self.persisted, "entry {through} is compacted before it is durable");
+        let term = self.term_at(through).expect("durable entries are in the log");
         self.log_start = EntryId::new(term, through);
-        self.sizes_bytes.drain(..usize::try_from(dropped).expect("no more than the entries in memory"));
+        self.sizes_bytes.drain(..usize::try_from(dropped).expect("the entry count fits in usize"));
         let first = through.next();
         while self.runs.get(1).is_some_and(|next| next.first <= first) {
             self.runs.pop_front();
@@ -269,9 +268,8 @@ impl LogView {
         self.configurations.compact(through);
     }
 
-    /// Drops all entries: the log begins anew after `log_start`, the last entry that an installed file covers. The only
-    /// configuration known from here on is the one in that file, with the index since which it is in force. The log
-    /// start becomes durable with `write`.
+    /// Discards all entries and restarts the log after `log_start`, the last entry of an installed snapshot. Only the
+    /// snapshot's `configuration` is kept. The new log start becomes durable with `write`.
     pub(super) fn reset(
         &mut self,
         log_start: EntryId,
@@ -290,8 +288,7 @@ impl LogView {
         };
     }
 
-    /// Takes over the configuration of an installed file: the one in force at `index`, the last entry that the file
-    /// covers, with the index since which it is in force.
+    /// Adopts the configuration of an installed snapshot whose last entry is at `index`.
     pub(super) fn install_configuration(
         &mut self,
         index: LogIndex,
@@ -300,7 +297,7 @@ impl LogView {
         self.configurations.install(index, configuration);
     }
 
-    /// The log is durable up to and including this write.
+    /// Records that all writes up to and including `write` are durable.
     pub(super) fn persist(&mut self, write: WriteSeq) {
         while let Some(&pending) = self.pending.front()
             && pending.write <= write
@@ -316,13 +313,13 @@ impl LogView {
             return WriteSeq::ZERO;
         }
         let pending = self.pending.partition_point(|pending| pending.last < index);
-        self.pending.get(pending).expect("what is not durable is pending").write
+        self.pending.get(pending).expect("every unflushed entry has a pending write").write
     }
 
     fn push(&mut self, entry: EntryMeta) {
         let last = self.last();
-        assert_eq!(entry.id.index, last.index.next(), "entries have no gap");
-        assert!(entry.id.term >= last.term, "terms do not go back: {} after {last}", entry.id);
+        assert_eq!(entry.id.index, last.index.next(), "entries must be contiguous");
+        assert!(entry.id.term >= last.term, "terms must not decrease: {} after {last}", entry.id);
         if self.runs.is_empty() || entry.id.term > last.term {
             self.runs.push_back(Run { first: entry.id.index, term: entry.id.term });
         }

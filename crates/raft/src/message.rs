@@ -16,9 +16,9 @@ pub enum Request {
     AppendEntries(AppendEntries),
     /// A vote, or a pre-vote (Raft §5.2, thesis §9.6).
     RequestVote(RequestVote),
-    /// A database file has arrived in full (Raft §7).
+    /// A snapshot that has been fully received (Raft §7).
     InstallSnapshot(InstallSnapshot),
-    /// Campaign at once (thesis §3.10).
+    /// Asks the receiver to campaign immediately, for a leadership transfer (thesis §3.10).
     TimeoutNow(TimeoutNow),
 }
 
@@ -52,19 +52,18 @@ pub struct AppendEntries {
     pub configurations: Vec<(LogIndex, Configuration)>,
     /// The leader's commit index.
     pub commit: LogIndex,
-    /// Rises with each request from a node to one peer while that node runs, whatever the term; the response repeats
-    /// it.
+    /// Increases with each request to a peer, across terms, until the sender restarts. The response echoes it.
     pub request_id: u64,
-    /// The round of leadership confirmation; the response repeats it.
+    /// The ReadIndex round that this request confirms. The response echoes it.
     pub read_round: u64,
-    /// It only tells a new commit index. The leader has no use for a response that says that it matched, so the receiver's
-    /// caller may leave that out.
+    /// Whether the request only announces a new commit index. The leader does not need a successful response to such a
+    /// request, so the receiver may omit it.
     pub is_notice: bool,
-    /// It has no entries, but checks whether the peer's log reaches `prev`. So unlike a heartbeat, it should travel in order
-    /// with entries, and no later heartbeat should replace it. Never sent.
+    /// Whether this empty request checks that the peer's log reaches `prev`. Unlike a heartbeat, it should be sent in
+    /// order with entries and not be superseded by a later heartbeat. Not sent on the wire.
     pub trails_entries: bool,
-    /// The receiver's caller has cut entries off the end, for lack of credit: the response is [`AppendResult::Busy`].
-    /// Never sent.
+    /// Whether the receiver dropped trailing entries for lack of log credit, which makes the response
+    /// [`AppendResult::Busy`]. Not sent on the wire.
     pub clipped: bool,
 }
 
@@ -73,22 +72,23 @@ pub struct AppendEntries {
 pub struct AppendEntriesResponse {
     /// The follower's term.
     pub term: Term,
-    /// Copied from the request.
+    /// The id of the request being answered.
     pub request_id: u64,
-    /// Copied from the request.
+    /// The ReadIndex round of the request being answered.
     pub read_round: u64,
-    /// The follower can lead if it has a vote, which its leader knows: its disk takes writes, and it is not about to stop.
+    /// Whether the follower is eligible to lead: its disk accepts writes, and it is neither loading a snapshot nor
+    /// shutting down. The leader checks separately that the follower is a voter.
     pub can_lead: bool,
     /// The follower's disk has no space for more commands.
     pub disk_full: bool,
-    /// The outcome.
+    /// Whether the follower's log matched, and how far.
     pub result: AppendResult,
 }
 
 /// The outcome of an [`AppendEntries`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendResult {
-    /// The follower's log matches the leader's up to here, and is durable up to here.
+    /// The follower's log matches the leader's and is durable up to `match_index`.
     Matched {
         /// The last entry of the request, or `prev` of a heartbeat.
         match_index: LogIndex,
@@ -106,7 +106,7 @@ pub enum AppendResult {
     },
 }
 
-/// A database file from a leader has arrived in full and was checked. Its bytes stay outside the core.
+/// A leader's snapshot, fully received and verified. Its contents stay outside the core.
 ///
 /// Invariants, checked where the message enters the program: `last` is an entry, and its term is not above `term`. The
 /// entry of the configuration is not after `last`.
@@ -114,9 +114,9 @@ pub enum AppendResult {
 pub struct InstallSnapshot {
     /// The leader's term.
     pub term: Term,
-    /// The last entry that the file covers.
+    /// The last entry that the snapshot covers.
     pub last: EntryId,
-    /// The file's configuration in force at `last`, and the index of the entry that holds it; 0 if none does.
+    /// The configuration in force at `last`, with the index of its entry (0 for the bootstrap configuration).
     pub configuration: (LogIndex, Configuration),
 }
 
@@ -127,8 +127,8 @@ pub struct InstallSnapshotResponse {
     pub term: Term,
     /// The follower's commit index.
     pub commit: LogIndex,
-    /// The follower has everything that the file covers, from this file or from before. Everything up to `commit` is
-    /// durable there, in its log or in a file. Otherwise the follower refuses: the request's term is old.
+    /// Whether the follower now has all entries that the snapshot covers. If so, everything up to `commit` is durable
+    /// in its log or in a snapshot. False if the request's term is stale.
     pub installed: bool,
 }
 
@@ -149,16 +149,16 @@ pub struct TimeoutNowResponse {
     pub term: Term,
 }
 
-/// A candidate's request.
+/// A candidate's request for a vote or a pre-vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestVote {
     /// The term that the candidate campaigns in, or would campaign in.
     pub term: Term,
     /// The candidate's last entry.
     pub last: EntryId,
-    /// Only asks whether the voter would grant the vote: nothing changes at the voter.
+    /// Whether this is a pre-vote, which asks if the vote would be granted and changes neither term nor vote.
     pub pre_vote: bool,
-    /// The old leader asked for this election: voters grant votes even while they still hear it.
+    /// Whether the old leader requested this election. If so, voters grant votes even while they hear from that leader.
     pub leadership_transfer: bool,
 }
 
@@ -169,7 +169,7 @@ pub struct RequestVoteResponse {
     pub term: Term,
     /// Whether the voter grants the vote.
     pub granted: bool,
-    /// Copied from the request.
+    /// Whether this responds to a pre-vote request.
     pub pre_vote: bool,
 }
 
@@ -178,16 +178,16 @@ pub struct RequestVoteResponse {
 pub enum Outgoing {
     /// A request for a peer.
     Request {
-        /// The peer.
+        /// The recipient.
         to: NodeId,
         /// The request.
         request: Request,
     },
     /// The response to a request that came in.
     Response {
-        /// The peer.
+        /// The peer that sent the request.
         to: NodeId,
-        /// Copied from the request's input.
+        /// The token that the caller passed in with the request.
         reply_to: ReplyTo,
         /// The response.
         response: Response,

@@ -3,7 +3,7 @@
 //! A leader *probes* a peer, one request at a time, until it knows where their logs agree. Once a request matched, it
 //! *replicates*: it sends entries without waiting for responses, within bounds. A rejection or a broken link leads back
 //! to probing. Time alone does not: on a slow link, entries can be in transit for long. If the peer needs an entry that
-//! the leader's log no longer holds, it needs a *snapshot* first: a database file. (Compare etcd's `tracker.Progress`.)
+//! the leader has compacted, it needs a *snapshot* first. (Compare etcd's `tracker.Progress`.)
 
 use std::collections::VecDeque;
 
@@ -37,11 +37,12 @@ pub(super) struct Progress {
     matched_after: u64,
     next_index: LogIndex,
     state: State,
-    /// A transfer of a database file was asked for and has not ended.
+    /// Whether a snapshot transfer was requested and has not ended.
     transfer: bool,
-    /// Send no entries until the next heartbeat, and ask for no transfer.
+    /// Whether entries and snapshot transfers are paused until the next heartbeat.
     paused: bool,
-    /// The peer has lacked credit, and nothing has matched since. Only a probe with entries shows whether it still does.
+    /// Whether the peer responded `Busy` and has matched nothing since. Only a probe with entries shows whether it has
+    /// credit again.
     is_busy: bool,
     last_request_id: u64,
     stale_through: u64,
@@ -53,18 +54,18 @@ pub(super) struct Progress {
     silent_ticks: u32,
     /// Whether the peer can lead, according to its last response.
     can_lead: bool,
-    /// Whether its disk has no space for more commands, according to that response.
+    /// Whether the peer's disk is full, according to its last response.
     disk_full: bool,
 }
 
 #[derive(Clone, Debug)]
 enum State {
-    /// Looks for where the logs agree, with one request at a time: `outstanding` is the one in flight.
+    /// Searches for the last matching entry, one request at a time. `outstanding` is the id of the request in flight.
     Probe {
         outstanding: Option<u64>,
     },
     Replicate(InFlight),
-    /// The entry at the next index is gone: the peer gets heartbeats, and a database file.
+    /// The entry at the next index was compacted: the peer is sent only heartbeats and a snapshot.
     Snapshot,
 }
 
@@ -73,7 +74,7 @@ enum State {
 struct InFlight {
     messages: VecDeque<InFlightMessage>,
     bytes: usize,
-    /// Ticks since something was sent or answered.
+    /// Ticks since a message with entries was last sent or acknowledged.
     stalled_ticks: u32,
 }
 
@@ -84,7 +85,7 @@ struct InFlightMessage {
     bytes: usize,
 }
 
-/// What every message from a leader carries.
+/// The fields that every `AppendEntries` request carries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderHeader {
     pub(super) term: Term,
@@ -93,8 +94,8 @@ pub(super) struct LeaderHeader {
 }
 
 impl Progress {
-    /// A peer whose log is unknown: the first probe looks at `next_index`. Request ids up to `last_request_id` are
-    /// taken.
+    /// Creates the progress of a peer whose log is unknown. Probing starts at `next_index`, and request ids start after
+    /// `last_request_id`.
     pub(super) fn new(next_index: LogIndex, last_request_id: u64) -> Self {
         Self {
             match_index: LogIndex::ZERO,
@@ -153,8 +154,8 @@ impl Progress {
         }
     }
 
-    /// Time passes. If the peer acknowledges nothing in flight for an election timeout, returns a request without entries
-    /// that follows the last entry sent. The peer rejects it if entries were lost, and otherwise repeats its acknowledgement.
+    /// Advances the peer's timers. If nothing in flight is acknowledged for an election timeout, returns an empty request
+    /// that follows the last entry sent. The peer rejects it if entries were lost, and otherwise acknowledges again.
     pub(super) fn tick(
         &mut self,
         log: &LogView,
@@ -172,7 +173,7 @@ impl Progress {
         Some(AppendEntries { trails_entries: true, ..self.message_at_next(log, Vec::new(), header) })
     }
 
-    /// The peer responded in the leader's term.
+    /// Records an append response from the peer in the leader's term.
     pub(super) fn record_response(&mut self, read_round: u64, can_lead: bool, disk_full: bool) {
         self.silent_ticks = 0;
         self.read_round = self.read_round.max(read_round);
@@ -180,17 +181,17 @@ impl Progress {
         self.disk_full = disk_full;
     }
 
-    /// The peer does not take over, or cannot be reached.
+    /// Marks the peer as ineligible because it declined a leadership transfer or is unreachable.
     pub(super) fn declined_to_lead(&mut self) {
         self.can_lead = false;
     }
 
-    /// The peer responded to a database file in the leader's term.
+    /// Records a snapshot response from the peer in the leader's term.
     pub(super) fn record_install_response(&mut self) {
         self.silent_ticks = 0;
     }
 
-    /// A request matched up to `match_index`. Returns whether that is more than was known.
+    /// Handles a successful append response. Returns whether the peer's match index advanced.
     pub(super) fn matched(&mut self, request_id: u64, match_index: LogIndex, log: &LogView) -> bool {
         if request_id <= self.stale_through {
             mark!(StaleAck);
@@ -208,7 +209,7 @@ impl Progress {
                 self.state = State::Replicate(InFlight::default());
                 self.is_busy = false;
             }
-            // A response to a heartbeat: it says nothing about where the probe looks.
+            // A heartbeat response does not show whether the probed entry matches.
             State::Probe { .. } => {}
             // A response to a request that was sent before the log dropped its entries. If the peer has enough of them,
             // it needs no snapshot.
@@ -226,7 +227,7 @@ impl Progress {
         advanced
     }
 
-    /// The peer has no credit for entries now.
+    /// Handles a `Busy` response by pausing replication to the peer. Returns whether its match index advanced.
     pub(super) fn busy(&mut self, request_id: u64, match_index: LogIndex, log: &LogView) -> bool {
         if request_id <= self.stale_through {
             mark!(StaleAck);
@@ -249,12 +250,10 @@ impl Progress {
         advanced
     }
 
-    /// The peer's log lacks the entry that the request follows. `conflict` is an entry of its log, at or before that
-    /// one.
+    /// Handles a rejected append. `conflict` is the peer's hint: an entry in its log at or before the request's `prev`.
     ///
-    /// If the peer has lost entries that it had acknowledged, returns the last index that it had acknowledged, and
-    /// starts over with this peer. The loss is certain: every request follows an entry at or past the match, so a peer
-    /// that still had everything would name an entry there.
+    /// If the peer has lost acknowledged entries, resets its progress and returns the old match index. The loss is
+    /// certain: every request's `prev` is at or past the match index, so an intact peer would not hint below it.
     pub(super) fn conflicted(
         &mut self,
         request_id: u64,
@@ -278,7 +277,7 @@ impl Progress {
         let candidate = if conflict.term == Term::ZERO {
             conflict.index
         } else {
-            // If the log does not know that entry, it is before the log start.
+            // If the leader's log has no such entry, the match point is before the log start.
             let known = log.last_at_most(conflict.term, conflict.index);
             known.map_or(log.log_start().index, |entry| entry.index.next())
         };
@@ -290,8 +289,8 @@ impl Progress {
         None
     }
 
-    /// The peer received a database file, and everything up to `commit` is durable there. Returns whether that is more
-    /// than was known.
+    /// Records that the peer installed a snapshot and is durable up to `commit`. Returns whether its match index
+    /// advanced.
     pub(super) fn installed(&mut self, commit: LogIndex, log: &LogView) -> bool {
         self.transfer = false;
         let advanced = self.raise_match(commit, log);
@@ -301,7 +300,7 @@ impl Progress {
         advanced
     }
 
-    /// A transfer ended in another way: if the peer still needs a snapshot, one is asked for at the next heartbeat.
+    /// Records a failed snapshot transfer. If the peer still needs a snapshot, the next heartbeat requests another.
     pub(super) fn snapshot_failed(&mut self) {
         mark!(SnapshotFailed);
         self.transfer = false;
@@ -310,10 +309,9 @@ impl Progress {
         }
     }
 
-    /// Whether the caller must start sending the peer a database file. If so, the transfer counts as running from here
-    /// on.
+    /// Whether the caller must start sending the peer a snapshot. If so, marks the transfer as running.
     pub(super) fn needs_snapshot(&mut self, config: &Config) -> bool {
-        // Send no file to a peer that is probably dead. A response to a heartbeat shows that it is alive.
+        // Send no snapshot to a peer that is probably down. A heartbeat response shows that it is alive.
         let is_responsive = !self.is_silent(config);
         let needs = matches!(self.state, State::Snapshot) && !self.transfer && !self.paused && is_responsive;
         if needs {
@@ -323,15 +321,15 @@ impl Progress {
         needs
     }
 
-    /// Entries have left the log. Responses to what is in flight still count: they may show that the peer does not need
-    /// what is gone.
+    /// Switches to the snapshot state if the peer's next entry was compacted. Responses to requests in flight still
+    /// count: they may show that no snapshot is needed.
     pub(super) fn compacted(&mut self, log: &LogView) {
         if self.next_index <= log.log_start().index {
             self.state = State::Snapshot;
         }
     }
 
-    /// Everything in flight is lost; the next heartbeat probes again.
+    /// Treats all requests in flight as lost. The next heartbeat probes the peer again.
     pub(super) fn link_lost(&mut self, log: &LogView) {
         let next = match self.state {
             State::Probe { .. } | State::Snapshot => self.next_index,
@@ -376,7 +374,7 @@ impl Progress {
                 in_flight.sent(InFlightMessage { request_id: message.request_id, last, bytes });
                 self.next_index = last.next();
             }
-            State::Snapshot => unreachable!("there is no room"),
+            State::Snapshot => unreachable!("no entries are sent in the snapshot state"),
         }
         Some(message)
     }
@@ -401,16 +399,16 @@ impl Progress {
         })
     }
 
-    /// A heartbeat. It follows the last entry that the peer is known to have, so it requires and commits nothing
-    /// else. A peer that has lost that entry says so, even if the entry is gone from this log.
+    /// Builds a heartbeat whose `prev` is the peer's match index, so it commits nothing beyond that. A peer that has
+    /// lost that entry rejects the heartbeat, even if the leader has compacted the entry.
     pub(super) fn heartbeat(&mut self, header: LeaderHeader) -> AppendEntries {
         // If the term is unknown, the heartbeat follows the origin, which every log has.
         let prev = self.match_term.map_or(EntryId::ORIGIN, |term| EntryId::new(term, self.match_index));
         self.message(prev, Vec::new(), header)
     }
 
-    /// A heartbeat, if the peer may learn a higher commit index and no message in flight will carry it. A peer that
-    /// needs a snapshot learns it from the file.
+    /// Builds a heartbeat if the peer can be sent a higher commit index and no message in flight will carry it. A peer
+    /// that needs a snapshot gets the commit index from the snapshot instead.
     pub(super) fn commit_notice(&mut self, header: LeaderHeader) -> Option<AppendEntries> {
         let idle = self.in_flight().0 == 0 && !matches!(self.state, State::Snapshot);
         let should_notify = idle && header.commit.min(self.match_index) > self.commit_sent;
@@ -447,8 +445,7 @@ impl Progress {
         }
     }
 
-    /// Probes where the logs agree, with the entry at this index as the next one. If that entry is gone, the peer needs a
-    /// snapshot.
+    /// Restarts probing at `next_index`, or switches to the snapshot state if that entry was compacted.
     fn probe_at(&mut self, next_index: LogIndex, log: &LogView) {
         self.state = if next_index > log.log_start().index {
             State::Probe { outstanding: None }

@@ -1,13 +1,12 @@
-//! Promises wait for the disk.
+//! Withholds outgoing messages until the state that they promise is durable.
 //!
-//! A vote, an acknowledgement, any message from a leader: each is sent only after the log reports that what it rests
-//! on is durable (Raft §5.1, figure 2: "updated on stable storage before responding"). A message that rests on a
-//! write is withheld here until [`super::Input::Persisted`] covers the write. So every message that leaves the core
-//! may be sent at once.
+//! A vote, an acknowledgement or a leader's message is sent only after the writes that it depends on are durable (Raft
+//! §5.1, figure 2: "updated on stable storage before responding"). It is withheld here until
+//! [`super::Input::Persisted`] covers those writes, so every message that leaves the core may be sent at once.
 //!
-//! A message may rest on two things: the entries that it mentions, and the term in which it is sent. Every message
-//! but a pre-vote rests on its term. Otherwise a node that crashes could campaign twice in one term with different
-//! logs, or lead the same term twice.
+//! A message may depend on the entries that it mentions and on the term in which it is sent. Every message except a
+//! pre-vote depends on its term. Otherwise a node that crashes could campaign twice in one term with different logs, or
+//! lead the same term twice.
 //!
 //! Caveat: while a disk stalls, one response is withheld for each request that came in, heartbeats included. The
 //! caller must limit the number of unanswered requests from each peer.
@@ -18,7 +17,7 @@ use super::effects::{Effects, Write};
 use super::message::{AppendEntriesResponse, AppendResult, InstallSnapshotResponse, Outgoing, Response};
 use super::{NewEntries, RequestVoteResponse};
 
-/// The hard state, the numbers of writes, and the messages that wait for them.
+/// The hard state, the write sequence numbers, and the messages that wait for a write to become durable.
 #[derive(Clone, Debug)]
 pub(super) struct Promises {
     hard_state: HardState,
@@ -36,7 +35,7 @@ struct WithheldMessage {
 }
 
 impl Promises {
-    /// After a restart: everything that was recovered is durable.
+    /// Starts from the recovered hard state, which is already durable.
     pub(super) fn new(hard_state: HardState) -> Self {
         Self {
             hard_state,
@@ -59,7 +58,7 @@ impl Promises {
         self.hard_state_write <= self.durable
     }
 
-    /// Whether the term and vote are still those that were recovered.
+    /// Whether the term and vote are unchanged since recovery.
     pub(super) fn is_as_recovered(&self) -> bool {
         self.hard_state_write == WriteSeq::ZERO
     }
@@ -80,12 +79,12 @@ impl Promises {
         })
     }
 
-    /// Changes the term or the vote. A new term ends the promises of the earlier one: withheld requests are dropped,
-    /// and withheld responses become refusals in the new term.
+    /// Changes the term or the vote. On a term change, withheld requests are dropped, and withheld responses become
+    /// rejections in the new term.
     pub(super) fn set_hard_state(&mut self, hard_state: HardState, out: &mut Effects) {
         let new_term = hard_state.term != self.hard_state.term;
-        assert!(hard_state.term >= self.hard_state.term, "terms do not go back");
-        assert!(new_term || self.hard_state.vote.is_none(), "a vote does not change within its term");
+        assert!(hard_state.term >= self.hard_state.term, "terms must not decrease");
+        assert!(new_term || self.hard_state.vote.is_none(), "a vote must not change within its term");
         let write = self.write(out);
         write.hard_state = Some(hard_state);
         self.hard_state_write = write.seq;
@@ -96,7 +95,7 @@ impl Promises {
         }
     }
 
-    /// Sends a message that rests on a write and on the term, once both are durable.
+    /// Sends `message` once both the write `depends_on` and the hard state are durable.
     pub(super) fn send(&mut self, message: Outgoing, depends_on: WriteSeq, out: &mut Effects) {
         let needs = depends_on.max(self.hard_state_write);
         if needs <= self.durable {

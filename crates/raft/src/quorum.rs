@@ -1,4 +1,4 @@
-//! The cluster's configuration, and what its majorities decide.
+//! The cluster's configuration and its quorum calculations.
 //!
 //! While the members change, two sets of voters are in force and a majority of each must agree (joint consensus,
 //! Raft §6).
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use lograft_types::NodeId;
 
-/// The members.
+/// The ids of the cluster's voters and learners.
 ///
 /// # Invariants
 /// There is at least one voter. The set of outgoing voters, if present, is not empty.
@@ -18,12 +18,12 @@ pub struct Configuration {
     learners: BTreeSet<NodeId>,
 }
 
-/// The state of a vote.
+/// The outcome of an election so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteResult {
-    /// Enough voters said yes.
+    /// A quorum granted its vote.
     Won,
-    /// So many voters said no that the others cannot make a majority.
+    /// Too many voters refused for the rest to form a quorum.
     Lost,
     /// The result depends on voters that have not answered yet.
     Pending,
@@ -33,17 +33,17 @@ impl Configuration {
     /// A configuration with voters only.
     ///
     /// # Panics
-    /// Without voters.
+    /// Panics if `voters` is empty.
     pub fn new(voters: impl IntoIterator<Item = NodeId>) -> Self {
         let voters: BTreeSet<_> = voters.into_iter().collect();
         assert!(!voters.is_empty(), "a cluster has at least one voter");
         Self { voters, outgoing: None, learners: BTreeSet::new() }
     }
 
-    /// The same configuration with a second set of voters, whose majority must agree too.
+    /// Makes the configuration joint: a majority of the `outgoing` voters must agree too.
     ///
     /// # Panics
-    /// Without outgoing voters.
+    /// Panics if `outgoing` is empty.
     #[must_use]
     pub fn with_outgoing(self, outgoing: impl IntoIterator<Item = NodeId>) -> Self {
         let outgoing: BTreeSet<_> = outgoing.into_iter().collect();
@@ -51,7 +51,7 @@ impl Configuration {
         Self { outgoing: Some(outgoing), ..self }
     }
 
-    /// The same configuration with members that receive the log but do not vote.
+    /// Sets the learners: members that receive the log but do not vote.
     #[must_use]
     pub fn with_learners(self, learners: impl IntoIterator<Item = NodeId>) -> Self {
         Self { learners: learners.into_iter().collect(), ..self }
@@ -77,7 +77,7 @@ impl Configuration {
         &self.learners
     }
 
-    /// The configuration that follows a joint one.
+    /// Returns the final configuration that follows this joint configuration.
     #[must_use]
     pub fn without_outgoing(&self) -> Self {
         Self { outgoing: None, ..self.clone() }
@@ -103,7 +103,7 @@ impl Configuration {
         self.is_voter(node) || self.learners.contains(&node)
     }
 
-    /// The state of a vote; `vote_of` returns `None` for a voter that has not answered.
+    /// Tallies an election. `vote_of` returns `None` for a voter that has not responded.
     pub fn vote_result(&self, vote_of: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
         let results = self.voter_sets().map(|set| majority_vote(set, &vote_of));
         results.fold(VoteResult::Won, |joint, result| match (joint, result) {
@@ -113,7 +113,7 @@ impl Configuration {
         })
     }
 
-    /// The highest value that a majority of each set has reached.
+    /// Returns the highest value (such as a match index) that a majority of each voter set has reached.
     pub fn reached<T: Ord + Copy>(&self, value_of: impl Fn(NodeId) -> T) -> T {
         let reached = self.voter_sets().map(|set| majority_reached(set, &value_of));
         reached.min().expect("there is always a set of voters")

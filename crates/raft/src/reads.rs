@@ -36,7 +36,7 @@ impl Reads {
 }
 
 impl Raft {
-    /// Reads came in: starts a round of confirmation. If this node does not lead, the reads are lost at once.
+    /// Starts a ReadIndex round for a batch of reads. If this node is not the leader, the reads fail immediately.
     pub(super) fn read(&mut self, id: ReadId, out: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else {
             out.reads.push(ReadOutcome::Lost { id });
@@ -73,7 +73,7 @@ impl Raft {
         }
     }
 
-    /// Leadership is lost, and with it every waiting read.
+    /// Fails every pending read because leadership was lost.
     pub(super) fn fail_pending_reads(&mut self, out: &mut Effects) {
         if let Role::Leader(leader) = &mut self.role {
             if !leader.reads.waiting.is_empty() {

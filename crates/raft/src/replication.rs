@@ -16,7 +16,7 @@ use super::quorum::{Configuration, VoteResult};
 use super::reads::Reads;
 use super::{Raft, Role};
 
-/// A leader's state: what it knows about the others, and the reads that wait.
+/// A leader's state: the replication progress of each peer, and the pending reads.
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
     /// All members but the leader.
@@ -27,9 +27,9 @@ pub(super) struct Leader {
     since_heartbeat_ticks: u32,
     pub(super) reads: Reads,
     pub(super) handover: Option<Handover>,
-    /// After giving up a handover, the leader begins no other one by itself for this many ticks.
+    /// Ticks until the leader may start another automatic handover after one timed out.
     pub(super) no_handover_ticks: u32,
-    /// For how long its flush has been stuck while another node could take over.
+    /// Ticks for which the leader's flush has been stalled while an eligible successor was available.
     pub(super) outpaced_ticks: u32,
 }
 
@@ -42,8 +42,8 @@ impl Leader {
         self.peers.values().map(Progress::match_index)
     }
 
-    /// Makes the members of this configuration the peers: new ones are probed at `next_index`, and removed ones get no
-    /// more messages. Request ids up to `last_request_id` are taken.
+    /// Updates the peers to match `configuration`. New peers are probed at `next_index`, with request ids after
+    /// `last_request_id`. Removed peers are sent no more messages.
     pub(super) fn set_peers(
         &mut self,
         me: NodeId,
@@ -58,7 +58,7 @@ impl Leader {
         }
     }
 
-    /// Ends the handover to this peer, which does not take over. It is not asked again until it responds to an append.
+    /// Aborts a handover to `peer`. The peer is not chosen again until it responds to an append.
     pub(super) fn end_handover_to(&mut self, peer: NodeId) {
         if self.handover.is_some_and(|handover| handover.to == peer) {
             self.handover = None;
@@ -77,18 +77,18 @@ impl Leader {
     }
 }
 
-/// Wraps a request for a peer, and marks its id as taken.
+/// Addresses an append request to a peer, and records its request id as used.
 fn append_to(last_request_id: &mut u64, to: NodeId, request: AppendEntries) -> Outgoing {
     *last_request_id = request.request_id.max(*last_request_id);
     Outgoing::Request { to, request: Request::AppendEntries(request) }
 }
 
 impl Raft {
-    /// A majority voted for this node. It begins with an entry of its own term: it may not commit older entries
-    /// before that one, and once that one is committed, so is everything before it.
+    /// Becomes the leader and appends a no-op entry. Entries of earlier terms are committed only indirectly, when that
+    /// entry commits.
     pub(super) fn lead(&mut self, out: &mut Effects) {
         assert!(self.term_leader.is_none(), "two leaders were elected in one term");
-        assert!(self.promises.hard_state_is_durable(), "a leader's term is durable before it leads");
+        assert!(self.promises.hard_state_is_durable(), "a leader's term must be durable");
         let first_own = self.log.last().index.next();
         self.term_leader = Some(self.config.id);
         let mut leader = Leader {
@@ -109,7 +109,7 @@ impl Raft {
         self.send_entries(out);
     }
 
-    /// Appends commands. Does nothing if this node takes no proposals: the caller sees that there is no write.
+    /// Appends commands to the log. If this node does not accept proposals, does nothing and emits no write.
     pub(super) fn propose(&mut self, sizes_bytes: &[u32], out: &mut Effects) {
         if !self.takes_proposals() || sizes_bytes.is_empty() {
             return;
@@ -124,7 +124,7 @@ impl Raft {
         self.send_entries(out);
     }
 
-    /// Time passes for a leader: it steps down if no majority responds; otherwise heartbeats may become due.
+    /// Advances the leader's timers: steps down if no quorum is responsive, and otherwise sends heartbeats when due.
     pub(super) fn tick_leader(&mut self, out: &mut Effects) {
         let header = self.header();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -140,7 +140,7 @@ impl Raft {
         if self.log.configuration().vote_result(answers) != VoteResult::Won {
             mark!(LeaderLostQuorum);
             self.step_down(out);
-            // This also shows followers that can still hear this node that it no longer leads.
+            // The pre-vote requests also show any followers still reachable that this node has stepped down.
             self.poll(out);
             return;
         }
@@ -156,7 +156,7 @@ impl Raft {
             }
             // The heartbeat ended the pause of some peers.
             self.send_entries(out);
-            // The message to the successor may have been lost.
+            // Resend `TimeoutNow` in case it was lost.
             self.advance_handover(out);
         }
         self.tick_handover(out);
@@ -171,7 +171,7 @@ impl Raft {
         }
     }
 
-    /// A follower's response.
+    /// Handles a follower's response to `AppendEntries`.
     pub(super) fn handle_append_response(
         &mut self,
         from: NodeId,
@@ -185,7 +185,7 @@ impl Raft {
         let (term, last) = (self.term(), self.log.last().index);
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        // A response to a request of an earlier term says nothing about this one.
+        // Ignore responses to requests from an earlier term.
         if response.term < term || response.read_round > self.read_round {
             mark!(EarlierTermAck);
             return;
@@ -201,7 +201,7 @@ impl Raft {
             }
             // The entries are durable at the peer.
             AppendResult::Matched { match_index } => peer.matched(id, match_index, &self.log),
-            // Some of them are; the peer has no credit for more.
+            // The entries up to `match_index` are durable at the peer, which has no credit for more.
             AppendResult::Busy { match_index } => peer.busy(id, match_index, &self.log),
             // The peer's log diverges before the request's entries: look further back.
             AppendResult::Conflict { conflict } => {
@@ -221,7 +221,7 @@ impl Raft {
         self.advance_reads(out);
     }
 
-    /// The response of a follower that received a database file.
+    /// Handles a follower's response to `InstallSnapshot`.
     pub(super) fn handle_install_response(
         &mut self,
         from: NodeId,
@@ -248,13 +248,13 @@ impl Raft {
         let advanced = peer.installed(response.commit, &self.log);
         self.send_entries_to(from, out);
         if advanced {
-            // The peer had already committed everything that it acknowledges here, so the commit index cannot rise. The
-            // peer may not know the latest one yet.
+            // A snapshot response acknowledges only committed entries, so the leader's commit index cannot advance. But
+            // the peer's commit index may be behind.
             self.send_commit_to(from, out);
         }
     }
 
-    /// A transfer to a peer ended without a response.
+    /// Handles a snapshot transfer that ended without a response.
     pub(super) fn snapshot_failed(&mut self, to: NodeId, term: Term) {
         if term == self.term()
             && let Role::Leader(leader) = &mut self.role
@@ -264,9 +264,9 @@ impl Raft {
         }
     }
 
-    /// Drops the entries up to `through`, on a node in any role. A leader's peers may need them.
+    /// Compacts the log up to `through`, in any role. On a leader, lagging peers may then need a snapshot.
     pub(super) fn compact(&mut self, through: LogIndex, out: &mut Effects) {
-        assert!(through <= self.commit, "entry {through} is dropped before it is committed");
+        assert!(through <= self.commit, "entry {through} is compacted before it is committed");
         self.log.compact(through);
         if let Role::Leader(leader) = &mut self.role {
             for peer in leader.peers.values_mut() {
@@ -276,7 +276,7 @@ impl Raft {
         self.send_entries(out);
     }
 
-    /// Everything in flight to a peer is lost.
+    /// Handles a broken connection to a peer: all requests in flight to it are lost.
     pub(super) fn link_lost(&mut self, to: NodeId, out: &mut Effects) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&to)
@@ -287,8 +287,8 @@ impl Raft {
         }
     }
 
-    /// Commits what a majority holds durably, but only if the last of those entries is of this term: a majority may
-    /// hold an entry of an earlier term and another leader still replace it (§5.4.2, figure 8).
+    /// Advances the commit index to the highest index durable on a quorum, if that entry is from the current term. An
+    /// entry of an earlier term can be overwritten even when a majority holds it (§5.4.2, figure 8).
     pub(super) fn advance_commit(&mut self, out: &mut Effects) {
         let Role::Leader(leader) = &self.role else { return };
         let persisted = self.log.persisted();
@@ -315,7 +315,7 @@ impl Raft {
         self.hand_over_if_ineligible(out);
     }
 
-    /// Tells a follower of a new commit index at once, so that it can apply, unless a message in flight will tell it.
+    /// Sends a new commit index to a follower immediately, unless a message in flight will lead to it being sent.
     fn send_commit_to(&mut self, to: NodeId, out: &mut Effects) {
         let header = self.header();
         let Role::Leader(leader) = &mut self.role else { return };

@@ -32,10 +32,10 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{Error, Remote};
 
-/// What a request takes beside its head and its body: the HTTP stream, buffers and futures.
+/// The memory of a request beside its head and its body: the HTTP stream, buffers and futures.
 const REQUEST_OVERHEAD_BYTES: usize = 8 * KIB;
 
-/// The overhead includes a body of this size, and a response of this size.
+/// A body or a response up to this size is covered by the request's fixed overhead.
 const SMALL_BYTES: usize = 4 * KIB;
 
 /// The longest head of a request.
@@ -117,7 +117,7 @@ pub(crate) struct Account {
 struct Held {
     request: PoolPermit,
     body_bytes: usize,
-    /// For the next bytes of the response.
+    /// The permit for the next bytes of the response.
     response: ResponsePermit,
 }
 
@@ -125,7 +125,7 @@ struct Held {
 #[derive(Debug, Default)]
 pub struct ResponsePermit(Option<(OwnedSemaphorePermit, PoolPermit)>);
 
-/// A kind of work. Each has its own queue per tenant, so that none of them can stall the others.
+/// A kind of work. Each kind has its own queue per tenant, so that it cannot stall the other kinds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Work {
     /// A write that touches this many keys.
@@ -139,7 +139,7 @@ pub(crate) enum Work {
 impl Admission {
     /// Creates the pools, whose sizes follow from `--max-pending-bytes` and `--max-pending-requests`.
     pub fn new(limits: &Limits) -> Arc<Self> {
-        // As much as may wait in the node, and one more request.
+        // The pool holds as much as may be pending in the node, plus one maximum-size request.
         let request_pool_bytes = limits.max_pending_bytes
             + limits.max_pending_requests * REQUEST_OVERHEAD_BYTES
             + limits.max_request_bytes
@@ -179,7 +179,7 @@ impl Admission {
         used(&self.calls) + used(&self.streams)
     }
 
-    /// Exports [`Self::reserved_bytes`].
+    /// Exports [`Self::reserved_bytes`] as the gauge `lograft_reserved_bytes`.
     pub fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
         let (admission, help) = (Arc::clone(self), "Memory reserved for client requests and responses.");
         metrics.register_gauge("lograft_reserved_bytes", help, move || admission.reserved_bytes() as f64);
@@ -245,7 +245,7 @@ impl Reservation {
     /// Reserves memory for bytes that a stream has received and not decoded yet.
     ///
     /// # Errors
-    /// [`crate::Reason::Overloaded`].
+    /// [`crate::Reason::Overloaded`] if the tenant's memory pool is exhausted.
     pub fn reserve_queued(&self, bytes: usize) -> Result<PoolPermit, Error> {
         self.0.connection.take(self.0.account, bytes)
     }
@@ -345,18 +345,20 @@ impl Reservation {
             return Ok(slot);
         }
         let slot = Box::pin(timeout_at(deadline, Arc::clone(slots).acquire_owned())).await;
-        let what = "this connection's share of requests";
+        let what = "this connection's quota of concurrent requests";
         slot.ok().and_then(Result::ok).ok_or(RequestError::Overloaded { what, limit: MAX_EXECUTING })
     }
 
     /// Waits until the tenant may start this work.
     pub(crate) async fn reserve_work(&self, work: Work, deadline: Instant) -> Result<PoolPermit, Error> {
         let (lane, keys, what, limit) = match work {
-            Work::Write(keys) => (0, keys, "the keys that a user's transactions may look at", WORK_POOL_KEYS),
+            Work::Write(keys) => {
+                (0, keys, "the quota of keys for a user's pending transactions", WORK_POOL_KEYS)
+            }
             // Each read builds a page of up to 100 KiB before it has its response permit.
-            Work::Read => (1, WORK_POOL_KEYS / 128, "the number of Lists at a time", 128),
-            // 512 of them take some tens of milliseconds, which is what they can delay another holder.
-            Work::KeepAlive => (2, WORK_POOL_KEYS / 512, "the number of keep-alives of a user", 512),
+            Work::Read => (1, WORK_POOL_KEYS / 128, "the quota of concurrent range reads", 128),
+            // 512 keep-alives take tens of milliseconds, which bounds how long they can delay another lease holder.
+            Work::KeepAlive => (2, WORK_POOL_KEYS / 512, "the quota of concurrent keep-alives per user", 512),
         };
         let pooled = self.0.connection.admission.work.wait(self.tenant().lane(lane), keys, deadline).await;
         pooled.ok_or_else(|| Error::overloaded(what, limit))

@@ -1,6 +1,6 @@
 //! The audit trail: changes, backups and denied requests, each with its user.
 //!
-//! `Audit` decides what a request leaves behind, and [`AuditLog`] owns the file.
+//! `Audit` decides which events a request produces, and [`AuditLog`] owns the file.
 
 mod event;
 mod log;
@@ -125,8 +125,8 @@ impl Audit {
         event.by(|| self.user(context, auth))
     }
 
-    /// The name under which a request is recorded. A certificate names the client even if it is no user, and even beside an
-    /// invalid token.
+    /// The user name under which a request is recorded. It falls back to the certificate's common name, even if that is
+    /// not a user or the request has an invalid token.
     fn user(&self, context: &RequestContext, auth: Option<&Access>) -> Option<String> {
         let local = self.node.auth();
         match auth.or(local.as_deref()).map(|access| context.principal.user(access)) {
@@ -144,7 +144,7 @@ fn announce(log: &AuditLog, context: &RequestContext, event: &AuditEvent) -> Res
     log.announce(context.reservation.remote().address, event).map_err(|blocker| {
         Error::rejected(
             Reason::AuditUnavailable,
-            format!("not applied: {blocker}: ask another node meanwhile"),
+            format!("not applied: {blocker}: use another node meanwhile"),
         )
     })
 }

@@ -17,7 +17,7 @@ use crate::authorizer::{Freshness, Permission};
 use crate::principal::{Denial, Principal, now_s};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
-/// How long before the last operator token expires the status warns. A week: a token made for a month is quiet at first.
+/// How long before the last operator token expires the status warns. One week: a new 30-day token causes no warning.
 const EXPIRY_WARNING_S: u64 = 7 * 86_400;
 
 /// The auth state, for an operator.
@@ -25,15 +25,15 @@ const EXPIRY_WARNING_S: u64 = 7 * 86_400;
 pub struct AuthOverview {
     /// Roles, users and tokens.
     pub access: Arc<Access>,
-    /// What each role with a quota uses. Watches are those of this node.
+    /// The resource usage of each role that has a quota. Watches are counted on this node only.
     pub usage: BTreeMap<String, Resources>,
 }
 
 impl Service {
-    /// All roles, users and tokens.
+    /// Returns all roles, users and tokens.
     ///
     /// # Errors
-    /// The principal is no operator, or no leader in time.
+    /// Fails if the principal is not an operator, or no leader responds in time.
     pub async fn show_auth(&self, context: &RequestContext) -> Result<Reply<AuthOverview>, Error> {
         let (header, store) = self.view_as_operator(context).await?;
         context.reserve_response(MAX_ACCESS_BYTES as usize).await?;
@@ -41,12 +41,12 @@ impl Service {
         Ok(Reply { header, value: AuthOverview { access: Arc::clone(store.access()), usage } })
     }
 
-    /// Makes one change. A new token is dated by this node: its `expires_s` is taken as the seconds from now. A token to
-    /// remove may be given by the first 12 digits of its SHA-256, and without its user.
+    /// Applies one auth change. For a new token, `expires_s` is relative, and is converted with this node's clock. A
+    /// token to remove may be given by the first 12 digits of its SHA-256, and without its user.
     ///
     /// # Errors
-    /// The principal is no operator, the change names something that does not exist, or it would lock out the principal or
-    /// all operators.
+    /// Fails if the principal is not an operator, the role, user or token does not exist, or the change would lock out
+    /// the principal or all operators.
     pub async fn change_auth(
         &self,
         context: &RequestContext,
@@ -63,8 +63,8 @@ impl Service {
             AccessChange::RemoveToken { user, sha256 } => {
                 (*user, *sha256) = find_token(store.access(), user, sha256)?;
                 if matches!(&context.principal, Principal::Token(own) if **own == **sha256) {
-                    let message = "not applied: this request was sent with the token that it removes, and it may be your \
-                                   last one: make a new token, and send this with that one";
+                    let message = "not applied: this request is authenticated with the token that it would remove, \
+                        which could lock you out: create a new token, and retry with that token";
                     return Err(Error::rejected(Reason::WouldLockOut, message));
                 }
             }
@@ -82,7 +82,7 @@ impl Service {
     /// was enabled.
     ///
     /// # Errors
-    /// Any error of a write. The caller tries again.
+    /// Fails if the write fails, for example without a leader. The caller retries.
     pub async fn force_disable_auth(&self, context: &RequestContext) -> Result<bool, Error> {
         let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
         let Some((operator, _)) = store.enabled_access().and_then(|access| access.operators().next()) else {
@@ -101,7 +101,7 @@ impl Service {
         }
     }
 
-    /// Each role with a quota: its name, its quota and what it uses.
+    /// Yields the name, quota and usage of each role that has a quota.
     pub(crate) fn quota_usage<'a>(
         &'a self,
         store: &'a Store,
@@ -134,7 +134,8 @@ impl Service {
         {
             true => Ok(()),
             false => Err(Error::invalid(
-                "that is no token: one is known by its SHA-256 in hexadecimal; to remove it, the first 12 digits are enough",
+                "invalid token digest: expected the token's SHA-256 in hexadecimal; to remove a token, the first 12 \
+                 digits are enough",
             )),
         };
         match change {
@@ -163,9 +164,9 @@ fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<()
         Err(Denial::NoCredentials | Denial::Unknown(_) | Denial::Forbidden(_) | Denial::LeaseKeys) => {
             let operators: Vec<_> = access.operators().map(|(name, _)| name.as_str()).collect();
             let advice = match operators.is_empty() {
-                true => "give a user a role that is operator first".to_owned(),
+                true => "first give a user an operator role".to_owned(),
                 false => format!(
-                    "send this with a token or a certificate of an operator: {}",
+                    "authenticate with the token or certificate of an operator: {}",
                     operators.join(", ")
                 ),
             };
@@ -177,7 +178,7 @@ fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<()
     }
 }
 
-/// The user and the SHA-256 of the only token that begins with `digits`. An empty `user` matches all.
+/// Returns the user and the SHA-256 of the only token whose digest begins with `digits`. An empty `user` matches all.
 fn find_token(access: &Access, user: &str, digits: &str) -> Result<(String, String), Error> {
     let users = access.users.iter().filter(|(name, _)| user.is_empty() || *name == user);
     let tokens = users.flat_map(|(name, user)| user.tokens.keys().map(move |sha256| (name, sha256)));
@@ -185,7 +186,7 @@ fn find_token(access: &Access, user: &str, digits: &str) -> Result<(String, Stri
     match (found.next(), found.next()) {
         (Some((user, sha256)), None) => Ok((user.clone(), sha256.clone())),
         (None, _) => Err((&Refusal::NoToken).into()),
-        (Some(_), Some(_)) => Err(Error::invalid("several tokens begin like this: give more digits")),
+        (Some(_), Some(_)) => Err(Error::invalid("ambiguous token digest prefix: give more digits")),
     }
 }
 
@@ -196,6 +197,8 @@ pub(crate) fn expiry_warning(access: &Access) -> Option<String> {
     let last_s = access.operators().map(last_s).max()?;
     (last_s < now_s() + EXPIRY_WARNING_S).then(|| {
         let end = date(last_s);
-        format!("the last token of an operator expires at {end}: make a new one before (`lograft token new`)")
+        format!(
+            "the last operator token expires at {end}: create a new one before then (`lograft token new`)"
+        )
     })
 }

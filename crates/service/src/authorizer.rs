@@ -27,15 +27,15 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause between two attempts to confirm that a stream has lost its permission.
 const CONFIRM_PAUSE: Duration = Duration::from_secs(1);
 
-/// What a request needs.
+/// The permission that a request needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Permission<'a> {
-    /// To be any user.
+    /// The caller must be authenticated, as any user.
     Authenticated,
     Read(&'a KeyRange),
-    /// Everything that any branch of the transaction may do.
+    /// The permissions for all operations in both branches of the transaction.
     Txn(&'a Txn),
-    /// Everything that the command may do, as far as the auth state alone can tell.
+    /// The permissions for a write, as far as they can be checked without the keys in the store.
     Write(&'a Command),
     GrantLeases,
     Observe,
@@ -43,14 +43,14 @@ pub(crate) enum Permission<'a> {
     Operate,
 }
 
-/// Which auth state decides.
+/// How current the auth state for a permission check must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// The local one, for operations that must work without a majority.
+    /// Use the local auth state, for operations that must work without a majority.
     Local,
-    /// The local one if it allows the request. A denial needs a majority, because the permission may be new.
+    /// Use the local auth state to allow a request, but confirm a denial with a majority: the permission may be new.
     ConfirmDenial,
-    /// One that a majority has confirmed.
+    /// Use an auth state that a majority has confirmed.
     Confirmed,
 }
 
@@ -58,7 +58,7 @@ pub(crate) enum Freshness {
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) tenant: Tenant,
-    /// `None` if auth is disabled, or with a denial.
+    /// The authenticated user; `None` if auth is disabled or authentication failed.
     pub(crate) user: Option<Arc<str>>,
     pub(crate) denial: Option<Denial>,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Authorizer {
 }
 
 impl Permission<'_> {
-    /// Returns the user, or `None` if no user is needed. It has no side effects.
+    /// Checks the permission without side effects. Returns the user, or `None` if no authentication is needed.
     pub(crate) fn check<'a>(
         self,
         context: &'a RequestContext,
@@ -132,7 +132,7 @@ impl Authorizer {
     /// Checks a permission against the node's auth state.
     ///
     /// # Errors
-    /// A denial, or [`crate::Reason::NoLeader`] if a majority is needed and does not respond.
+    /// Fails if permission is denied, or with [`crate::Reason::NoLeader`] if a needed majority does not respond.
     pub(crate) async fn authorize(
         &self,
         context: &RequestContext,
@@ -153,7 +153,7 @@ impl Authorizer {
     /// Checks a write and marks it with its user, so that a denied write is never replicated.
     ///
     /// # Errors
-    /// A denial, whose outcome is unknown if an earlier attempt with the same request id may have been applied.
+    /// Fails if permission is denied. The outcome is unknown if an attempt with the same request id may have been applied.
     pub(crate) async fn authorize_write(
         &self,
         context: &RequestContext,
@@ -177,7 +177,7 @@ impl Authorizer {
 
     /// Completes when the principal of a stream has lost a permission, with the error that ends the stream.
     ///
-    /// A node without a majority cannot be sure of that, and waits until it has one again.
+    /// A node without a majority cannot confirm the loss, and waits until it has a majority again.
     pub(crate) async fn revoked(&self, context: &RequestContext, permission: Permission<'_>) -> Error {
         let mut changes = self.node.handle().feed().auth_changes();
         loop {

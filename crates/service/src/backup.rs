@@ -41,13 +41,13 @@ pub const MAX_BACKUPS: usize = 2;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Chunks that wait for the client, beside the one that was read last.
+/// How many chunks may be queued for the client, in addition to the one that was read last.
 const QUEUED_CHUNKS: usize = 2;
 
 /// How fast a backup reads: about a third of what a modest disk delivers.
 const BYTES_PER_SECOND: u64 = 96 << 20;
 
-/// How often to try to open a snapshot. If a newer one has replaced it, the next attempt takes that.
+/// How many times a backup tries to open a snapshot. If a newer one has replaced it, the next attempt uses that one.
 const OPEN_ATTEMPTS: usize = 3;
 
 /// What a backup covers and contains.
@@ -56,19 +56,19 @@ pub struct BackupOptions {
     /// Cover only what this node has applied, which needs no majority. Otherwise the backup covers every write that was
     /// acknowledged before the call.
     pub serializable: bool,
-    /// Append the time and the program's version.
+    /// Whether to append a stamp with the time and the Lograft version to the backup.
     pub stamped: bool,
 }
 
 /// A backup that is being streamed.
 pub struct Backup {
-    /// With the revision of the backup.
+    /// The response header, with the revision of the backup.
     pub header: Header,
-    /// The last log entry that it covers.
+    /// The index of the last log entry that the backup covers.
     pub index: LogIndex,
     /// The size of all chunks together.
     pub size_bytes: u64,
-    /// Ends with an error unless all bytes were sent.
+    /// The backup's bytes. The stream ends with an error unless all of them were sent.
     pub chunks: BoxStream<'static, Result<Bytes, Error>>,
 }
 
@@ -87,7 +87,7 @@ struct Contents {
 
 enum Source {
     File(SnapshotId, SnapshotBytes<HostOs>),
-    /// The store, encoded as the file that it would make.
+    /// The in-memory store, encoded on the fly in the snapshot format.
     Memory(SnapshotStream),
 }
 
@@ -109,7 +109,7 @@ impl Service {
     /// node finishes the file in any case.
     ///
     /// # Errors
-    /// The principal may not take backups, or [`Reason::SnapshotFailed`].
+    /// Fails if the principal may not take backups, or with [`Reason::SnapshotFailed`] if the write fails or times out.
     pub async fn snapshot(&self, context: &RequestContext) -> Result<Reply<SnapshotInfo>, Error> {
         self.0.authorizer.authorize(context, Permission::Backup, Freshness::ConfirmDenial).await?;
         let (response, value) =
@@ -121,7 +121,8 @@ impl Service {
     /// Starts a backup. Only the client's deadline limits the wait for its snapshot.
     ///
     /// # Errors
-    /// The principal may not take backups, too many are running, no leader in time, or [`Reason::SnapshotFailed`].
+    /// Fails if the principal may not take backups, too many are running, no leader responds in time, or the snapshot
+    /// cannot be produced ([`Reason::SnapshotFailed`]).
     pub async fn backup(&self, context: &RequestContext, options: BackupOptions) -> Result<Backup, Error> {
         self.0.node.catch_up_for(lograft_node::Consistency::Serializable).await;
         // The confirmation also makes this node apply everything that was acknowledged before.
@@ -129,12 +130,12 @@ impl Service {
         self.0.authorizer.authorize(context, Permission::Backup, freshness).await?;
         let Ok(permit) = Arc::clone(&self.0.backups).try_acquire_owned() else {
             let message = format!(
-                "this node serves {MAX_BACKUPS} backups already: ask another node, or try again later"
+                "this node is already serving {MAX_BACKUPS} backups: use another node, or try again later"
             );
             return Err(Error::new(Reason::Overloaded, message));
         };
         let (response, contents) = within_client_deadline(context, self.open_snapshot(context)).await?;
-        // The file is not newer than the response.
+        // Authorize again, against an auth state that is at least as new as the snapshot.
         self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), Permission::Backup)?;
         self.0.audit.backup(context, &response)?;
         let taken_at = humantime::format_rfc3339_seconds(system_time()).to_string();
@@ -174,7 +175,7 @@ impl Service {
             attempts += 1;
             let (response, info) = match self.write_snapshot(context).await {
                 Err(RequestError::SnapshotFailed { reason }) => {
-                    warn!(reason, "a backup comes from memory: no database file can be written");
+                    warn!(reason, "cannot write a snapshot; serving the backup from memory");
                     return self.open_store(context).await;
                 }
                 written => written?,
@@ -190,7 +191,7 @@ impl Service {
                 Err(error) if attempts == OPEN_ATTEMPTS => return Err(failed(&error)),
                 Err(error) => {
                     debug!(%error, "cannot open the snapshot for a backup; trying the next one");
-                    // This has no effect if a newer file has replaced it.
+                    // The report has no effect if a newer snapshot has replaced this one.
                     if error.is_permanent() {
                         self.handle().report_corruption(info.id, &error).await?;
                     }
@@ -199,7 +200,7 @@ impl Service {
         }
     }
 
-    /// The size is known only after encoding, so the store is encoded twice.
+    /// Prepares a backup from the in-memory store. The store is encoded twice, the first time only to get the size.
     async fn open_store(&self, context: &RequestContext) -> Result<(ClientResponse, Contents), Error> {
         let mut response = self.0.node.request(&context.next_step(), ClientRequest::Export).await?;
         let ResponseBody::Exported(exported) = std::mem::replace(&mut response.body, ResponseBody::Reached)
@@ -223,7 +224,7 @@ impl Service {
         Ok((response, contents.await.map_err(|error: SnapshotError| failed(&error))?))
     }
 
-    /// Sends the contents and then the stamp, until the client has taken everything, disconnects or stalls.
+    /// Sends the snapshot and then the stamp, until the client has read everything, disconnects or stalls.
     async fn send_chunks(
         &self,
         contents: Contents,
@@ -294,14 +295,14 @@ async fn within_client_deadline<T>(
     let waited_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
     timeout_at(deadline, work).await.unwrap_or_else(|_| {
         let message = format!(
-            "the database file was not written within {waited_ms} ms: the node goes on with it; ask again with more time"
+            "the snapshot was not written within {waited_ms} ms: the node keeps writing it; retry with a longer timeout"
         );
         Err(Error::new(Reason::SnapshotFailed, message))
     })
 }
 
 fn failed(error: &SnapshotError) -> Error {
-    Error::new(Reason::SnapshotFailed, format!("the backup failed: {error}: ask again, or another node"))
+    Error::new(Reason::SnapshotFailed, format!("the backup failed: {error}: retry, or use another node"))
 }
 
 fn aborted(stall: Duration) -> Error {

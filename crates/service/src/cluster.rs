@@ -25,10 +25,10 @@ const MEMBER_BYTES: usize = 400;
 
 /// What the service needs from the server around it.
 pub trait Environment: Debug + Send + Sync {
-    /// The client port, then the peer port.
+    /// Returns the TLS state of the client port, then that of the peer port.
     fn ports(&self) -> Vec<PortStatus>;
 
-    /// Settings and files that are unsafe, or will soon stop working.
+    /// Returns warnings about settings and files that are unsafe, or will soon stop working.
     fn warnings(&self) -> Vec<String>;
 
     /// Asks another member why it would reject forwarded writes. `own` identifies this node. Fails if the member does not
@@ -39,26 +39,26 @@ pub trait Environment: Debug + Send + Sync {
 /// The TLS state of a port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortStatus {
-    /// `clients` or `peers`.
+    /// The port's name: `clients` or `peers`.
     pub audience: &'static str,
     /// Whether every address of the port requires TLS.
     pub is_tls: bool,
-    /// When its certificate expires, in seconds since 1970; 0 without TLS.
+    /// When the port's certificate expires, in Unix seconds; 0 without TLS.
     pub certificate_expires_s: u64,
-    /// When its CA certificate expires, in seconds since 1970; 0 without a CA file.
+    /// When the port's CA certificate expires, in Unix seconds; 0 without a CA file.
     pub ca_expires_s: u64,
 }
 
-/// What a node knows about itself and its cluster.
+/// The status of a node, and its view of the cluster.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
     /// The state of Raft, the log and the store.
     pub node: Status,
     /// The program's version.
     pub version: &'static str,
-    /// See [`Environment::ports`].
+    /// The TLS state of each port: see [`Environment::ports`].
     pub ports: Vec<PortStatus>,
-    /// What an operator should fix.
+    /// Problems that an operator should fix.
     pub warnings: Vec<String>,
     /// The recent p99 of each stage of a write.
     pub latencies: Vec<(Stage, Duration)>,
@@ -71,9 +71,9 @@ pub struct NodeStatus {
 /// A committed configuration.
 #[derive(Clone, Debug)]
 pub struct Members {
-    /// The members.
+    /// The voters and learners.
     pub membership: Membership,
-    /// What this node knows about them beyond that; `None` if it has just stopped.
+    /// This node's status, with further details about the members; `None` if the node has just stopped.
     pub status: Option<Status>,
 }
 
@@ -81,10 +81,10 @@ pub struct Members {
 pub(crate) type LeaderBlockers = SingleFlight<Vec<String>>;
 
 impl Service {
-    /// The node's status. It needs no majority.
+    /// Returns the node's status. This works without a majority.
     ///
     /// # Errors
-    /// The principal is no observer, or the node has stopped.
+    /// Fails if the principal lacks the observe permission, or the node has stopped.
     pub async fn status(&self, context: &RequestContext) -> Result<NodeStatus, Error> {
         self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
         let status = self.status_for_peer().await?;
@@ -92,10 +92,10 @@ impl Service {
         Ok(status)
     }
 
-    /// The node's status, for a peer that its own port has authenticated.
+    /// Returns the node's status without a permission check, for a peer that the peer port has authenticated.
     ///
     /// # Errors
-    /// The node has stopped.
+    /// Fails if the node has stopped.
     pub async fn status_for_peer(&self) -> Result<NodeStatus, Error> {
         let node = self.status_with_blockers().await?;
         let files = self.0.files.clone();
@@ -109,10 +109,11 @@ impl Service {
         Ok(NodeStatus { node, version, ports, warnings, latencies, clock: system_time(), disk_usage })
     }
 
-    /// Checks that the node serves linearizable reads and is not about to commit the first configuration. It needs no authentication.
+    /// Checks that the node serves linearizable reads and is not about to commit the first configuration. This needs no
+    /// authentication.
     ///
     /// # Errors
-    /// Why it does not.
+    /// Fails if the node is shutting down, no leader confirms a read in time, or the cluster is still bootstrapping.
     pub async fn ready(&self, context: &RequestContext) -> Result<(), Error> {
         if self.handle().is_leaving() {
             return Err(RequestError::ShuttingDown.into());
@@ -132,7 +133,7 @@ impl Service {
     /// Checks that the node is ready, and that neither it nor its leader rejects writes. It needs no authentication.
     ///
     /// # Errors
-    /// [`Reason::Unhealthy`], with all causes.
+    /// [`Reason::Unhealthy`], listing all causes, if the node is not ready or writes are blocked.
     pub async fn health(&self, context: &RequestContext) -> Result<ClusterId, Error> {
         let ready = self.ready(context).await;
         let status = self.status_with_blockers().await?;
@@ -151,10 +152,10 @@ impl Service {
         }
     }
 
-    /// The members as of the last committed change, or as this node knows them if `serializable`.
+    /// Returns the members as of the last committed change, or from this node's local state if `serializable`.
     ///
     /// # Errors
-    /// The principal is no observer, or no leader in time.
+    /// Fails if the principal lacks the observe permission, or no leader responds in time.
     pub async fn members(
         &self,
         context: &RequestContext,
@@ -166,8 +167,9 @@ impl Service {
             false => match self.0.node.request(context, ClientRequest::Barrier).await {
                 Err(RequestError::ReadTimedOut { waited_ms }) => {
                     let message = format!(
-                        "no leader confirmed the members within {waited_ms} ms, and without a majority they cannot change: \
-                         `lograft doctor` says who is missing, and `lograft member list --serializable` what this node knows"
+                        "no leader confirmed the members within {waited_ms} ms, and membership cannot change without \
+                         a majority: `lograft doctor` shows which members are down, and `lograft member list \
+                         --serializable` shows this node's local view"
                     );
                     return Err(Error::new(Reason::NoLeader, message));
                 }
@@ -181,10 +183,11 @@ impl Service {
         Ok(reply)
     }
 
-    /// Makes all of these changes at once.
+    /// Applies all of these membership changes atomically.
     ///
     /// # Errors
-    /// The principal is no operator, a name or a URL is invalid, the leader rejects the change, or any error of a write.
+    /// Fails if the principal is not an operator, a name or URL is invalid, the leader rejects the change, or the write
+    /// fails.
     pub async fn change_members(
         &self,
         context: &RequestContext,
@@ -206,7 +209,7 @@ impl Service {
     /// new leader's id and name.
     ///
     /// # Errors
-    /// The principal is no operator, there is no such member, or the transfer failed.
+    /// Fails if the principal is not an operator, the member does not exist, or the transfer does not complete.
     pub async fn transfer_leadership(
         &self,
         context: &RequestContext,
@@ -218,7 +221,7 @@ impl Service {
         if successor.is_none() && !to.is_empty() {
             let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
             let message =
-                format!("no member has the name or id {}: there are {}", quote(to), names.join(", "));
+                format!("no member has the name or id {}: the members are {}", quote(to), names.join(", "));
             return Err(Error::new(Reason::MemberNotFound, message));
         }
         let request = ClientRequest::HandOver { to: successor };
@@ -263,8 +266,8 @@ impl Service {
             false => "",
         };
         let message = format!(
-            "not applied: {name} runs, and is not reached at {urls} before it has started again: {first}start it with {urls} \
-             in --listen-peer-urls, and it tells the others"
+            "not applied: {name} is running, and would be unreachable at {urls} until it restarts: {first}restart it \
+             with {urls} in --listen-peer-urls, and it updates its peer URL itself"
         );
         Err(Error::rejected(Reason::MemberChangeRejected, message))
     }

@@ -19,24 +19,24 @@ const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 16 * KIB;
 /// What admission needs to know about a method. There is no default: each front end declares it for every method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MethodPolicy {
-    /// It needs no authentication. A caller without a user draws on the anonymous allowance.
+    /// Whether the method needs no authentication. An unauthenticated caller draws on the anonymous memory pool.
     pub is_public: bool,
-    /// It lasts for as long as the client likes.
+    /// Whether the method is a stream, which may stay open indefinitely.
     pub is_stream: bool,
 }
 
 /// What a front end knows about a request before it reads the body.
 #[derive(Debug)]
 pub struct RequestHead<'a> {
-    /// That of the method that is called.
+    /// The admission policy of the called method.
     pub policy: MethodPolicy,
-    /// The verb and the path, for the audit log.
+    /// The HTTP method and the path, for the audit log.
     pub line: (&'a str, &'a str),
     /// The `authorization` header.
     pub authorization: Option<&'a [u8]>,
     /// The memory that the request takes before its body arrives.
     pub size_bytes: usize,
-    /// How long the client waits, if it has said so.
+    /// The client's timeout, if the request carries one.
     pub timeout: Option<Duration>,
     /// The request's span, if it is traced.
     pub trace: Option<Trace>,
@@ -48,26 +48,26 @@ pub struct RequestContext {
     pub(crate) principal: Principal,
     /// The earlier of the client's deadline and the end of `--request-timeout`.
     pub(crate) deadline: Instant,
-    /// Backups and snapshots are bound by this alone.
+    /// The client's own deadline. Backups and snapshots are limited by it alone, not by `--request-timeout`.
     pub(crate) client_deadline: Option<Instant>,
     pub(crate) request_timeout: Duration,
     pub(crate) reservation: Reservation,
     pub(crate) trace: Option<Trace>,
     /// [`RequestHead::line`], if there is an audit log.
     pub(crate) audit_line: Option<Arc<str>>,
-    /// The user at the time of admission. A stream's token may be gone by the time that it is denied.
+    /// The user at the time of admission. A stream's token may have been removed by the time the stream is denied.
     pub(crate) admitted_user: Option<Arc<str>>,
-    /// Why the client did not authenticate.
+    /// The authentication error, if authentication failed.
     unauthenticated: Option<Box<Error>>,
 }
 
 impl Service {
     /// Authenticates a request and reserves memory for it.
     ///
-    /// A client that does not authenticate is admitted from the anonymous allowance. The operation that it calls denies it.
+    /// An unauthenticated client is admitted from the anonymous pool, and is denied later, by the operation.
     ///
     /// # Errors
-    /// [`crate::Reason::Overloaded`].
+    /// [`crate::Reason::Overloaded`] if no memory can be reserved.
     pub async fn admit(
         &self,
         connection: &Arc<Connection>,
@@ -138,7 +138,7 @@ impl Service {
     /// Grows the request's reservation to cover `total_bytes` of its body, as received or after decompression.
     ///
     /// # Errors
-    /// [`crate::Reason::Overloaded`], or the client has not authenticated and the body is not small.
+    /// Fails if no memory can be reserved ([`crate::Reason::Overloaded`]), or an unauthenticated client sends a large body.
     pub fn receive(&self, context: &RequestContext, total_bytes: usize) -> Result<(), Error> {
         match &context.unauthenticated {
             Some(error) if total_bytes > MAX_UNAUTHENTICATED_BODY_BYTES => match error.outcome {

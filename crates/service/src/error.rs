@@ -15,9 +15,9 @@ const MAX_MESSAGE_BYTES: usize = 1024;
 /// What is known about a write that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// It was not applied, and never will be.
+    /// The write was not applied, and never will be.
     NotApplied,
-    /// It may have been applied, or may still be.
+    /// The write may have been applied, or may still be.
     Unknown,
 }
 
@@ -44,11 +44,11 @@ pub enum Detail {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// What programs match on.
+    /// The stable, machine-readable cause of the error.
     pub reason: Reason,
-    /// `None` if the request is known to be a read.
+    /// Whether the failed write may have been applied; `None` if the request is known to be a read.
     pub outcome: Option<WriteOutcome>,
-    /// See [`Detail`].
+    /// Structured data that accompanies some reasons.
     pub detail: Option<Detail>,
     message: String,
 }
@@ -79,7 +79,7 @@ impl Error {
         Self::rejected(Reason::ConditionFailed, message).with_detail(Detail::ModRevision(found))
     }
 
-    /// The message for people.
+    /// The human-readable message.
     pub fn message(&self) -> &str {
         &self.message
     }
@@ -113,20 +113,20 @@ impl Error {
         Self { message, outcome: Some(WriteOutcome::Unknown), ..self }
     }
 
-    /// The limit that `what` names is reached.
+    /// The error for reaching the limit that `what` names.
     pub(crate) fn overloaded(what: &'static str, limit: usize) -> Self {
         RequestError::Overloaded { what, limit }.into()
     }
 
     pub(crate) fn lease_expired(lease: LeaseId) -> Self {
-        let message = format!("there is no lease {lease}: it has ended, or was never granted");
+        let message = format!("lease {lease} not found: it has expired, was revoked, or was never granted");
         Self::new(Reason::LeaseExpired, message)
     }
 
     pub(crate) fn over_quota(reason: Reason, role: &str, what: &str, quota: u64) -> Self {
         let message = format!(
-            "the role {role} has a quota of {quota} {what}, and this would be more: give some up, or ask an operator for a \
-             larger quota"
+            "the role {role} has a quota of {quota} {what}, which this request would exceed: reduce usage, or ask an \
+             operator for a larger quota"
         );
         Self::new(reason, message)
     }
@@ -138,7 +138,7 @@ impl Error {
     }
 }
 
-/// Input as an error message shows it: in quotes, escaped, and cut off after 200 bytes.
+/// Formats client input for an error message: quoted, escaped, and truncated to 200 bytes.
 pub fn quote(input: impl AsRef<[u8]>) -> String {
     quote_at_most(input.as_ref(), MAX_QUOTED_BYTES)
 }
@@ -181,7 +181,7 @@ impl From<RequestError> for Error {
             RequestError::NotHandedOver(_) => (Reason::TransferFailed, Some(NotApplied)),
             RequestError::NotChanged(_) => (Reason::MemberChangeRejected, Some(NotApplied)),
             RequestError::UnknownOutcome { .. } => (Reason::OutcomeUnknown, Some(Unknown)),
-            // Only reads fail like this.
+            // The remaining errors occur only for reads, so they have no write outcome.
             RequestError::ReadTimedOut { .. } => (Reason::NoLeader, None),
             RequestError::ReadBehind { .. } | RequestError::NothingApplied => (Reason::NodeLagging, None),
             RequestError::SnapshotFailed { .. } => (Reason::SnapshotFailed, None),
@@ -191,25 +191,25 @@ impl From<RequestError> for Error {
 }
 
 impl From<&Refusal> for Error {
-    /// The state machine has refused a command.
+    /// Converts the state machine's rejection of a command into a client error.
     fn from(refusal: &Refusal) -> Self {
         let error = match refusal {
             Refusal::TooLarge => Self::new(
                 Reason::TxnTooLarge,
                 format!(
                     "the transaction would compare, delete or search more than {MAX_TOUCHED_KEYS} keys, or return more than \
-                     {MAX_RETURNED_BYTES} bytes: take a part of the keys at a time. To delete them all, send DeleteRange \
+                     {MAX_RETURNED_BYTES} bytes: process fewer keys at a time. To delete them all, send DeleteRange \
                      with a limit of {MAX_TOUCHED_KEYS} until there are no more"
                 ),
             ),
             Refusal::NoLease(lease) => Self::lease_expired(*lease),
             Refusal::LeaseExists(lease) => Self::new(
                 Reason::LeaseExists,
-                format!("there is a lease {lease} already: choose another id, or none"),
+                format!("lease {lease} already exists: choose another id, or omit the id"),
             ),
             Refusal::LeaseFull(lease) => Self::new(
                 Reason::LeaseFull,
-                format!("lease {lease} has {MAX_LEASE_KEYS} keys, and takes no more: grant another one"),
+                format!("lease {lease} is at its limit of {MAX_LEASE_KEYS} keys: grant another lease"),
             ),
             Refusal::NoKey(key) => Self::new(
                 Reason::KeyNotFound,
@@ -224,9 +224,10 @@ impl From<&Refusal> for Error {
                 Self::new(Reason::UserNotFound, format!("there is no user {}", quote(name)))
             }
             Refusal::NoToken => Self::new(Reason::TokenNotFound, "there is no such token"),
-            Refusal::OtherToken => {
-                Self::new(Reason::TokenExists, "the token is another user's: make a new one for each")
-            }
+            Refusal::OtherToken => Self::new(
+                Reason::TokenExists,
+                "the token already belongs to another user: create a separate token",
+            ),
             Refusal::NoOperator => Self::new(
                 Reason::WouldLockOut,
                 "with auth enabled, at least one user must have an operator role",
@@ -240,13 +241,13 @@ impl From<&Refusal> for Error {
             ),
             Refusal::OtherRequest => Self::new(
                 Reason::RequestIdReused,
-                "another request had this request_id: use a new one for each request, and the same one only to send the \
-                 same request again",
+                "this request_id was already used for a different request: use a new id for each request, and reuse \
+                 an id only to retry the same request",
             ),
             Refusal::TooOld { expired_through } => {
                 let message = format!(
-                    "outcome unknown: the request is too old to know whether it was applied, or its response was too long \
-                     to be remembered: the cluster has forgotten the requests up to revision {expired_through}"
+                    "outcome unknown: the request is too old to know whether it was applied, or its response was too \
+                     large to be stored: request ids up to revision {expired_through} have expired"
                 );
                 return Self::new(Reason::RequestIdExpired, message).with_outcome(WriteOutcome::Unknown);
             }

@@ -26,9 +26,9 @@ const MAX_IN_FLIGHT: usize = 64;
 /// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeptAlive {
-    /// The lease.
+    /// The id of the lease that the client asked to renew.
     pub lease: LeaseId,
-    /// Its time to live, counted from when the client sent the request; 0 if it has expired or does not exist.
+    /// The lease's TTL, counted from when the client sent the request; 0 if it has expired or does not exist.
     pub ttl_ms: u64,
 }
 
@@ -38,7 +38,7 @@ impl Service {
     /// Renews a lease.
     ///
     /// # Errors
-    /// A missing permission, or no leader in time. An expired lease is no error: see [`KeptAlive::ttl_ms`].
+    /// Fails if permission is denied or no leader responds in time. An expired lease yields a [`KeptAlive::ttl_ms`] of 0.
     pub async fn keep_alive(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         validate::lease(lease)?;
         self.deny_unauthenticated(context)?;
@@ -53,13 +53,13 @@ impl Service {
     /// Renews each lease that `leases` yields, and responds in the same order. The stream ends with its first error.
     ///
     /// # Errors
-    /// No authentication, or no leader in time on a node that has just started.
+    /// Fails if the client is not authenticated, or the node has just started and no leader responds in time.
     pub async fn keep_alive_stream(
         &self,
         context: &RequestContext,
         leases: BoxStream<'static, Result<LeaseId, Error>>,
     ) -> Result<BoxStream<'static, KeepAliveResult>, Error> {
-        // A stream may stay silent forever, so only users get one.
+        // A stream may stay idle forever, so only authenticated users may open one.
         let freshness =
             if self.0.node.has_caught_up() { Freshness::ConfirmDenial } else { Freshness::Confirmed };
         self.0.authorizer.authorize(context, Permission::Authenticated, freshness).await?;
@@ -73,7 +73,7 @@ impl Service {
         Ok(self.while_authorized(context, StreamPermission::Authenticated, stream.boxed()))
     }
 
-    /// Checks that the principal may renew a lease. If the lease does not exist for them, returns the header of that state.
+    /// Checks that the principal may renew a lease. Returns a response header if the principal sees no such lease.
     async fn authorize_keep_alive(
         &self,
         context: &RequestContext,
@@ -149,7 +149,7 @@ impl KeepAliveStream {
 }
 
 fn shutting_down() -> Error {
-    Error::new(Reason::ShuttingDown, "the node is shutting down: continue at another node")
+    Error::new(Reason::ShuttingDown, "the node is shutting down: reconnect to another node")
 }
 
 impl Stream for KeepAliveStream {

@@ -13,17 +13,17 @@ use crate::authorizer::{Freshness, Permission};
 use crate::offload::{scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, WriteOutcome, validate};
 
-/// What a pair takes in a response beside its key and its value: revisions, the lease, and field names in JSON.
+/// The size of a key-value pair in a response beside its key and value: revisions, the lease, and JSON field names.
 const PAIR_OVERHEAD_BYTES: usize = 128;
 
 /// The conditions and the request id of a Set or a Delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteOptions {
-    /// Apply it only if the key has this mod_revision; 0 means that the key does not exist.
+    /// Apply the write only if the key has this mod_revision; 0 means that the key must not exist.
     pub if_mod_revision: Option<Revision>,
-    /// Apply it only if this lease is alive.
+    /// Apply the write only if this lease is alive.
     pub if_lease: Option<LeaseId>,
-    /// Apply it at most once, however often it is sent.
+    /// The idempotency key: the write is applied at most once, however often it is sent.
     pub request_id: Option<RequestId>,
     /// Return the previous value, which needs the permission to read it.
     pub prev_kv: bool,
@@ -32,7 +32,7 @@ pub struct WriteOptions {
 /// A request to delete a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteRange {
-    /// The keys.
+    /// The range of keys to delete.
     pub range: KeyRange,
     /// Delete at most this many keys, and no more than fit into the response; 0 means all.
     pub limit: u32,
@@ -49,9 +49,9 @@ pub struct DeleteRange {
 pub struct RangeDeleted {
     /// How many keys were deleted.
     pub deleted: u64,
-    /// What they held, if that was requested.
+    /// The deleted key-value pairs, if `prev_kv` was set.
     pub prev: Vec<KeyValue>,
-    /// The limit has left keys in the range.
+    /// Whether keys remain in the range because the limit was reached.
     pub more: bool,
 }
 
@@ -59,7 +59,7 @@ impl Service {
     /// Reads one key.
     ///
     /// # Errors
-    /// An invalid key, a missing permission, or no leader in time.
+    /// Fails if the key is invalid, permission is denied, or no leader responds in time.
     pub async fn get(
         &self,
         context: &RequestContext,
@@ -82,7 +82,7 @@ impl Service {
     /// Lists one page of keys. A limit of 0 means the server's limit.
     ///
     /// # Errors
-    /// An invalid selection, a missing permission, or no leader in time.
+    /// Fails if the selection is invalid, permission is denied, or no leader responds in time.
     pub async fn list(
         &self,
         context: &RequestContext,
@@ -93,12 +93,12 @@ impl Service {
         self.0.node.catch_up_for(consistency).await;
         let permission = Permission::Read(&selection.range);
         match self.0.authorizer.authorize(context, permission, Freshness::ConfirmDenial).await {
-            // Without a majority, the state of the response decides.
+            // Without a majority, continue: the read is authorized below, against the state that it returns.
             Err(error) if error.reason != Reason::NoLeader => return Err(error),
             Ok(()) | Err(_) => {}
         }
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
-        // A search would hold up the actor.
+        // A search runs on a view of the store, because it would block the actor.
         let request = match selection.is_search() {
             true => ClientRequest::View { consistency },
             false => ClientRequest::List { selection: Box::new(selection.clone()), consistency },
@@ -121,7 +121,7 @@ impl Service {
     /// Stores a value, or keeps the present one if `value` is `None`. The write is durable on a majority when this returns.
     ///
     /// # Errors
-    /// An invalid key or value, a condition that does not hold, or any error of a write.
+    /// Fails if the key or value is invalid, a condition does not hold, or the write is denied or not committed in time.
     pub async fn set(
         &self,
         context: &RequestContext,
@@ -143,7 +143,7 @@ impl Service {
     /// Deletes a key.
     ///
     /// # Errors
-    /// An invalid key, a condition that does not hold, or any error of a write.
+    /// Fails if the key is invalid, a condition does not hold, or the write is denied or not committed in time.
     pub async fn delete(
         &self,
         context: &RequestContext,
@@ -163,7 +163,7 @@ impl Service {
     /// Deletes a range at one revision.
     ///
     /// # Errors
-    /// An invalid range, too many keys, or any error of a write.
+    /// Fails if the range is invalid or has too many keys, or the write is denied or not committed in time.
     pub async fn delete_range(
         &self,
         context: &RequestContext,
@@ -187,9 +187,9 @@ impl Service {
             if limit == 0 || error.reason != Reason::RequestIdReused {
                 return error;
             }
-            // The first attempt found other keys at the start of the range.
-            let message = "outcome unknown: a request with this request_id has deleted the first keys of the range, or had \
-                           others in mind: send a new one for the rest";
+            // An earlier attempt with this request id probably deleted keys, so the limited range now ends elsewhere.
+            let message = "outcome unknown: an earlier request with this request_id has deleted the first keys of the \
+                range, or was a different request: use a new request_id for the remaining keys";
             Error::new(Reason::PartiallyApplied, message).with_outcome(WriteOutcome::Unknown)
         })?;
         match txn_effect(value)?.effects.pop() {
@@ -203,7 +203,7 @@ impl Service {
     /// Executes a transaction atomically. One without writes takes no log entry, and is read with `consistency`.
     ///
     /// # Errors
-    /// An invalid transaction, a missing permission in any branch, or any error of a write.
+    /// Fails if the transaction is invalid, permission for any branch is denied, or it does not complete in time.
     pub async fn txn(
         &self,
         context: &RequestContext,
@@ -253,7 +253,7 @@ impl Service {
                     result: Ordering::Equal,
                     operand: Operand::ModRevision(revision),
                 });
-                // If the comparison fails, this finds the key's mod_revision.
+                // If the comparison fails, this List returns the key's mod_revision for the error.
                 let (range, max_bytes) = (KeyRange::only(key), usize::MAX);
                 let found = Selection { range, limit: 1, max_bytes, keys_only: true, ..Selection::default() };
                 let (success, failure) = (vec![operation], vec![Op::List(found)]);

@@ -23,29 +23,29 @@ const LEASE_INFO_BYTES: usize = MAX_LEASE_NAME_BYTES + 128;
 /// One page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed<T> {
-    /// In order.
+    /// The items of this page, in ascending order.
     pub items: Vec<T>,
-    /// Further items follow.
+    /// Whether further items follow this page.
     pub more: bool,
 }
 
 /// An entry in a list of leases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// Its id.
+    /// The lease's id.
     pub id: LeaseId,
-    /// Its full time to live.
+    /// The TTL that the lease was granted with.
     pub ttl_ms: u64,
-    /// The user who granted it; `None` if auth was disabled then, or the user was removed.
+    /// The user who granted the lease; `None` if auth was disabled then, or the user was removed.
     pub owner: Option<String>,
-    /// Its name and the time of its grant.
+    /// The lease's name and the time of its grant.
     pub label: Option<Label>,
 }
 
 /// A lease as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseStatus {
-    /// Its full and its remaining time.
+    /// The lease's granted and remaining TTL.
     pub time: LeaseTime,
     /// The attached keys without their values, if they were requested.
     pub keys: Listed<KeyValue>,
@@ -55,7 +55,7 @@ impl Service {
     /// Grants a lease with this id, or with a random one. Returns the id.
     ///
     /// # Errors
-    /// An invalid time to live or name, an id that is in use, or any error of a write.
+    /// Fails if the TTL or name is invalid, the id is in use, or the write is denied or not committed in time.
     pub async fn grant(
         &self,
         context: &RequestContext,
@@ -72,7 +72,7 @@ impl Service {
             let message = format!("name is {} bytes, the limit is {MAX_LEASE_NAME_BYTES}", name.len());
             return Err(Error::invalid(message));
         }
-        // Positive as a signed number, for clients that have no unsigned ones.
+        // A random id fits into an `i64`, for client languages without unsigned integers.
         let lease = id.unwrap_or_else(|| LeaseId::new(rand::random_range(1..=i64::MAX as u64)));
         validate::lease(lease)?;
         self.check_lease_count(context, lease).await?;
@@ -83,7 +83,7 @@ impl Service {
     /// Revokes a lease and deletes its keys. Returns their number.
     ///
     /// # Errors
-    /// [`crate::Reason::LeaseExpired`], or any error of a write.
+    /// Fails if the lease does not exist ([`crate::Reason::LeaseExpired`]), or the write is denied or not committed in time.
     pub async fn revoke(&self, context: &RequestContext, lease: LeaseId) -> Result<Reply<u64>, Error> {
         validate::lease(lease)?;
         // A user who may not grant leases may still own one. But their failed attempts must not fill the log.
@@ -112,7 +112,7 @@ impl Service {
     /// The remaining time of a lease and, if `keys_after` is given, one page of the attached keys after that one.
     ///
     /// # Errors
-    /// [`crate::Reason::LeaseExpired`], a missing permission, or no leader in time.
+    /// Fails if the lease does not exist ([`crate::Reason::LeaseExpired`]), permission is denied, or there is no leader.
     pub async fn time_to_live(
         &self,
         context: &RequestContext,
@@ -153,7 +153,7 @@ impl Service {
     /// One page of the leases after `start_after`, by id. Operators see all of them. A limit of 0 means 1,000.
     ///
     /// # Errors
-    /// A limit above 1,000, no authentication, or no leader in time.
+    /// Fails if the limit is above 1,000, the client is not authenticated, or no leader responds in time.
     pub async fn leases(
         &self,
         context: &RequestContext,
@@ -181,7 +181,7 @@ impl Service {
         Ok(Reply { header, value })
     }
 
-    /// Asks the leader for the time of a lease, and renews it first if `keeps_alive`. `None`: there is no such lease.
+    /// Asks the leader for a lease's TTL, and renews it first if `keeps_alive`. `None`: there is no such lease.
     pub(crate) async fn lease_time(
         &self,
         context: &RequestContext,
@@ -193,7 +193,7 @@ impl Service {
         Ok(Reply { header: response.header, value })
     }
 
-    /// Checks that the user leaves enough leases for others. Grants that are in flight do not count.
+    /// Checks that the user stays within a fair share of the lease limit. Grants that are in flight do not count.
     async fn check_lease_count(&self, context: &RequestContext, lease: LeaseId) -> Result<(), Error> {
         let view = ClientRequest::View { consistency: Consistency::Serializable };
         // This node may have no state at the moment, although the leader has one.
@@ -204,11 +204,11 @@ impl Service {
             .principal
             .known_user(store.enabled_access())
             .map_or(all, |user| store.lease_count_of(user));
-        // A repeated grant must learn that its lease exists.
+        // A retried grant skips the limit, so that the client learns that its lease exists.
         if store.lease(lease).is_some() || is_fair(Pool::size(limit), all + 1, own + 1) {
             return Ok(());
         }
-        Err(Error::overloaded("the number of leases of a user", limit))
+        Err(Error::overloaded("the quota of leases per user", limit))
     }
 }
 

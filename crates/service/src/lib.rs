@@ -89,9 +89,9 @@ pub struct ServiceConfig {
     pub handle: NodeHandle,
     /// The node's snapshots, for backups.
     pub files: SnapshotFiles,
-    /// `None`: nothing is recorded.
+    /// The audit log; `None` disables auditing.
     pub audit_log: Option<Arc<AuditLog>>,
-    /// The ports and the peers.
+    /// The service's access to the server's ports and peers.
     pub environment: Box<dyn Environment>,
     /// The program's version.
     pub version: &'static str,
@@ -117,9 +117,9 @@ impl Default for Timing {
 /// A result, with the node and the revision that it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply<T> {
-    /// For a write that changed something, its revision; otherwise that of the state that was read.
+    /// The response header. Its revision is that of the write, or of the state that was read if nothing changed.
     pub header: Header,
-    /// The result.
+    /// The operation's result.
     pub value: T,
 }
 

@@ -13,7 +13,7 @@ use crate::{Error, Parts, PortStatus, RequestContext, Service};
 /// The quotas of at most this many roles are exported.
 const MAX_ROLES: usize = 100;
 
-/// About twice the size of the exported text.
+/// The memory reserved for a metrics response: about twice its usual size.
 const TEXT_BYTES: usize = 128 << 10;
 
 #[derive(Debug)]
@@ -28,10 +28,10 @@ impl QuotaGauges {
         Self {
             used: metrics.gauge_vec(
                 "lograft_role_used",
-                "What a role uses of a resource that it has a quota for.",
+                "A role's current usage of each resource that has a quota.",
                 &labels,
             ),
-            quota: metrics.gauge_vec("lograft_role_quota", "The quotas of the roles.", &labels),
+            quota: metrics.gauge_vec("lograft_role_quota", "A role's quota for each resource.", &labels),
         }
     }
 }
@@ -40,7 +40,7 @@ impl Service {
     /// All metrics, in the text format of Prometheus.
     ///
     /// # Errors
-    /// The principal is no observer, too many responses are unread, or the node has stopped.
+    /// Fails if the principal lacks the observe permission, too many responses are unread, or the node has stopped.
     pub async fn metrics(&self, context: &RequestContext) -> Result<String, Error> {
         self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
         context.reserve_response(TEXT_BYTES).await?;
@@ -104,9 +104,9 @@ impl Service {
                 gauge(&format!("lograft_{audience}_{name}"), help, Box::new(read));
             };
             port_gauge("tls", "Whether every address of the port requires TLS.", |port| port.is_tls.into());
-            let help = "When the port's certificate expires, since 1970; 0 without TLS.";
+            let help = "When the port's certificate expires, in Unix time; 0 without TLS.";
             port_gauge("certificate_expires_seconds", help, |port| port.certificate_expires_s);
-            let help = "When the port's CA certificate expires, since 1970; 0 without a CA file.";
+            let help = "When the port's CA certificate expires, in Unix time; 0 without a CA file.";
             port_gauge("ca_expires_seconds", help, |port| port.ca_expires_s);
         }
     }

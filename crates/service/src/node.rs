@@ -1,4 +1,4 @@
-//! The service's access to the actor, and what it knows about how current the node's state is.
+//! The service's access to the actor, and the tracking of whether the node's state is up to date.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,7 +25,7 @@ const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Node {
     handle: NodeHandle,
     confirmation: SingleFlight<bool>,
-    /// Since its start, the node has once applied everything that was committed, so it knows whether auth is enabled.
+    /// Whether the node has caught up with the commit index since startup, and so knows whether auth is enabled.
     has_caught_up: AtomicBool,
     catch_up_deadline: OnceLock<Instant>,
 }
@@ -80,7 +80,7 @@ impl Node {
         Ok(response.auth_state)
     }
 
-    /// Like [`Self::barrier`], but with a short timeout, and shared among concurrent callers so that it costs none of them.
+    /// Like [`Self::barrier`], but with a short timeout. Concurrent callers share one barrier, charged to no tenant.
     pub(crate) async fn confirm(&self) -> Result<(), Error> {
         let handle = self.handle.clone();
         let options = RequestOptions { timeout: Some(CONFIRM_TIMEOUT), ..RequestOptions::default() };
@@ -92,8 +92,8 @@ impl Node {
         Ok(())
     }
 
-    /// Before a serializable read on a restarted node: auth may have been enabled while it was down. Without a majority the
-    /// wait soon ends, because serializable reads are meant for that situation.
+    /// Lets a restarted node catch up before a serializable read, because auth may have been enabled while it was down.
+    /// Without a majority the wait soon times out, because serializable reads must work in that situation.
     pub(crate) async fn catch_up_for(&self, consistency: Consistency) {
         if consistency == Consistency::Linearizable || self.has_caught_up() {
             return;

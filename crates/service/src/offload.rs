@@ -27,7 +27,7 @@ pub(crate) const KEY_BYTES: usize = 64;
 /// How many jobs of one tenant run at a time. The others wait, and never start if their request is dropped.
 const JOBS_PER_TENANT: usize = 2;
 
-/// 10: beside a thread that serves requests, a job gets a tenth of the CPU time.
+/// The nice value of offload threads. 10: beside a thread that serves requests, a job gets a tenth of the CPU time.
 const NICENESS: i32 = 10;
 
 static SLOTS: LazyLock<Arc<Pool>> = LazyLock::new(|| Pool::new(JOBS_PER_TENANT));
@@ -36,7 +36,7 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let mut threads = Builder::new_multi_thread();
     threads.worker_threads(Pool::size(JOBS_PER_TENANT)).thread_name("lograft-offload").on_thread_start(
         || {
-            // If this fails, other requests only wait longer.
+            // If lowering the priority fails, other requests only wait longer.
             let _ = nice(NICENESS);
         },
     );
@@ -66,7 +66,7 @@ pub(crate) async fn search<T: Send + 'static>(
         return Ok(work());
     }
     let slot = SLOTS.wait(context.reservation.tenant(), 1, context.deadline).await;
-    let overloaded = || Error::overloaded("the number of searches of a user at a time", JOBS_PER_TENANT);
+    let overloaded = || Error::overloaded("the quota of concurrent scans per user", JOBS_PER_TENANT);
     Ok(Slot(slot.ok_or_else(overloaded)?).run(work).await)
 }
 
@@ -137,7 +137,7 @@ mod tests {
         for occupied in occupying {
             occupied.await.unwrap();
         }
-        // After these, every earlier job has finished.
+        // Once these two jobs have run, every earlier job has finished.
         for _ in 0..2 {
             run("busy", || ()).await;
         }

@@ -1,4 +1,4 @@
-//! Who sends a request.
+//! The principal of a request: the identity that the caller claims.
 //!
 //! A request carries a credential: a bearer token, or the certificate of its connection. Whether that names a user depends on
 //! the auth state, so it is resolved again for every state that the request is checked against.
@@ -17,13 +17,13 @@ use crate::error::{quote, quote_half};
 /// The other end of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct Remote {
-    /// `None` if it is unknown.
+    /// The client's IP address; `None` if it is unknown.
     pub address: Option<IpAddr>,
-    /// The common name in its verified certificate.
+    /// The common name in the client's verified certificate.
     pub certificate_name: Option<Arc<str>>,
     /// The connection uses TLS or loopback, so it may carry tokens.
     pub is_private: bool,
-    /// It has connected to the metrics listener, where status and metrics need no authentication.
+    /// Whether the client connected to the metrics listener, where status and metrics need no authentication.
     pub is_observer: bool,
 }
 
@@ -43,7 +43,7 @@ pub(crate) enum Principal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Denial {
     NoCredentials,
-    /// The credential names no user.
+    /// The credential belongs to no known user.
     Unknown(&'static str),
     /// The credential is unusable.
     Invalid(&'static str),
@@ -61,11 +61,11 @@ impl Principal {
             return remote.certificate_name.clone().map_or(Self::Anonymous, Self::Certificate);
         };
         if !remote.is_private {
-            return Self::Invalid("a token is only taken over TLS, or from this machine: use https://");
+            return Self::Invalid("tokens are accepted only over TLS or loopback: use https://");
         }
         let parts = str::from_utf8(authorization).ok().and_then(|text| text.split_once(' '));
         let Some((_, secret)) = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
-            return Self::Invalid("the header authorization is not `Bearer TOKEN`");
+            return Self::Invalid("malformed authorization header: expected `Bearer TOKEN`");
         };
         token::digest(secret.trim()).map_or_else(Self::Invalid, |digest| Self::Token(digest.into()))
     }
@@ -76,7 +76,7 @@ impl Principal {
             Self::Anonymous => Err(Denial::NoCredentials),
             Self::Certificate(name) if access.users.contains_key(&**name) => Ok(name),
             Self::Certificate(_) => Err(Denial::Unknown(
-                "the common name of the certificate is no user: `lograft user set NAME ROLE` adds one",
+                "the certificate's common name matches no user: add one with `lograft user set NAME ROLE`",
             )),
             Self::Token(digest) => match access.token(digest) {
                 // The state machine has no clock, so expiry is enforced here.
@@ -84,9 +84,7 @@ impl Principal {
                     Err(Denial::Expired(user.to_owned(), token))
                 }
                 Some((user, _)) => Ok(user),
-                None => Err(Denial::Unknown(
-                    "this token is not known: it was revoked, or belongs to another cluster",
-                )),
+                None => Err(Denial::Unknown("unknown token: it was revoked, or belongs to another cluster")),
             },
             Self::Invalid(why) => Err(Denial::Invalid(why)),
         }
@@ -97,7 +95,7 @@ impl Principal {
         self.user(auth?).ok()
     }
 
-    /// The user, or else the client's address.
+    /// Returns the tenant that a request is charged to: its user, or else the client's address.
     pub(crate) fn tenant(&self, auth: Option<&Arc<Access>>, remote: &Remote) -> Tenant {
         self.known_user(auth)
             .map(Tenant::user)
@@ -139,20 +137,20 @@ impl From<Denial> for Error {
                     Privilege::Write(range) => format!("write {}", describe(&range)),
                     Privilege::Lease => "grant leases".to_owned(),
                     Privilege::Backup => "take backups".to_owned(),
-                    Privilege::Observe => "see the state of the cluster".to_owned(),
-                    Privilege::Operate => "change the cluster and its rights".to_owned(),
+                    Privilege::Observe => "view the cluster's status".to_owned(),
+                    Privilege::Operate => "administer the cluster, its users and its roles".to_owned(),
                 };
-                Self::new(Reason::PermissionDenied, format!("the user has no right to {action}"))
+                Self::new(Reason::PermissionDenied, format!("the user lacks permission to {action}"))
             }
             Denial::LeaseKeys => Self::new(
                 Reason::PermissionDenied,
-                "the user has no right to do that: they lack the right over a key that is attached to the lease",
+                "the user lacks permission for a key that is attached to the lease",
             ),
         }
     }
 }
 
-/// A range in the terms that a client would use for it.
+/// Describes a key range for an error message: as a key, a prefix, or a pair of bounds.
 fn describe(range: &KeyRange) -> String {
     match (range.key(), &range.end) {
         (Some(key), _) => format!("the key {}", quote(key)),

@@ -101,7 +101,7 @@ impl Fixture {
         self.service.delete_range(&self.context("").await, DeleteRange::default()).await.map(drop)
     }
 
-    /// Runs a write until the node has it, and then drops it like a client that disconnects. Returns whether it got so far.
+    /// Polls a write until the node receives it, then drops it like a disconnecting client. Returns whether it arrived.
     async fn abandon(&self, write: impl Future<Output = Result<(), Error>>) -> bool {
         let (before, mut write) = (self.writes(), Box::pin(write));
         // The scripted node runs on this thread, so each round is one exchange with it.

@@ -24,7 +24,7 @@ pub const MAX_REQUEST_ID_BYTES: usize = 128;
 /// Checks a prefix or a bound, which may be empty. `field` names it in the error.
 ///
 /// # Errors
-/// [`Reason::KeyTooLarge`].
+/// [`Reason::KeyTooLarge`] if `bytes` is longer than `--max-key-bytes`.
 pub fn bound(field: &str, bytes: &[u8], limits: &Limits) -> Result<(), Error> {
     at_most(Reason::KeyTooLarge, field, bytes.len(), limits.max_key_bytes, "--max-key-bytes")
 }
@@ -32,7 +32,7 @@ pub fn bound(field: &str, bytes: &[u8], limits: &Limits) -> Result<(), Error> {
 /// Checks the size of a value.
 ///
 /// # Errors
-/// [`Reason::ValueTooLarge`].
+/// [`Reason::ValueTooLarge`] if `bytes` exceeds `--max-value-bytes`.
 pub fn value(bytes: usize, limits: &Limits) -> Result<(), Error> {
     at_most(Reason::ValueTooLarge, "value", bytes, limits.max_value_bytes, "--max-value-bytes")
 }
@@ -40,7 +40,7 @@ pub fn value(bytes: usize, limits: &Limits) -> Result<(), Error> {
 /// Checks how many keys a List asks for, and replaces 0 with the server's limit.
 ///
 /// # Errors
-/// [`Reason::InvalidRequest`].
+/// [`Reason::InvalidRequest`] if `requested` exceeds the server's limit.
 pub fn list_limit(requested: u64, limits: &Limits) -> Result<u32, Error> {
     let limit = limits.max_list_keys;
     match u32::try_from(requested) {
@@ -83,17 +83,21 @@ pub(crate) fn request_id(request_id: &RequestId) -> Result<(), Error> {
 
 /// Checks the name of a member, a role or a user.
 pub(crate) fn name(name: &str) -> Result<(), Error> {
-    // A prefix of this length is as invalid as the whole.
+    // Check only a prefix, to keep the error short: a name that long is invalid anyway.
     check_name(&name[..name.floor_char_boundary(MAX_QUOTED_BYTES / 2)]).map_err(Error::invalid)
 }
 
 /// Checks membership changes, and normalizes their URLs.
 pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> {
     match changes.len() {
-        0 => return Err(Error::invalid("no change is given: add, promote, remove or update a member")),
+        0 => {
+            return Err(Error::invalid("no membership change given: add, promote, remove or update a member"));
+        }
         1 => {}
         _ if changes.iter().any(|change| matches!(change, MemberChange::Update { .. })) => {
-            return Err(Error::invalid("an update stands alone: send it by itself"));
+            return Err(Error::invalid(
+                "an update cannot be combined with other changes: send it separately",
+            ));
         }
         2..=MAX_MEMBER_CHANGES => {}
         count => {
@@ -103,11 +107,11 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
         }
     }
     let member = |member: &str| {
-        let advice = "names no member: give a name or an id that `member list` shows";
+        let advice = "is not a valid member: give a name or an id that `member list` shows";
         name(member).map_err(|_| Error::invalid(format!("{} {advice}", quote(member))))
     };
     let normalize = |member: &str, urls: &mut Vec<String>| {
-        // The precise message may quote a URL twice.
+        // The detailed message may quote a URL twice, so use a shorter one if a URL is long.
         let explain = |message| match urls.iter().find(|url| url.len() > MAX_QUOTED_BYTES / 2) {
             Some(long) => format!("the peer URLs of {member} cannot be used; one is {}", quote(long)),
             None => message,
@@ -132,7 +136,7 @@ pub(crate) fn selection(selection: &mut Selection, max_bytes: usize, limits: &Li
     range(&selection.range, limits)
 }
 
-/// Checks a transaction, and divides one page among its Lists.
+/// Checks a transaction, and divides the byte limit of one page among its List operations.
 pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
     let (mut operations, mut lists) = (0, 0);
     count(txn, 1, &mut operations, &mut lists)?;

@@ -32,40 +32,40 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Where a watch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchStart {
-    /// With the next change.
+    /// Start with the next change.
     Now,
-    /// With the current contents of the range. This is a linearizable read.
+    /// Start with the current contents of the range. This is a linearizable read.
     Initial,
-    /// With the changes of this revision, which may lie in the future.
+    /// Start with the changes of this revision, which may lie in the future.
     Revision(Revision),
-    /// After an earlier batch, from any node.
+    /// Resume after an earlier batch, which may have come from any node.
     Resume(Position),
 }
 
 /// What a watch reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchOptions {
-    /// Keys that were set.
+    /// Whether to report keys that were set.
     pub sets: bool,
-    /// Keys that were deleted.
+    /// Whether to report keys that were deleted.
     pub deletes: bool,
-    /// The previous value with each change.
+    /// Whether to include the previous value with each change.
     pub prev_kv: bool,
-    /// An empty batch whenever nothing has changed for [`crate::Timing::watch_progress`].
+    /// Whether to send an empty batch whenever nothing has changed for [`crate::Timing::watch_progress`].
     pub progress: bool,
-    /// A coalesced diff if the single changes are no longer available. Otherwise the watch ends with [`Reason::Compacted`].
+    /// Whether to send a coalesced diff if the changes were compacted, instead of failing with [`Reason::Compacted`].
     pub coalesce: bool,
 }
 
 /// One response of a watch.
 #[derive(Clone, Debug)]
 pub struct WatchBatch {
-    /// The node's newest revision, which may be later than the changes.
+    /// The response header, with the node's newest revision, which may be later than the changes.
     pub header: Header,
     /// The changes, and the position after them.
     pub changes: ChangeBatch,
-    /// Whether the client may resume from that position. It may not until a future start revision is reached, because
-    /// another node would take the position for one of another history.
+    /// Whether the client may resume from the batch's position. False until a future start revision is reached, because
+    /// another node would conclude that the position belongs to another history.
     pub is_resumable: bool,
     /// An upper bound on the bytes of the changes that are to be sent.
     pub size_bytes: usize,
@@ -92,7 +92,8 @@ impl Service {
     /// Each batch has its response memory attached when it is yielded, so a front end may merge many watches into one stream.
     ///
     /// # Errors
-    /// An invalid range, a missing permission, too many watches, [`Reason::Compacted`], or no leader in time.
+    /// Fails if the range is invalid, permission is denied, there are too many watches, the start revision was compacted
+    /// ([`Reason::Compacted`]), or no leader responds in time.
     pub async fn watch(
         &self,
         context: &RequestContext,
@@ -106,7 +107,7 @@ impl Service {
         let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };
         self.authorize_watch(context, &range).await?;
         match start {
-            // Changes that the cluster has already acknowledged are not new. Without a majority, the node's own state counts.
+            // Catch up first, to skip changes that were already acknowledged. Without a majority, use the local state.
             WatchStart::Now => drop(self.0.node.confirm().await),
             // Fails quickly, so that the client has time left for another node.
             WatchStart::Initial => self.0.node.confirm().await.map_err(|_| lagging())?,
@@ -150,7 +151,7 @@ impl Service {
         Ok(self.while_authorized(context, StreamPermission::Read(range), batches.boxed()))
     }
 
-    /// A client gives up after a denial, so only a confirmed one counts: a lagging node may not know its token yet.
+    /// Authorizes a watch. Denials are confirmed with a majority: a lagging node may lack the token, and clients do not retry.
     async fn authorize_watch(&self, context: &RequestContext, range: &KeyRange) -> Result<(), Error> {
         let result =
             self.0.authorizer.authorize(context, Permission::Read(range), Freshness::ConfirmDenial).await;
@@ -201,11 +202,11 @@ impl Watch {
             Some(_) => {}
         }
         let (changes, permit) = self.next_changes().await?;
-        // The changes are not newer than this auth state.
+        // Authorize against an auth state that is at least as new as the changes.
         let range = self.subscription.watcher.range();
         if Permission::Read(range).check(&self.context, self.service.0.node.auth().as_ref()).is_err() {
             self.service.authorize_watch(&self.context, range).await?;
-            // A newer state allows it again. The client resumes, and is judged by that.
+            // A newer auth state allows the read again. End the stream, so that the client resumes under that state.
             return Err(lagging());
         }
         self.sent_at = Some(Instant::now());
@@ -268,7 +269,7 @@ impl Watch {
             if batch.is_diff {
                 return Ok((batch, self.context.await_response_permit(bytes).await));
             }
-            // Thousands of watches may wait, so none of them keeps changes of the window alive: it reads them again.
+            // Drop the batch and read it again later, so that thousands of waiting watches do not keep changes in memory.
             drop(batch);
             self.subscription.watcher = Watcher::new(self.subscription.watcher.range().clone(), before);
             permit = self.context.await_response_permit(bytes).await;
@@ -331,8 +332,8 @@ impl Watch {
         Ok(batch)
     }
 
-    /// A position that is ahead of the whole cluster belongs to another history, such as an earlier restore of the same
-    /// backup. The client then starts over.
+    /// Restarts the watch if its position is ahead of the whole cluster. Such a position belongs to another history,
+    /// such as an earlier restore of the same backup.
     async fn check_history(&mut self) -> Result<(), Error> {
         let position = self.subscription.watcher.position();
         if position.newest > self.feed().present().revision {
@@ -363,7 +364,7 @@ impl Watch {
             return timeout_at(self.sent_at.unwrap_or_else(Instant::now) + interval, woken).await.is_err();
         }
         if self.is_ahead {
-            // A majority may soon be able to tell which history the position belongs to.
+            // Wake up periodically to retry the history check, which needs a majority.
             let _ = timeout_at(Instant::now() + interval, woken).await;
         } else {
             woken.await;
@@ -380,14 +381,14 @@ fn diff_cost_bytes(store: &Store, range: &KeyRange) -> usize {
 
 fn lagging() -> Error {
     let message =
-        "the watch ends, because the node has no leader or lags, and may miss changes: go on at another node";
+        "watch canceled: the node has no leader or is lagging, and may miss changes; resume on another node";
     Error::new(Reason::NodeLagging, message)
 }
 
 fn compacted(after: Revision) -> Error {
     let message = format!(
-        "the changes after revision {after} are gone: read what is there and watch from the revision after that, or leave \
-         out no_coalesce to be told the difference"
+        "the changes after revision {after} have been compacted: read the current state and watch from the next \
+         revision, or omit no_coalesce to receive a coalesced diff"
     );
     Error::new(Reason::Compacted, message)
 }
@@ -398,12 +399,12 @@ impl From<FeedError> for Error {
             FeedError::Full => Self::new(
                 Reason::TooManyWatches,
                 format!(
-                    "this node serves {MAX_WATCHES} watches already: ask another node, or end one of yours"
+                    "this node is at its limit of {MAX_WATCHES} watches: use another node, or cancel a watch"
                 ),
             ),
             FeedError::Closed => Self::new(
                 Reason::ShuttingDown,
-                "the watch ends, because the node is shutting down: go on at another node",
+                "watch canceled: the node is shutting down; resume on another node",
             ),
         }
     }

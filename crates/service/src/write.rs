@@ -18,8 +18,8 @@ use crate::{Error, Reply, RequestContext, ResponsePermit, Service, WriteOutcome,
 /// A transaction that cannot touch more keys needs no work permit. 1,500: one page of a List, and all other operations.
 const CHEAP_KEYS: usize = 1500;
 
-/// The state may change before a transaction is applied. So it reserves at least its worst case divided by these, which
-/// still lets one user have 64 transactions over ranges in flight, and 4,096 that return a value.
+/// A transaction reserves at least its worst-case cost divided by these, because the state may change before it is
+/// applied. One user can still have 64 transactions over ranges in flight, and 4,096 that return a value.
 const WORK_DIVISOR: usize = 32;
 const RESPONSE_DIVISOR: usize = 64;
 
@@ -101,8 +101,8 @@ impl Service {
         if let Some(permit) = permit {
             // The values may have grown since the estimate. A result that waited for memory would not be counted.
             let permit = context.reservation.grow(permit, effect_bytes(&outcome.effect)).ok_or_else(|| {
-                let message = "outcome unknown: there is no memory for the result of the write: read the other \
-                               responses, and send it again with the same request id";
+                let message = "outcome unknown: no memory is available for the write's result: read the pending \
+                    responses, then retry with the same request id";
                 Error::new(Reason::Overloaded, message).with_outcome(WriteOutcome::Unknown)
             })?;
             context.reservation.attach(permit);
@@ -120,7 +120,7 @@ impl Service {
         // This node may have no state at the moment, although the leader has one.
         let view = self.0.node.view(context, Consistency::Serializable).await;
         let cost = view.map_or(worst, |(_, store)| Cost::estimate(context, &store, command, worst));
-        // The response comes first: a client that reads nothing may wait long for it, and must hold no work meanwhile.
+        // Reserve response memory first: a client that reads nothing may wait long, and must hold no work permit meanwhile.
         let response = context.reservation.reserve_response(cost.response_bytes, context.deadline).await?;
         let work = match cost.keys {
             0 => None,
@@ -133,7 +133,7 @@ impl Service {
 /// What a write costs beyond its own size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Cost {
-    /// The keys that every node visits to apply it; 0 if they are few.
+    /// How many keys every node visits to apply the write; 0 if they are few.
     keys: usize,
     response_bytes: usize,
 }
@@ -215,7 +215,7 @@ struct InFlight {
 }
 
 impl InFlight {
-    /// The write was applied, or never will be.
+    /// Releases the work permit and returns the response permit, once the write's outcome is known.
     fn finish(mut self) -> ResponsePermit {
         self.permits.take().map(|(response, _)| response).unwrap_or_default()
     }

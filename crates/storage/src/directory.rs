@@ -1,21 +1,21 @@
-//! The data directory: it says which node owns it, and only one process can use it.
+//! The data directory: records which node owns it, and is locked by one process at a time.
 //!
 //! ```text
 //! LOCK                   locked as long as a process uses the directory
 //! meta.json              format version, cluster, node, incarnation, members as configured at the first start
-//! 000000000000002a.db    a database file, of the entry in its name
-//! log.started            the log was begun
+//! 000000000000002a.db    a snapshot, named after its last included index
+//! log.started            marks that the log was created
 //! 0000000000000001.log   the segments of the log
-//! restore.started        a restore was begun, and has not written meta.json yet
+//! restore.started        marks a restore that has not written meta.json yet
 //! ```
 //!
-//! A restore first says that it has begun, then writes a database file, and `meta.json` last. No node starts in between,
-//! whatever a failed restore has left or removed.
+//! A restore writes its marker first, then a snapshot, and `meta.json` last. No node can start in between, whatever a
+//! failed restore has left or removed.
 //!
 //! Directories are created with mode 0700, files with 0600. `docs/FORMAT.md` has the details.
 //!
 //! Caveats: the lock holds on this machine only; a directory on a network file system can be opened twice. A
-//! complete copy of a directory cannot be told from the original.
+//! complete copy of a directory is indistinguishable from the original.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,56 +31,57 @@ use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId
 const LOCK_FILE: &str = "LOCK";
 const META_FILE: &str = "meta.json";
 const RESTORE_FILE: &str = "restore.started";
-/// Safe advice for a missing or damaged meta file. An empty directory instead would lose acknowledged writes.
-const RESTORE_META: &str = "restore this one file from the newest copy of the directory, and leave all other files as \
-                            they are: older ones can lose acknowledged writes";
-/// What comes before the checksum in a meta file.
+/// Safe advice for a missing or corrupt meta file. An empty directory instead would lose acknowledged writes.
+const RESTORE_META: &str = "restore this one file from the newest copy of the directory, and leave all other files \
+                            unchanged: restoring older versions of them can lose acknowledged writes";
+/// The text that precedes the checksum value in `meta.json`.
 const CHECKSUM_FIELD: &str = ",\n  \"crc32c\": ";
-/// The largest meta file: it is read into memory.
+/// The size limit for `meta.json`, which is read into memory.
 const MAX_META_BYTES: usize = 1 << 20;
 
-/// What the directory says about its node.
+/// The contents of `meta.json`: the node's identity and bootstrap state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     /// The version of the directory's format: [`FORMAT_VERSION`].
     pub format_version: u32,
-    /// The cluster.
+    /// The cluster's id; 0 while the node is joining.
     pub cluster_id: ClusterId,
-    /// The node.
+    /// The node's id; 0 while the node is joining.
     pub node_id: NodeId,
     /// The node's name.
     pub name: String,
-    /// The random number that identifies this directory: drawn when it is made, never 0.
+    /// A random, nonzero number that identifies this data directory, chosen at its creation.
     pub incarnation: u64,
-    /// What the node is in its cluster.
+    /// The node's membership state.
     #[serde(rename = "standing")]
     pub member_state: MemberState,
-    /// The index of the configuration entry that added the node; 0 for a first member.
+    /// The index of the configuration entry that added the node; 0 for an initial member.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub added_index: LogIndex,
-    /// The members as configured at the first start. For a node that has joined: the others, as it was told then.
+    /// The members as configured at the first start. For a joined node: the other members, as reported when it joined.
     pub members: Vec<Member>,
-    /// What the first members have told each other before the cluster began: no other data directory can take the place of
-    /// one of theirs. For a node that has joined: those of the others, as it was told then.
+    /// The initial members' identities, exchanged at bootstrap so that no other data directory can impersonate one of
+    /// them. For a joined node: those of the other members, as reported when it joined.
     #[serde(rename = "founders", default, skip_serializing_if = "Vec::is_empty")]
     pub initial_members: Vec<InitialMember>,
-    /// The node has begun its log, and may have promised something in it: without the log, the directory is worthless.
+    /// Whether the log was created. It may then hold votes and acknowledged entries, so the node cannot start without
+    /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_log: bool,
-    /// When the node founded a cluster by itself, in seconds since 1970. Soon after that, it may turn out that its address
-    /// belongs to a member of another cluster.
+    /// When the node bootstrapped a single-node cluster, in seconds since the Unix epoch. Shortly afterwards, it may
+    /// discover that its address belongs to a member of another cluster.
     #[serde(rename = "founded_alone_s", default, skip_serializing_if = "Option::is_none")]
     pub bootstrapped_alone_s: Option<u64>,
-    /// The cluster from which the backup came. Its clients may go on with this one.
+    /// The cluster whose backup this cluster was restored from. Its clients may continue with this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ClusterId>,
-    /// Where peers reach the node, if it has told its cluster so since the first start.
+    /// The peer URL that the node has advertised to its cluster since the first start, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_url: Option<String>,
-    /// The URL at which peers have reached the node, if that was once another one than its cluster knows.
+    /// The URL at which peers have reached the node, if it ever differed from the one in the cluster's configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached_at: Option<String>,
-    /// The backup with which the cluster began; `None` if it began empty.
+    /// The backup that the cluster was restored from; `None` if it started empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<SnapshotId>,
     /// The `--initial-cluster-token` with which the node became a member; `None` if it joined without one.
@@ -88,25 +89,25 @@ pub struct Meta {
     pub cluster_token: Option<String>,
 }
 
-/// What a node is in its cluster.
+/// A node's membership state, as persisted in `meta.json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// It asks the members that it was given whether they know it. Its cluster and its id are 0 until it learns them.
+    /// The node is asking the configured members whether it was added. Its cluster id and node id are 0 until then.
     Joining,
-    /// One of the first members of a restored cluster. It asks the others whether the cluster may begin.
+    /// The node is an initial member of a restored cluster, waiting for the others to confirm the bootstrap.
     Restored,
-    /// A member.
+    /// The node is a member of its cluster.
     Member,
-    /// It founded a cluster by itself at the address of another cluster's member.
+    /// The node bootstrapped a single-node cluster at the address of another cluster's member.
     Displaced,
-    /// It has learned that it was removed.
+    /// The node has learned that it was removed from the cluster.
     Removed,
-    /// The directory lacks what its node has promised: it is an older copy, or its disk has lost writes.
+    /// The directory lacks data that the node has acknowledged: it is an older copy, or the disk has lost writes.
     Outdated,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands out a reference")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's `skip_serializing_if` passes a reference")]
 fn is_zero(index: &LogIndex) -> bool {
     *index == LogIndex::ZERO
 }
@@ -121,135 +122,137 @@ impl Meta {
 /// Why the directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// Another process uses it.
-    #[error("data directory {path} is in use by another process: stop that one, or use another directory")]
+    /// Another process holds the directory's lock.
+    #[error(
+        "data directory {path} is in use by another process: stop that process, or use another directory"
+    )]
     InUse {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
     },
-    /// It cannot be created or written.
-    #[error("data directory {path} cannot be written ({source}): check its owner and its mode")]
+    /// The directory cannot be created or written.
+    #[error("data directory {path} cannot be written ({source}): check its owner and permissions")]
     NotWritable {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The path is not a directory.
-    #[error("{path} is not a directory: use another path for the data")]
+    #[error("{path} is not a directory: use another path for the data directory")]
     NotADirectory {
-        /// The path.
+        /// The path given for the data directory.
         path: PathBuf,
     },
-    /// It holds something that is not Lograft's.
+    /// The directory contains files that are not Lograft's.
     #[error(
-        "{path} holds {found:?} but no {META_FILE}, so it is not a data directory of lograft: use an empty directory"
+        "{path} contains {found:?} but no {META_FILE}, so it is not a data directory of lograft: use an empty directory"
     )]
     ForeignContent {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
         /// A file that is not Lograft's.
         found: String,
     },
-    /// It is not a data directory (only when opened for inspection).
-    #[error("{path} is not a data directory of lograft: it holds no {META_FILE}")]
+    /// The directory has no `meta.json` (reported only when it is opened for inspection).
+    #[error("{path} is not a data directory of lograft: {META_FILE} is missing")]
     NoMeta {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
     },
-    /// It holds a log, but nothing says whose.
-    #[error("{path} holds a log but no {META_FILE}: {RESTORE_META}")]
+    /// The directory contains a log, but `meta.json` is missing.
+    #[error("{path} contains a log but no {META_FILE}: {RESTORE_META}")]
     MetaLost {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
     },
-    /// A restore was begun, and not finished.
+    /// A restore was started but did not finish.
     #[error(
-        "{path} holds {found:?} but no {META_FILE}: a restore was not finished; run `lograft restore` again, or use an \
-         empty directory"
+        "{path} contains {found:?} but no {META_FILE}: a restore did not finish; run `lograft restore` again, or use \
+         an empty directory"
     )]
     Unfinished {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
-        /// What the restore has left.
+        /// A file left by the interrupted restore.
         found: String,
     },
-    /// The log is gone.
+    /// The log was created earlier, but its files are missing.
     #[error(
-        "the log of {path} is gone, with the votes and entries that its node has promised to keep: put its files back as they \
-         were. If they are lost, and the other members are a majority, give the node up for a new one with `lograft member \
-         replace {name}`{}",
+        "the log in {path} is missing, including this node's votes and acknowledged entries: put the original log \
+         files back. If they are lost and the other members are a majority, replace the node with \
+         `lograft member replace {name}`{}",
         file.as_ref().map_or_else(String::new, |file| format!(
-            "; if there are no others, a copy of {} is a backup for `lograft restore`", file.display()
+            "; if there are no other members, a copy of {} is a backup for `lograft restore`", file.display()
         ))
     )]
     LogLost {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
         /// The node's name.
         name: String,
-        /// The newest database file that is left.
+        /// The newest remaining snapshot, if any.
         file: Option<PathBuf>,
     },
     /// A restore needs an empty directory, and this one is not.
-    #[error("{path} is not empty, it holds {found:?}: restore into an empty or a new directory")]
+    #[error("{path} is not empty (found {found:?}): restore into an empty or new directory")]
     NotEmpty {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
-        /// What is in it.
+        /// One of the files in the directory.
         found: String,
     },
-    /// A newer version of the program created it.
+    /// A newer version of Lograft created the directory.
     #[error(
-        "data directory {path} has format {found}, this program knows formats up to {known}: use a newer lograft"
+        "data directory {path} has format {found}, but this version supports formats up to {known}: use a newer lograft"
     )]
     NewerFormat {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
-        /// Its format.
+        /// The format version found on disk.
         found: u64,
-        /// The newest that this program knows.
+        /// The newest format version that this build supports.
         known: u32,
     },
-    /// It has a format that this version no longer reads.
+    /// The directory has a format that this version no longer reads.
     #[error(
-        "data directory {path} has format {found}, and this version reads only format {FORMAT_VERSION}; it was not changed. To \
-         move the data, start the cluster with the version that wrote it, run `lograft backup`, and restore that file into \
-         an empty directory on every member with this version's `lograft restore`"
+        "data directory {path} has format {found}, and this version reads only format {FORMAT_VERSION}; it was not \
+         changed. To move the data, start the cluster with the version that wrote it, run `lograft backup`, and \
+         restore that file into an empty directory on every member with this version's `lograft restore`"
     )]
     OlderFormat {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
-        /// Its format.
+        /// The format version found on disk.
         found: u64,
     },
-    /// Its meta file cannot be read.
-    #[error("{path} is damaged ({reason}): {RESTORE_META}")]
+    /// `meta.json` is corrupt.
+    #[error("{path} is corrupt ({reason}): {RESTORE_META}")]
     BrokenMeta {
-        /// The file.
+        /// The path of the affected file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the corruption.
         reason: String,
     },
-    /// It already has an identity.
+    /// The directory already belongs to a node.
     #[error(
         "data directory {path} already belongs to node {} of cluster {}: use another directory",
         found.node, found.cluster
     )]
     Initialized {
-        /// The directory.
+        /// The data directory's path.
         path: PathBuf,
-        /// Whose it is.
+        /// The node that owns the directory.
         found: Identity,
     },
-    /// The disk failed.
+    /// An I/O operation failed.
     #[error("cannot {action} {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed, such as "read" or "sync".
         action: &'static str,
-        /// On which file.
+        /// The file or directory that the operation was applied to.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
@@ -273,7 +276,7 @@ impl Directory {
         // Before the lock file is created, so that a directory of another format is not changed.
         read_meta(path)?;
         let directory = Self::open_for_writing(path)?;
-        // Others are about to learn of this directory: from now on, no restore may begin anew here.
+        // Peers are about to learn of this directory, so a restore must no longer be able to overwrite it.
         let mark = path.join(RESTORE_FILE);
         if HostOs.exists(&mark) {
             let removed = HostOs.remove(&mark).and_then(|()| HostOs.sync_dir(path));
@@ -282,19 +285,20 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Opens a directory to restore a backup into it, and creates it if it is missing. It may hold nothing but what
-    /// an interrupted restore left, even if that was whole. From now on, durably, no node starts there before
+    /// Opens a directory as the target of a restore, creating it if it is missing. It may contain only the leftovers of
+    /// an interrupted restore, even a complete set. Writes a durable marker that keeps nodes from starting there until
     /// [`Self::initialize`].
     ///
     /// # Errors
-    /// [`DirectoryError::NotEmpty`], and as [`Self::open`]. A refused directory is left as it was.
+    /// Fails with [`DirectoryError::NotEmpty`] if there are other files, or like [`Self::open`]. A rejected directory
+    /// is not changed.
     pub fn open_for_restore(path: &Path) -> Result<Self, DirectoryError> {
         Self::check_for_restore(path)?;
         Self::make(path)?;
         let mut directory = Self::open_for_writing(path)?;
-        // Another process may have filled it before it was locked.
+        // Check again: another process may have added files before the lock was taken.
         Self::check_for_restore(path)?;
-        // An empty file needs no room for data, so a full disk has room for it.
+        // The marker is empty and needs no data blocks, so it can be created even on a full disk.
         let mark = path.join(RESTORE_FILE);
         let made = HostOs.write_file(&mark, &[]).and_then(|()| HostOs.sync_dir(path));
         made.map_err(|source| DirectoryError::Io { action: "create", path: mark, source })?;
@@ -309,7 +313,7 @@ impl Directory {
     /// Checks that the content of this directory allows a restore. The directory need not exist.
     ///
     /// # Errors
-    /// [`DirectoryError::NotEmpty`], [`DirectoryError::NotADirectory`], and any I/O error.
+    /// Fails if the directory contains other files, if the path is not a directory, or on any I/O error.
     pub fn check_for_restore(path: &Path) -> Result<(), DirectoryError> {
         let names = match HostOs.list(path) {
             Ok(names) => names,
@@ -319,7 +323,7 @@ impl Directory {
             }
             Err(source) => return Err(DirectoryError::Io { action: "list", path: path.to_owned(), source }),
         };
-        // Without the mark of a restore, a database file is a backup that somebody keeps here.
+        // Without a restore marker, a snapshot here is a user's backup and must not be overwritten.
         let was_begun = names.iter().any(|name| name == RESTORE_FILE);
         let is_leftover = |name: &str| is_startup_leftover(name) || was_begun && is_restore_leftover(name);
         match names.into_iter().find(|name| !is_leftover(name)) {
@@ -337,7 +341,7 @@ impl Directory {
         Self::locked(path, lock)
     }
 
-    /// Opens the data directory of a stopped node to look into it. It is locked, but nothing in it is changed.
+    /// Opens the data directory of a stopped node for inspection. Locks it, but changes nothing.
     ///
     /// # Errors
     /// See [`DirectoryError`]: [`DirectoryError::InUse`] while the node runs, [`DirectoryError::NoMeta`] if
@@ -357,13 +361,13 @@ impl Directory {
         Ok(Self { path: path.to_owned(), meta: read_meta(path)?, _lock: lock })
     }
 
-    /// Makes a directory and its missing parents. Each new level is durable when this returns.
+    /// Creates a directory and its missing parents. Each new level is durable on return.
     ///
     /// # Errors
-    /// [`DirectoryError::NotADirectory`] and [`DirectoryError::NotWritable`].
+    /// Fails if the path is not a directory, or if the directory cannot be created.
     pub fn make(path: &Path) -> Result<(), DirectoryError> {
         if HostOs.exists(&path.join(META_FILE)) {
-            // The start that wrote it had already made the path durable.
+            // The startup that wrote `meta.json` already made the path durable.
             return Ok(());
         }
         HostOs.make_dir(path).map_err(|source| match source.kind() {
@@ -372,15 +376,15 @@ impl Directory {
         })
     }
 
-    /// Whether the log of this data directory was begun, so that its node may have promised something.
+    /// Whether the log in this data directory was created, so that the node may have voted or acknowledged entries.
     pub fn is_begun(path: &Path) -> bool {
         HostOs.exists(&path.join(STARTED_FILE))
     }
 
-    /// Checks that the log is there if it was ever begun. Only a restore leaves a database file without a log.
+    /// Checks that the log still exists if it was ever created. Only a restore leaves a snapshot without a log.
     ///
     /// # Errors
-    /// [`DirectoryError::LogLost`], and any I/O error.
+    /// Fails with [`DirectoryError::LogLost`] if the log is missing, or on any I/O error.
     pub fn check_log(&self) -> Result<(), DirectoryError> {
         let Some(meta) = self.meta.as_ref().filter(|_| !Self::is_begun(&self.path)) else { return Ok(()) };
         let path = self.path.clone();
@@ -388,7 +392,7 @@ impl Directory {
         let names =
             names.map_err(|source| DirectoryError::Io { action: "list", path: path.clone(), source })?;
         let newest = names.iter().filter_map(|name| snapshot_index(name)).max();
-        // A log that was begun a moment before a crash may have segments, and nothing else.
+        // A crash right after the log was created may leave segments without the `log.started` marker.
         let has_segments = names.iter().any(|name| segment_id(name).is_some());
         if !has_segments && (meta.has_log || newest.is_some() && meta.restored_from.is_none()) {
             let file = newest.map(|index| snapshot_path(&path, index));
@@ -397,64 +401,63 @@ impl Directory {
         Ok(())
     }
 
-    /// Records that the log was begun.
+    /// Records in `meta.json` that the log was created.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     ///
     /// # Panics
-    /// If the directory has no owner yet.
+    /// Panics if the directory is not initialized.
     pub fn log_begun(&mut self) -> Result<(), DirectoryError> {
-        let meta = self.meta.clone().expect("a directory with an owner");
+        let meta = self.meta.clone().expect("the directory should be initialized");
         if meta.has_log { Ok(()) } else { self.write_meta(Meta { has_log: true, ..meta }) }
     }
 
-    /// Whether this is a data directory that some node has begun to use.
+    /// Whether the directory has a `meta.json`, and thus belongs to a node.
     pub fn is_initialized(path: &Path) -> bool {
         HostOs.exists(&path.join(META_FILE))
     }
 
-    /// Where it is.
+    /// Returns the path that the directory was opened with.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What it says about its node; `None` before the first start.
+    /// Returns the contents of `meta.json`; `None` before the first start.
     pub fn meta(&self) -> Option<&Meta> {
         self.meta.as_ref()
     }
 
-    /// Records which node owns the directory: once, before its log is begun. After a crash the record is whole or
-    /// missing.
+    /// Atomically writes the first `meta.json`, which records the owning node. Call it once, before the log is created.
     ///
     /// # Errors
-    /// [`DirectoryError::Initialized`] the second time, and any I/O error.
+    /// Fails with [`DirectoryError::Initialized`] if the directory is already initialized, or on any I/O error.
     pub fn initialize(&mut self, meta: Meta) -> Result<(), DirectoryError> {
         if let Some(meta) = &self.meta {
             return Err(DirectoryError::Initialized { path: self.path.clone(), found: meta.identity() });
         }
         self.write_meta(meta)?;
-        // If it comes back after a power cut, the restore may be repeated until a node starts here.
+        // No sync is needed: if the marker reappears after a power failure, the restore can be repeated until a node
+        // starts.
         let _ = HostOs.remove(&self.path.join(RESTORE_FILE));
         Ok(())
     }
 
-    /// Replaces the record when the node has become a member, or has learned that it was removed. After a crash the
-    /// record is the old one or the new one.
+    /// Atomically replaces `meta.json`, for example when the node has become a member or learned of its removal.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     ///
     /// # Panics
-    /// If the directory has no owner yet, or another incarnation.
+    /// Panics if the directory is not initialized, or if `meta` has a different incarnation.
     pub fn update(&mut self, meta: Meta) -> Result<(), DirectoryError> {
-        let before = self.meta.as_ref().expect("a directory with an owner");
-        assert_eq!(meta.incarnation, before.incarnation, "an incarnation is that of one directory");
+        let before = self.meta.as_ref().expect("the directory should be initialized");
+        assert_eq!(meta.incarnation, before.incarnation, "a directory's incarnation must not change");
         self.write_meta(meta)
     }
 
-    /// Removes a directory whose node was never let into a cluster, so that the one that it took the place of can be put
-    /// back. It holds no promise. What cannot be removed stays, such as a file system's own directory.
+    /// Removes the directory if its node never joined a cluster, so that the previous directory can be put back. It
+    /// holds no votes or entries. Errors are ignored: a mount point, for example, stays.
     pub fn abandon(self) {
         if self.meta.as_ref().is_some_and(|meta| meta.member_state == MemberState::Joining) {
             for name in [META_FILE, LOCK_FILE] {
@@ -496,12 +499,12 @@ fn check_content(path: &Path) -> Result<(), DirectoryError> {
     }
 }
 
-/// Whether an interrupted start may have left this, or every new file system has it.
+/// Whether this name is a leftover of an interrupted startup, or `lost+found`.
 fn is_startup_leftover(name: &str) -> bool {
     name == LOCK_FILE || name.strip_suffix(".tmp") == Some(META_FILE) || name == "lost+found"
 }
 
-/// Whether an interrupted restore may have left this.
+/// Whether this name may be a leftover of an interrupted restore.
 fn is_restore_leftover(name: &str) -> bool {
     [RESTORE_FILE, META_FILE].contains(&name) || snapshot_index(name).is_some() || is_temporary(name)
 }
@@ -510,7 +513,7 @@ fn read_meta(dir: &Path) -> Result<Option<Meta>, DirectoryError> {
     let path = dir.join(META_FILE);
     match HostOs.read_file(&path, MAX_META_BYTES + 1) {
         Ok(bytes) if bytes.len() > MAX_META_BYTES => {
-            Err(DirectoryError::BrokenMeta { path, reason: "it is too large".to_owned() })
+            Err(DirectoryError::BrokenMeta { path, reason: "the file is too large".to_owned() })
         }
         Ok(bytes) => parse_meta(dir, &bytes).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -518,10 +521,10 @@ fn read_meta(dir: &Path) -> Result<Option<Meta>, DirectoryError> {
     }
 }
 
-/// Adds the checksum of all that comes before it, as the last field.
+/// Appends a last JSON field that holds the checksum of all preceding bytes.
 pub(super) fn with_checksum(mut json: Vec<u8>) -> Vec<u8> {
     let end = b"\n}";
-    assert!(json.ends_with(end), "an object on several lines");
+    assert!(json.ends_with(end), "the meta file must be a pretty-printed JSON object");
     json.truncate(json.len() - end.len());
     let checksum = crc32c::crc32c(&json);
     json.extend_from_slice(CHECKSUM_FIELD.as_bytes());
@@ -529,7 +532,7 @@ pub(super) fn with_checksum(mut json: Vec<u8>) -> Vec<u8> {
     json
 }
 
-/// Whether the bytes are those that were written.
+/// Whether the checksum in a meta file matches its contents.
 fn is_whole(json: &[u8]) -> bool {
     let field = CHECKSUM_FIELD.as_bytes();
     let Some(at) = json.windows(field.len()).rposition(|window| window == field) else { return false };
@@ -544,26 +547,26 @@ pub(super) fn parse_meta(dir: &Path, bytes: &[u8]) -> Result<Meta, DirectoryErro
     let json: serde_json::Value = serde_json::from_slice(bytes).map_err(|error| broken(error.to_string()))?;
     let version = json.get("format_version").and_then(serde_json::Value::as_u64);
     match version {
-        None => return Err(broken("it has no format_version".to_owned())),
+        None => return Err(broken("format_version is missing".to_owned())),
         Some(found) if found > u64::from(FORMAT_VERSION) => {
             let path = dir.to_owned();
             return Err(DirectoryError::NewerFormat { path, found, known: FORMAT_VERSION });
         }
-        Some(0) => return Err(broken("its format_version is 0".to_owned())),
+        Some(0) => return Err(broken("format_version is 0".to_owned())),
         Some(found) if found < u64::from(FORMAT_VERSION) => {
             return Err(DirectoryError::OlderFormat { path: dir.to_owned(), found });
         }
         Some(_) => {}
     }
     if !is_whole(bytes) {
-        return Err(broken("its checksum does not fit".to_owned()));
+        return Err(broken("checksum mismatch".to_owned()));
     }
     let meta: Meta = serde_json::from_value(json).map_err(|error| broken(error.to_string()))?;
     if (meta.member_state == MemberState::Joining) != (meta.node_id == NodeId::new(0)) {
-        return Err(broken(format!("node {} with standing {:?}", meta.node_id, meta.member_state)));
+        return Err(broken(format!("node id {} is invalid in state {:?}", meta.node_id, meta.member_state)));
     }
     if meta.incarnation == 0 {
-        return Err(broken("its incarnation is 0".to_owned()));
+        return Err(broken("incarnation is 0".to_owned()));
     }
     Ok(meta)
 }

@@ -1,116 +1,118 @@
-//! What can go wrong with the log.
+//! Errors of the log and its readers.
 
 use std::io;
 use std::path::PathBuf;
 
 use lograft_types::{EntryId, Identity, LogIndex};
 
-/// Safe advice for a damaged directory. A member that starts with less than it acknowledged can take part in an
+/// Safe advice for a corrupt directory. A member that starts with less than it acknowledged can take part in an
 /// election that drops acknowledged writes, so advice to wipe or to replace the directory would lose data.
-const KEEP: &str = "Keep this data directory: an empty one, an older one or a copy in its place can lose \
-                    acknowledged writes. Repair the disk, or restore the file from what this very disk held, or ask \
-                    for help; the other members serve meanwhile if they are a majority";
+const KEEP: &str = "Keep this data directory: replacing it with an empty one, an older one or a copy can lose \
+                    acknowledged writes. Repair the disk, recover the original file from this disk, or ask \
+                    for help; the other members keep serving if they are a majority";
 
-/// Why the log cannot go on, or cannot be opened.
+/// Why the log cannot be opened or written.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The disk failed.
+    /// An I/O operation failed.
     #[error("cannot {action} {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed, such as "read" or "sync".
         action: &'static str,
-        /// On which file.
+        /// The file or directory that the operation was applied to.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Durable data is damaged or gone: nothing was changed.
+    /// Durable log data is corrupt or missing. Recovery changed nothing.
     #[error(
-        "the log is damaged: {file} at offset {offset} (after index {index}): {reason}. Nothing was changed. {KEEP}; \
+        "the log is corrupt: {file} at offset {offset} (after index {index}): {reason}. Nothing was changed. {KEEP}; \
          `lograft log DIR` shows what can still be read"
     )]
     Corrupt {
-        /// The file.
+        /// The path of the affected file.
         file: PathBuf,
-        /// Where in the file, in bytes.
+        /// The byte offset of the corruption in the file.
         offset: u64,
-        /// The last entry before the damage.
+        /// The last entry before the corruption.
         index: LogIndex,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
-    /// The log does not reach back to the database file.
+    /// Entries are missing between the snapshot and the start of the log.
     #[error(
-        "{dir} lacks the entries {} to {log_start}: the newest whole database file covers those up to {snapshot}, and \
-         the log begins after {log_start}. Nothing was changed. {KEEP}; `lograft verify DIR` shows what is whole",
+        "{dir} is missing log entries {} to {log_start}: the newest intact snapshot ends at index {snapshot}, and \
+         the log begins after {log_start}. Nothing was changed. {KEEP}; `lograft verify DIR` lists the intact files",
         snapshot.next()
     )]
     Gap {
         /// The data directory.
         dir: PathBuf,
-        /// Where the log begins.
+        /// The index before the log's first entry.
         log_start: LogIndex,
-        /// What the database file covers; 0 without one.
+        /// The snapshot's last included index; 0 without a snapshot.
         snapshot: LogIndex,
     },
-    /// The log and the database file come from different histories.
+    /// The log and the snapshot come from different histories.
     #[error(
-        "{dir} is damaged: the log has entry {log} and says that it is committed, the database file has {snapshot}. \
+        "{dir} is corrupt: committed log entry {log} conflicts with the snapshot's last entry {snapshot}. \
          Nothing was changed. {KEEP}"
     )]
     Contradiction {
         /// The data directory.
         dir: PathBuf,
-        /// The log's entry.
+        /// The log's committed entry at the snapshot's index.
         log: EntryId,
-        /// The database file's.
+        /// The snapshot's last included entry.
         snapshot: EntryId,
     },
-    /// A newer version of the program wrote it.
-    #[error("{file} has format {found}, this program knows formats up to {known}: use a newer lograft")]
+    /// A newer version of Lograft wrote the segment.
+    #[error(
+        "{file} has format {found}, but this version supports formats up to {known}: use a newer lograft"
+    )]
     Newer {
-        /// The file.
+        /// The path of the affected file.
         file: PathBuf,
-        /// Its format.
+        /// The format version found on disk.
         found: u32,
-        /// The newest that this program reads.
+        /// The newest format version that this build supports.
         known: u32,
     },
     /// The log belongs to another node.
     #[error(
-        "{file} belongs to node {} of cluster {}, this is node {} of cluster {}: use the data directory of this node",
+        "{file} belongs to node {} of cluster {}, but this is node {} of cluster {}: use this node's data directory",
         found.node, found.cluster, expected.node, expected.cluster
     )]
     Foreign {
-        /// The file.
+        /// The path of the affected file.
         file: PathBuf,
-        /// Whose it is.
+        /// The identity in the segment header.
         found: Identity,
-        /// Whose it should be.
+        /// This node's identity.
         expected: Identity,
     },
-    /// A log cannot have these sizes.
-    #[error("a log cannot have segments of {min} to {max} bytes and a reserve of {reserve} bytes: {reason}")]
+    /// The segment sizes or the reserve are invalid.
+    #[error("invalid log options (segments of {min} to {max} bytes, reserve of {reserve} bytes): {reason}")]
     Options {
-        /// The smallest segment.
+        /// The minimum segment size, in bytes.
         min: u64,
-        /// The largest segment.
+        /// The maximum segment size, in bytes.
         max: u64,
-        /// The reserve.
+        /// The space reserved for terms, votes and no-op entries, in bytes.
         reserve: u64,
-        /// What is wrong.
+        /// A description of the problem.
         reason: &'static str,
     },
     /// The write does not fit: nothing of it was written. It may be tried again once a segment is prepared.
-    #[error("a write of {bytes} bytes does not fit: the next segment is not ready")]
+    #[error("no space in the log for a write of {bytes} bytes: the next segment is not ready")]
     NoSpace {
-        /// The bytes that it needs.
+        /// The space that the write needs.
         bytes: u64,
     },
     /// The write does not continue the log: nothing of it was written. This is a bug in the caller.
     #[error("write out of order: {0}")]
     OutOfOrder(String),
-    /// The disk failed earlier. What it holds is unknown, so the log does not touch it any more.
+    /// An earlier write or flush failed. The state on disk is unknown, so the log refuses all further writes.
     #[error("the log is closed after a failure: {0}")]
     Poisoned(String),
 }
@@ -118,55 +120,55 @@ pub enum LogError {
 /// Why entries could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The log no longer holds the entry.
-    #[error("entry {index} is gone: the log begins after {log_start}")]
+    /// The entry was compacted.
+    #[error("entry {index} was compacted: the log begins after {log_start}")]
     Gone {
-        /// The entry.
+        /// The index of the requested entry.
         index: LogIndex,
-        /// Where the log begins.
+        /// The index before the log's first entry.
         log_start: LogIndex,
     },
-    /// The log does not reach that far, or no longer does.
+    /// The index is past the end of the log, possibly after a truncation.
     #[error("there is no entry {index}: the log ends at {last}")]
     PastEnd {
-        /// The entry.
+        /// The index of the requested entry.
         index: LogIndex,
-        /// Where it ends.
+        /// The log's last index.
         last: LogIndex,
     },
-    /// Another entry took its place while it was read.
-    #[error("entry {index} was replaced while it was read")]
+    /// The entry was replaced by a conflicting one during the read.
+    #[error("log entry {index} was replaced during the read")]
     Replaced {
-        /// The entry.
+        /// The index of the requested entry.
         index: LogIndex,
     },
-    /// What the disk holds is not what was written.
-    #[error("entry {index} is damaged: {file} at offset {offset}")]
+    /// The entry's record on disk is corrupt.
+    #[error("entry {index} is corrupt: {file} at offset {offset}")]
     Corrupt {
-        /// The entry.
+        /// The index of the requested entry.
         index: LogIndex,
-        /// The file.
+        /// The path of the affected file.
         file: PathBuf,
-        /// Where in the file, in bytes.
+        /// The byte offset of the corruption in the file.
         offset: u64,
     },
-    /// The disk failed.
+    /// An I/O operation failed.
     #[error("cannot read {path}: {source}")]
     Io {
-        /// The file.
+        /// The path of the affected file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
 impl LogError {
-    /// Whether a flush has found that the next start would not find the segment: see [`lograft_os::Segment::flush`].
+    /// Whether a flush found that the segment was removed or replaced: see [`lograft_os::Segment::flush`].
     pub(super) fn is_directory_lost(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StaleNetworkFileHandle)
     }
 
-    /// For `map_err`: a disk error, with what was tried and on which file.
+    /// Returns a `map_err` closure that adds the operation and the path to an I/O error.
     pub(super) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }

@@ -1,8 +1,7 @@
-//! For `testing/fuzz`: any bytes as a record, as segments, as the history of a data directory, as its meta
-//! file, as a database file.
+//! Fuzz targets for `testing/fuzz`: records, segments, data directory histories, meta files and snapshots.
 //!
 //! Random bytes never have a valid checksum. So the targets correct the checksum where nothing else would
-//! stop an input, and choose the damage themselves.
+//! reject an input, and inject corruption themselves.
 
 use std::path::Path;
 
@@ -25,7 +24,7 @@ pub use super::snapshot::fuzzing::snapshot;
 pub use directory::directory;
 pub use segment::segment;
 
-/// A log as its user sees it.
+/// The logical contents of a log: hard state and entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Content {
     hard_state: HardState,
@@ -34,10 +33,10 @@ struct Content {
 }
 
 impl Content {
-    /// What was recovered, and the entries themselves.
+    /// Collects the recovered state and reads the entries from the log.
     ///
     /// # Panics
-    /// If the two disagree.
+    /// Panics if the reader and recovery disagree.
     fn from_log(log: &Log<MemOs>, recovered: &RecoveredLog) -> Self {
         let entries = all(log, recovered.log_start);
         let metas = entries.iter().map(|entry| EntryMeta {
@@ -62,7 +61,7 @@ impl Content {
     }
 }
 
-/// A record at some offset of some segment; also a segment's header and the name of a file.
+/// Fuzz target: decodes the input as a record, a segment header and a segment file name.
 pub fn record(bytes: &[u8]) -> &'static str {
     let mut input = Unstructured::new(bytes);
     let seed = u32::from(input.u16()) << 16 | u32::from(input.u16());
@@ -95,7 +94,7 @@ fn header(bytes: &[u8]) -> bool {
     match SegmentHeader::decode(&header) {
         Ok(decoded) => {
             let again = SegmentHeader::decode(&decoded.encode());
-            assert_eq!(again, Ok(decoded), "a header survives its encoding");
+            assert_eq!(again, Ok(decoded), "a segment header round-trips");
             true
         }
         Err(HeaderDefect::Newer(_)) => true,
@@ -103,7 +102,7 @@ fn header(bytes: &[u8]) -> bool {
     }
 }
 
-/// Makes a whole record of bytes that could be one, with a length that fits and the right checksum.
+/// Patches the length and checksum so that the bytes form a valid record. Returns false if they are too short.
 fn make_whole(bytes: &mut [u8], seed: u32) -> bool {
     let Some(max_length) = bytes.len().checked_sub(HEADER_BYTES) else { return false };
     let length = u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes"));
@@ -115,7 +114,7 @@ fn make_whole(bytes: &mut [u8], seed: u32) -> bool {
     true
 }
 
-/// Checks what must hold for a record. `flip` chooses the bit of it to flip.
+/// Checks the invariants of record encoding. `flip` selects the bit to corrupt.
 fn check_input(bytes: &[u8], offset: u64, seed: u32, flip: usize) -> &'static str {
     let (record, crc) = match Record::decode(bytes, offset, seed) {
         RecordRead::Record { record, crc } => (record, crc),
@@ -151,21 +150,21 @@ fn check_input(bytes: &[u8], offset: u64, seed: u32, flip: usize) -> &'static st
     }
     match SegmentStart::decode(record.payload) {
         Some(start) => {
-            assert_eq!(SegmentStart::decode(&start.encode()), Some(start), "a start survives its encoding");
+            assert_eq!(SegmentStart::decode(&start.encode()), Some(start), "a segment start round-trips");
             if record.kind == RecordKind::SegmentStart { "segment start" } else { "record" }
         }
         None => "record",
     }
 }
 
-/// The file that says which node owns a data directory.
+/// Fuzz target: parses the input as `meta.json`.
 pub fn meta(bytes: &[u8]) -> &'static str {
-    // A fuzzer does not guess checksums.
+    // Add a valid checksum, which the fuzzer cannot guess.
     let bytes = if bytes.ends_with(b"\n}") { with_checksum(bytes.to_vec()) } else { bytes.to_vec() };
     match parse_meta(dir(), &bytes) {
         Ok(meta) => {
             let json = with_checksum(serde_json::to_vec_pretty(&meta).expect("a meta file is JSON"));
-            assert_eq!(parse_meta(dir(), &json).expect("what was written is read"), meta);
+            assert_eq!(parse_meta(dir(), &json).expect("an encoded meta file should parse"), meta);
             "meta"
         }
         Err(DirectoryError::NewerFormat { .. }) => "newer format",
@@ -178,16 +177,16 @@ pub fn meta(bytes: &[u8]) -> &'static str {
     }
 }
 
-/// Opens a log several times. Each time it must hold what the first opening found, also after an append.
+/// Reopens a log several times and checks that its contents are stable, also after an append.
 ///
 /// # Panics
-/// If one does not, or if recovery changes a log that it refuses.
+/// Panics if the contents differ, or if recovery modifies a log that it rejects.
 fn open_and_append(os: &MemOs, snapshot: EntryId) -> Result<(Content, RecoveredLog), super::LogError> {
     let before = os.counts();
     let (mut log, recovered) = match open_after(os, snapshot) {
         Ok(opened) => opened,
         Err(error) => {
-            // Flushes make durable what was there, and reads change nothing.
+            // Flushes do not count as changes: they only make existing data durable.
             let changed = |counts: OpCounts| counts.changes() - counts.flushes;
             assert_eq!(changed(os.counts()), changed(before), "a refused log is left as it was: {error}");
             return Err(error);
@@ -195,9 +194,9 @@ fn open_and_append(os: &MemOs, snapshot: EntryId) -> Result<(Content, RecoveredL
     };
     let content = Content::from_log(&log, &recovered);
     for seed in [1, 2] {
-        let (again, found) = open_after(&os.crash(seed), snapshot).expect("what was opened opens again");
-        assert_eq!(Content::from_log(&again, &found), content, "recovery is repeated");
-        assert_eq!(found.repaired, None, "what was cut stays cut");
+        let (again, found) = open_after(&os.crash(seed), snapshot).expect("a recovered log should reopen");
+        assert_eq!(Content::from_log(&again, &found), content, "repeated recovery gives the same result");
+        assert_eq!(found.repaired, None, "a torn tail is truncated only once");
     }
     let mut expected = content.clone();
     let last = log.last();
@@ -207,13 +206,13 @@ fn open_and_append(os: &MemOs, snapshot: EntryId) -> Result<(Content, RecoveredL
         // The last possible index: the log stays as it is.
         Err(error) => {
             assert!(matches!(error, super::LogError::OutOfOrder(_)), "{error}");
-            assert_eq!(next.id.index.get(), MAX_COUNTER, "an opened log takes entries: {error}");
+            assert_eq!(next.id.index.get(), MAX_COUNTER, "an opened log accepts entries: {error}");
         }
     }
     log.flush().expect("an opened log is flushed");
     drop(log);
-    let (log, found) = open_after(&os.crash(3), snapshot).expect("what was appended opens again");
-    assert_eq!(Content::from_log(&log, &found), expected, "what was appended and flushed is there");
+    let (log, found) = open_after(&os.crash(3), snapshot).expect("the log should reopen after an append");
+    assert_eq!(Content::from_log(&log, &found), expected, "flushed entries survive a crash");
     Ok((content, recovered))
 }
 
@@ -229,12 +228,12 @@ mod corpora {
 
     #[test]
     fn segment_corpus() {
-        lograft_fuzzing::play("segment", segment, &["whole", "cut", "damaged", "newer", "foreign"]);
+        lograft_fuzzing::play("segment", segment, &["whole", "cut", "corrupt", "newer", "foreign"]);
     }
 
     #[test]
     fn directory_corpus() {
-        lograft_fuzzing::play("directory", directory, &["whole", "damage found", "damage survived"]);
+        lograft_fuzzing::play("directory", directory, &["whole", "corruption found", "corruption survived"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Reading the records of a stopped node's log, damaged or not, one by one: what `lograft log` shows.
+//! Reading the records of a stopped node's log, corrupt or not, one by one: what `lograft log` shows.
 //!
 //! Nothing is changed, cut or flushed. The directory must be locked ([`super::Directory::open_for_inspection`]), or a
-//! running node's half-written records look like damage.
+//! running node's half-written records look like corruption.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ pub struct InspectedRecord {
     pub segment: u64,
     /// Its offset in the segment, in bytes.
     pub offset: u64,
-    /// What it is.
+    /// The record's type.
     pub kind: RecordKind,
     /// An entry's index; `docs/FORMAT.md` says what it is in other records.
     pub index: LogIndex,
@@ -36,28 +36,28 @@ pub struct InspectedRecord {
     pub payload: Bytes,
 }
 
-/// Why the records end, if not because the log ends.
+/// Why iteration stopped before a clean end of the log.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    /// A torn write, which the next start cuts.
+    /// A torn write, which the next startup truncates.
     #[error(
-        "{} ends in a torn write at offset {} ({} bytes): the next start cuts it",
+        "{} ends in a torn write at offset {} ({} bytes): the next startup will truncate it",
         _0.file.display(), _0.offset, _0.bytes_cut
     )]
     Torn(Repair),
     /// No segment was ever started, so there are no records.
     #[error(
-        "{} says whose log this is, but holds no log: the node's first start did not get that far, or somebody removed \
-         the files",
+        "{} has a meta.json but holds no log: the node's first startup was interrupted, or the log files were \
+         removed",
         _0.display()
     )]
     NoLog(PathBuf),
-    /// Damage: the next start will be refused.
+    /// The log is corrupt, and the node will refuse to start.
     #[error(transparent)]
     Corrupt(LogError),
 }
 
-/// The records of a log, in order; a problem comes last.
+/// An iterator over a log's records. If there is a [`Problem`], it is the last item.
 pub struct Records<O: Os> {
     os: O,
     dir: PathBuf,
@@ -68,9 +68,8 @@ pub struct Records<O: Os> {
     problem: Option<Problem>,
 }
 
-/// Begins to read the records of the log in `dir`. A first pass reads all of them, and checks that they are
-/// consistent with each other and with the database file. `snapshot` is the last entry that the file covers, or the
-/// origin without a file.
+/// Iterates over the records of the log in `dir`. A first pass checks that they are consistent with each other and
+/// with the snapshot. `snapshot` is the snapshot's last included entry, or the origin if there is no snapshot.
 pub fn records<O: Os>(os: O, dir: &Path, identity: Identity, snapshot: EntryId) -> Records<O> {
     let problem = match recovery::examine(&os, dir, identity, snapshot) {
         Ok(found) => {
@@ -82,7 +81,7 @@ pub fn records<O: Os>(os: O, dir: &Path, identity: Identity, snapshot: EntryId) 
         }
         Err(error) => Some(Problem::Corrupt(error)),
     };
-    // Without a list there is nothing to read, and the problem says why.
+    // If the segments cannot be listed, there is nothing to read; `problem` already holds the error.
     let segments = recovery::segments_in(&os, dir).unwrap_or(RangeInclusive::new(1, 0));
     let (next_segment, last_segment) = segments.into_inner();
     Records {
@@ -97,14 +96,14 @@ pub fn records<O: Os>(os: O, dir: &Path, identity: Identity, snapshot: EntryId) 
 }
 
 impl<O: Os> Records<O> {
-    /// The next whole record.
+    /// Reads the next valid record.
     fn read(&mut self) -> Option<InspectedRecord> {
         loop {
             if self.image.is_none() {
                 if self.next_segment > self.last_segment {
                     return None;
                 }
-                // If a segment cannot be loaded, the problem says so.
+                // If a segment cannot be loaded, `problem` already holds the error.
                 self.image = Some(recovery::load(&self.os, &self.dir, self.next_segment, None).ok()?);
                 self.next_segment += 1;
                 self.offset = FIRST_RECORD;
@@ -139,7 +138,7 @@ impl<O: Os> Records<O> {
                     return Some(inspected);
                 }
                 RecordRead::UnknownKind { .. } | RecordRead::Broken => {
-                    // The log goes on in the next segment only after a segment end.
+                    // The log continues in the next segment only after a segment-end record.
                     self.next_segment = self.last_segment + 1;
                     self.image = None;
                 }

@@ -6,13 +6,13 @@
 //! - [`LogThread`] drives a log in a node: it alone touches the mapping, and all waiting writes share a
 //!   flush.
 //! - [`LogReader`] reads entries from any thread while the log is written.
-//! - [`Os`] is the seam to the operating system: everything above also runs on `MemOs`, a disk in memory that
-//!   loses unflushed data at a power cut.
-//! - [`snapshot`] writes, reads and receives database files, each of which replaces the log up to its last entry.
-//! - [`inspect`] reads the records of a stopped node, damaged or not.
+//! - [`Os`] abstracts the operating system: everything above also runs on `MemOs`, an in-memory disk that
+//!   loses unflushed data at a power failure.
+//! - [`snapshot`] writes, reads and receives snapshots, each of which replaces the log up to its last entry.
+//! - [`inspect`] reads the records of a stopped node, corrupt or not.
 //!
 //! The order of calls: [`Directory::open`], [`Directory::initialize`] at the first start, [`Log::open`] with
-//! its path and identity, [`LogThread::spawn`]. This crate knows nothing of Raft or the store.
+//! its path and identity, [`LogThread::spawn`]. This crate contains no Raft or key-value logic.
 
 #![forbid(unsafe_code)]
 

@@ -9,12 +9,12 @@
 //! drives it step by step.
 //!
 //! # Credit
-//! An accepted write must always fit. [`Log::credit`] says how many bytes of records may still be handed in.
+//! An accepted write must always fit. [`Log::credit`] returns how many bytes of records may still be submitted.
 //! A reserve is kept back for terms, votes and a new leader's first entry, which do not count against the
 //! credit. An entry that is larger than all of the credit waits for a larger segment ([`Log::want_credit`]).
 //!
 //! # Compaction
-//! [`Log::compact`] drops the entries that a database file covers. A separate job ([`Log::take_removal`]) removes the
+//! [`Log::compact`] drops the entries that a snapshot covers. A separate job ([`Log::take_removal`]) removes the
 //! segments that are left without entries, oldest first.
 //!
 //! Caveats: on a disk that stays full, terms and votes eventually use up the reserve (48 bytes each); then the log
@@ -53,12 +53,12 @@ pub use open::FreshLog;
 
 use compact::Removable;
 
-/// Segments grow only to a size of which the disk has room for this many.
+/// Segments grow only while the disk has free space for this many segments of the new size.
 ///
-/// 8: a node needs room for four, and the other half is for its database files.
+/// A node needs space for four segments; the other half is for its snapshots.
 const FREE_SEGMENTS: u64 = 8;
 
-/// The record that ends a segment.
+/// The size of a segment-end record.
 const SEGMENT_END_BYTES: u64 = HEADER_BYTES as u64;
 /// The overhead of a segment: its header's page, its start record and its end record.
 const SEGMENT_FRAME_BYTES: u64 = FIRST_RECORD + record_size_bytes(START_PAYLOAD_BYTES) + SEGMENT_END_BYTES;
@@ -66,7 +66,7 @@ const MARK_BYTES: u64 = record_size_bytes(MARKER_PAYLOAD_BYTES);
 const HARD_STATE_BYTES: u64 = record_size_bytes(8);
 const RESET_BYTES: u64 = record_size_bytes(0);
 
-/// The sizes of a log.
+/// Segment sizes and the reserve of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
     /// The size of the first segment. Each further one is twice as large as the one before.
@@ -88,22 +88,21 @@ impl Default for LogOptions {
 pub struct RecoveredLog {
     /// The term and the vote.
     pub hard_state: HardState,
-    /// The entry before the first one in the log. The database file covers it.
+    /// The entry before the first one in the log. The snapshot covers it.
     pub log_start: EntryId,
     /// The entries after the log start.
     pub entries: Vec<EntryMeta>,
-    /// The entries that the database file does not cover, with their payloads, so that a start need not read them
-    /// again.
+    /// The entries after the snapshot, with their payloads, so that startup need not read them again.
     pub replay: Vec<Entry>,
-    /// The commit index, as far as it was known: at least the database file's, at most the last entry's.
+    /// The last known commit index: at least the snapshot's index, at most the log's last index.
     pub committed: LogIndex,
-    /// The number that the first write must have.
+    /// The sequence number that the first write must have.
     pub next_write: WriteSeq,
-    /// A torn write that was cut: a power cut left it, and nothing in it was ever promised.
+    /// The torn write that recovery truncated, if any. A power failure left it, and none of it was acknowledged.
     pub repaired: Option<Repair>,
 }
 
-/// How much the log promises to take.
+/// How much more data the log is guaranteed to accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Credit {
     /// How many more bytes of records (see [`record_size_bytes`]) certainly fit. Terms, votes and entries
@@ -130,18 +129,18 @@ pub struct Log<O: Os> {
     index: Arc<RwLock<Index<O::File>>>,
     active: ActiveSegment<O>,
     prepared: Vec<PreparedSegment<O>>,
-    /// The preparation that was handed out and whose outcome was not reported yet.
+    /// The size class of the segment preparation in progress, if any.
     preparing: Option<SegmentSize>,
     /// The credit that an entry waits for; 0 if none does.
     wanted_bytes: u64,
     denials: u64,
     disk_full: bool,
-    /// The last logged reason why the next segment could not be prepared; `None` once it is.
+    /// The last logged reason why the next segment could not be prepared; `None` after a success.
     unprepared: Option<String>,
     written: WriteSeq,
     /// The segments before the active one, oldest first.
     sealed: VecDeque<SealedSegment>,
-    /// Segments without entries.
+    /// Fully compacted segments that await removal.
     removable: VecDeque<Removable<O::File>>,
     /// The bytes of the segments that a job is removing.
     removing_bytes: u64,
@@ -155,9 +154,9 @@ pub struct Log<O: Os> {
 struct ActiveSegment<O: Os> {
     header: SegmentHeader,
     segment: O::Segment,
-    /// Where the next record goes.
+    /// The offset of the next record.
     tail: u64,
-    /// It is durable up to here.
+    /// The offset up to which the segment is durable.
     durable: u64,
     last_crc: u32,
     last_kind: RecordKind,
@@ -166,7 +165,7 @@ struct ActiveSegment<O: Os> {
 }
 
 impl<O: Os> ActiveSegment<O> {
-    /// A prepared segment, about to get its first record.
+    /// Activates a prepared segment that has no records yet.
     fn fresh(header: SegmentHeader, segment: O::Segment) -> Self {
         Self {
             header,
@@ -195,7 +194,7 @@ impl<O: Os> Log<O> {
     /// [`Self::flush`].
     ///
     /// # Errors
-    /// [`LogError::OutOfOrder`] and [`LogError::NoSpace`]: nothing was written. Any other error closes the log.
+    /// [`LogError::OutOfOrder`] and [`LogError::NoSpace`] mean that nothing was written. Other errors close the log.
     pub fn append_write(&mut self, write: &LogWrite) -> Result<(), LogError> {
         self.check_open()?;
         if write.seq <= self.written {
@@ -225,8 +224,8 @@ impl<O: Os> Log<O> {
         Ok(())
     }
 
-    /// Notes that entries up to this one are committed; only those that were appended before this call count. The
-    /// next sync marker or segment records it, so that a start can apply them without waiting for a leader.
+    /// Raises the commit index, but not past the last appended entry. The next sync marker or segment start records it,
+    /// so that a restarted node can apply those entries without waiting for a leader.
     pub fn commit(&mut self, committed: LogIndex) {
         self.state.commit(committed);
     }
@@ -237,10 +236,10 @@ impl<O: Os> Log<O> {
             || self.active.recorded_committed < self.state.committed
     }
 
-    /// Makes everything durable that was appended. Returns the number of the last write.
+    /// Makes all appended records durable. Returns the sequence number of the last write.
     ///
     /// # Errors
-    /// The disk failed: the log is closed, because what the disk holds is unknown.
+    /// Fails on an I/O error, which closes the log because the state on disk is unknown.
     pub fn flush(&mut self) -> Result<WriteSeq, LogError> {
         self.check_open()?;
         if self.active.durable < self.active.tail {
@@ -255,18 +254,18 @@ impl<O: Os> Log<O> {
     /// marker if it would record nothing new, or if only the reserve is left.
     ///
     /// # Errors
-    /// As [`Self::flush`].
+    /// Fails on an I/O error, like [`Self::flush`].
     pub fn write_sync_marker(&mut self) -> Result<(), LogError> {
         self.flush_with_marker()?;
         self.flush()?;
         Ok(())
     }
 
-    /// Flushes, and then appends a sync marker as [`Self::write_sync_marker`] does, but leaves it to the next flush to make
-    /// the marker durable. So a busy log records what is committed at no cost.
+    /// Flushes, then appends a sync marker like [`Self::write_sync_marker`], but leaves the marker to the next flush. A
+    /// busy log thus records its commit index without an extra flush.
     ///
     /// # Errors
-    /// As [`Self::flush`].
+    /// Fails on an I/O error, like [`Self::flush`].
     pub fn flush_with_marker(&mut self) -> Result<WriteSeq, LogError> {
         let written = self.flush()?;
         let spare = self.options.reserve_bytes / 2 + MARK_BYTES;
@@ -280,7 +279,7 @@ impl<O: Os> Log<O> {
         Ok(written)
     }
 
-    /// How much may be handed in beyond what was appended.
+    /// Returns how much more data is guaranteed to fit into the log.
     pub fn credit(&self) -> Credit {
         // Only the largest prepared segment counts: all of the credit fits into it, however the earlier ones are
         // used.
@@ -294,7 +293,7 @@ impl<O: Os> Log<O> {
     }
 
     /// Asks for credit for an entry of this many bytes. If that is more than all of the credit, the next segment to
-    /// be prepared gets room for two such entries. If the disk has no space for it, [`Credit::denials`] rises and the
+    /// be prepared is sized for two such entries. If the disk has no space for it, [`Credit::denials`] rises and the
     /// request is dropped.
     pub fn want_credit(&mut self, bytes: u64) {
         if bytes > self.credit().credit_bytes {
@@ -302,7 +301,7 @@ impl<O: Os> Log<O> {
         }
     }
 
-    /// See [`Os::clock`].
+    /// Reads the metrics clock: see [`Os::clock`].
     pub(super) fn clock(&self) -> Duration {
         self.os.clock()
     }
@@ -315,7 +314,7 @@ impl<O: Os> Log<O> {
         sealed + self.active.header.size_bytes + prepared + removable + self.removing_bytes
     }
 
-    /// The size of the newest segment: the next ones are no smaller.
+    /// The size of the newest segment, which is a lower bound for the following ones.
     pub fn segment_bytes(&self) -> u64 {
         self.last_segment().size_bytes
     }
@@ -335,7 +334,7 @@ impl<O: Os> Log<O> {
         LogReader::new(self.dir.clone(), Arc::clone(&self.index))
     }
 
-    /// Hands out the job of preparing the next segment, if one is wanted and the job is not out already. The caller
+    /// Returns a job that prepares the next segment, if one is needed and no such job is outstanding. The caller
     /// reports the outcome to [`Self::prepared`] or [`Self::preparation_failed`].
     pub fn take_preparation(&mut self) -> Option<Preparation<O>> {
         let is_wanted = self.prepared.is_empty() || self.wanted_bytes > 0;
@@ -347,8 +346,8 @@ impl<O: Os> Log<O> {
         Some(preparation)
     }
 
-    /// The job of preparing the segment after the last one: twice as large as that one while segments grow, or larger if
-    /// the credit needs it.
+    /// Creates the job that prepares the next segment: twice the size of the last one up to the limit, or larger if an
+    /// entry of `wanted_bytes` needs it.
     fn preparation(&self, wanted_bytes: u64) -> Preparation<O> {
         let last = self.last_segment();
         let usual_bytes = last.size_bytes.saturating_mul(2).min(self.segment_size_limit_bytes());
@@ -369,10 +368,10 @@ impl<O: Os> Log<O> {
         Preparation { os: self.os.clone(), dir: self.dir.clone(), header, size }
     }
 
-    /// The size at which segments stop doubling. They never shrink, and no delete frees the last two. So on a small disk they
-    /// stay small, or they alone would fill it for good.
+    /// The size at which segments stop doubling. Segments never shrink and the last two are never removed, so on a
+    /// small disk they must stay small, or they would fill it permanently.
     fn segment_size_limit_bytes(&self) -> u64 {
-        // If the disk does not say, the preparation finds out.
+        // If the free space is unknown, assume that there is enough: otherwise the preparation will fail.
         let budget_bytes = self.os.free_bytes(&self.dir).unwrap_or(u64::MAX) / FREE_SEGMENTS;
         let fitting_bytes: u64 = 1 << budget_bytes.max(1).ilog2();
         fitting_bytes.max(self.last_segment().size_bytes).min(self.options.max_segment_bytes)
@@ -383,18 +382,18 @@ impl<O: Os> Log<O> {
         self.prepared.last().map_or(&self.active.header, |prepared| &prepared.header)
     }
 
-    /// Whether the job of preparing a segment is taken.
+    /// Whether a segment preparation is outstanding.
     pub(super) fn is_preparing(&self) -> bool {
         self.preparing.is_some()
     }
 
-    /// The next segment is ready.
+    /// Adds the segment that a [`Preparation`] has produced.
     pub fn prepared(&mut self, segment: PreparedSegment<O>) {
         assert_eq!(segment.header.id, self.last_segment().id + 1, "one segment is prepared at a time");
         self.preparing = None;
         self.disk_full = false;
         if let Some(reason) = self.unprepared.take() {
-            tracing::info!(dir = %self.dir.display(), reason, "the next segment of the log is prepared at last");
+            tracing::info!(dir = %self.dir.display(), reason, "prepared the next log segment after earlier failures");
         }
         self.prepared.push(segment);
         if self.credit().credit_bytes >= self.wanted_bytes {
@@ -402,8 +401,8 @@ impl<O: Os> Log<O> {
         }
     }
 
-    /// The next segment could not be prepared. With `will_retry` the caller keeps the job and tries again, unless
-    /// [`Preparation::is_hopeless`]; otherwise [`Self::take_preparation`] hands it out again.
+    /// Records that the next segment could not be prepared. With `will_retry` the caller keeps the job and retries,
+    /// unless [`Preparation::is_hopeless`]; otherwise [`Self::take_preparation`] returns a new job.
     pub fn preparation_failed(&mut self, error: &io::Error, will_retry: bool) {
         let was_enlarged = self.preparing == Some(SegmentSize::Enlarged);
         if was_enlarged && is_disk_full(error) {
@@ -413,7 +412,7 @@ impl<O: Os> Log<O> {
         } else if !will_retry {
             self.preparing = None;
         }
-        // A segment that is already prepared has room enough for usual entries.
+        // The disk does not count as full while a prepared segment can still hold normal-sized entries.
         self.disk_full = (is_disk_full(error) || is_forbidden(error)) && self.prepared.is_empty();
         // Retries tend to fail for the same reason: log it once.
         let reason = error.to_string();
@@ -421,16 +420,16 @@ impl<O: Os> Log<O> {
             tracing::warn!(
                 dir = %self.dir.display(),
                 reason,
-                "cannot prepare the next segment of the log; trying again"
+                "cannot prepare the next log segment; retrying"
             );
             self.unprepared = Some(reason);
         }
     }
 
-    /// Prepares the next segment now, if one is wanted: for callers without a thread for it.
+    /// Prepares the next segment synchronously, if one is needed. For callers without a background thread.
     ///
     /// # Errors
-    /// Any I/O error; the call may be repeated.
+    /// Fails on any I/O error; the call may be repeated.
     pub fn prepare_next(&mut self) -> io::Result<()> {
         let Some(preparation) = self.take_preparation() else { return Ok(()) };
         match preparation.run() {
@@ -463,7 +462,7 @@ impl<O: Os> Log<O> {
         check_sequence(entries)
     }
 
-    /// Checks that records of these sizes fit. Prepares segments now if that helps and no preparation is out.
+    /// Checks that records of these sizes fit. Prepares segments synchronously if needed, unless a job is outstanding.
     fn ensure_space(&mut self, sizes: impl Iterator<Item = u64> + Clone) -> Result<(), LogError> {
         let no_space = LogError::NoSpace { bytes: sizes.clone().fold(0, u64::saturating_add) };
         let largest = sizes.clone().max().unwrap_or(0);
@@ -599,7 +598,7 @@ impl<O: Os> Log<O> {
         locked(&self.index)
     }
 
-    /// Closes the log if the disk has failed.
+    /// Closes the log if `outcome` is an I/O error.
     fn poison_on(&mut self, action: &'static str, outcome: io::Result<()>) -> Result<(), LogError> {
         outcome.map_err(|source| {
             let path = super::segment::segment_path(&self.dir, self.active.header.id);
@@ -634,12 +633,12 @@ fn check_sequence(entries: &[Entry]) -> Result<(), LogError> {
 }
 
 impl LogOptions {
-    /// Checks that a log can have these sizes.
+    /// Validates the segment sizes and the reserve.
     fn check(&self) -> Result<(), LogError> {
         let Self { min_segment_bytes: min, max_segment_bytes: max, reserve_bytes: reserve } = *self;
         let page = FIRST_RECORD;
         let reason = if min > max || max > MAX_SEGMENT_BYTES {
-            "the smallest segment must not exceed the largest, nor the largest 1 GiB"
+            "the minimum segment size must not exceed the maximum, which is limited to 1 GiB"
         } else if !min.is_multiple_of(page) || !max.is_multiple_of(page) {
             "segment sizes must be multiples of 4096 bytes"
         } else if capacity(min) <= reserve {
@@ -651,7 +650,7 @@ impl LogOptions {
     }
 }
 
-/// The path of the file that marks the log as begun.
+/// The path of the marker file that records the log's creation.
 fn started_file(dir: &Path) -> PathBuf {
     dir.join(super::recovery::STARTED_FILE)
 }

@@ -5,12 +5,12 @@
 //! briefly. The table also holds the open file of each segment: a read must not fail because the process has
 //! no file descriptor left.
 //!
-//! No position is written twice, so a reader that was overtaken reads a whole old entry. Before it returns the entry,
-//! it checks that the log still has it. A reader can finish reading a segment that is removed meanwhile, because it
-//! holds the open file.
+//! No file position is written twice, so a reader that races with a replacement reads an intact old entry. Before
+//! returning an entry, the reader checks that the log still contains it. A reader can finish reading a segment that is
+//! removed concurrently, because it holds the open file.
 //!
-//! Caveats: entries that are appended but not yet durable are readable. A caller that must not promise them has to
-//! know which write is durable. Each segment of the log takes a file descriptor.
+//! Caveats: entries that are appended but not yet durable are readable. A caller that must not acknowledge them has to
+//! track which write is durable. Each segment of the log uses a file descriptor.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -43,7 +43,7 @@ pub(super) struct Index<F> {
     first_segment: u32,
 }
 
-/// What is needed to read a segment.
+/// A segment's open file and CRC seed.
 #[derive(Debug)]
 struct OpenSegment<F> {
     seed: u32,
@@ -62,7 +62,7 @@ impl<F> Default for Index<F> {
 }
 
 impl Slot {
-    /// `None` if the numbers are larger than any segment.
+    /// Returns `None` if the offset or the length exceeds 32 bits, which no segment allows.
     pub(super) fn new(segment: u32, offset: u64, payload_len: usize) -> Option<Self> {
         Some(Self {
             segment,
@@ -81,12 +81,12 @@ impl Slot {
 }
 
 impl<F> Index<F> {
-    /// How many entries there are.
+    /// The number of indexed entries.
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// The index holds the entries after this one.
+    /// The log index before the first indexed entry.
     pub(super) fn log_start(&self) -> LogIndex {
         self.log_start
     }
@@ -96,7 +96,7 @@ impl<F> Index<F> {
         self.slots.clear();
     }
 
-    /// Drops the entries up to this one.
+    /// Drops the entries up to and including `through`.
     pub(super) fn compact(&mut self, through: LogIndex) {
         let dropped = through.distance_from(self.log_start).expect("the log start only rises");
         let dropped = usize::try_from(dropped).unwrap_or(usize::MAX).min(self.slots.len());
@@ -138,14 +138,14 @@ impl<F> Index<F> {
         self.segments.push_back(OpenSegment { seed, file });
     }
 
-    /// Takes out the oldest segment, which must have no entries. Readers that hold its file can go on reading it.
+    /// Removes the oldest segment, which must have no entries. Readers that hold its file can continue reading it.
     pub(super) fn remove_oldest_segment(&mut self) -> Option<Arc<F>> {
         let removed = self.segments.pop_front()?;
         self.first_segment += 1;
         Some(removed.file)
     }
 
-    /// The part of a read that begins with this entry.
+    /// Starts a contiguous read at the entry `first`.
     fn span(&self, first: LogIndex, slot: Slot) -> Span<F> {
         let OpenSegment { seed, file } = &self.segments[(slot.segment - self.first_segment) as usize];
         Span { first, slots: vec![slot], seed: *seed, file: Arc::clone(file) }
@@ -170,7 +170,7 @@ struct Span<F> {
     file: Arc<F>,
 }
 
-/// Reads entries. Clones share the log.
+/// Reads log entries from any thread. Clones read the same log.
 #[derive(Debug)]
 pub struct LogReader<O: Os> {
     dir: PathBuf,
@@ -188,11 +188,11 @@ impl<O: Os> LogReader<O> {
         Self { dir, index }
     }
 
-    /// The entries from `first` to `last`, at most `max_bytes` of payload, but at least one.
+    /// Reads the entries from `first` to `last`, up to `max_bytes` of payload, but at least one entry.
     ///
     /// # Errors
-    /// [`ReadError`]: the entry is gone, not there, replaced meanwhile, or damaged; or the disk failed. `last` may be
-    /// past the end.
+    /// Fails with [`ReadError`] if an entry is compacted, past the end, concurrently replaced or corrupt, or on an I/O
+    /// error. `last` may be past the end of the log.
     pub fn read(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Vec<Entry>, ReadError> {
         let mut entries = Vec::new();
         for span in self.spans(first, last, max_bytes)? {
@@ -203,7 +203,7 @@ impl<O: Os> LogReader<O> {
     }
 
     fn locked(&self) -> RwLockReadGuard<'_, Index<O::File>> {
-        // A poisoned lock does no harm: writers change one field at a time, so the index is whole.
+        // A poisoned lock does no harm: writers change one field at a time, so the index stays consistent.
         self.index.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -304,10 +304,10 @@ mod tests {
         assert_eq!(spans.len(), 1);
         let mut read = Vec::new();
         let check = |reader: &LogReader<MemOs>| reader.check_unchanged(&spans[0]);
-        // Entries after the span may go.
+        // Replacing entries after the span does not invalidate the read.
         log.append_write(&write(2, None, entries(7..=7, 2))).unwrap();
         check(&reader).unwrap();
-        // The old entries are still there, whole, but they are no longer the log's.
+        // The replaced entries are still intact on disk, but are no longer part of the log.
         log.append_write(&write(3, None, entries(5..=8, 3))).unwrap();
         reader.read_span(&spans[0], &mut read).unwrap();
         assert_eq!(read, entries(4..=6, 1));
@@ -331,7 +331,7 @@ mod tests {
         let mut read = Vec::new();
         reader.read_span(&spans[0], &mut read).unwrap();
         assert_eq!(read, entries(4..=6, 1));
-        // But it is not handed out: the log no longer has it.
+        // The read succeeded, but its entries are not returned, because they were compacted meanwhile.
         assert!(matches!(reader.check_unchanged(&spans[0]), Err(ReadError::Gone { .. })));
         assert!(matches!(reader.read(LogIndex::new(4), LogIndex::new(6), 9), Err(ReadError::Gone { .. })));
     }

@@ -1,9 +1,9 @@
-//! Records: what a segment consists of. Pure code; `docs/FORMAT.md` has the byte table.
+//! Encoding and decoding of log records. No I/O; `docs/FORMAT.md` has the byte layout.
 //!
 //! Each record can be checked alone: its CRC covers the header, the payload and the seed of its segment, so a
 //! torn record or one of another segment is not valid. It holds the CRC of the record before it, which makes
-//! a chain. It also says how far its segment was known to be durable when it was written, which makes a
-//! proof: a broken record before that offset was not a torn write.
+//! a chain. It also records how far its segment was durable when it was written, which proves that a broken
+//! record before that offset is corruption and not a torn write.
 //!
 //! Caveat: the CRC does not cover the bytes that pad a record to a multiple of 8; nothing reads them.
 
@@ -11,13 +11,13 @@ use lograft_types::{EntryId, EntryKind, HardState, LogIndex, NodeId, Term};
 
 /// The size of a record's header.
 pub(super) const HEADER_BYTES: usize = 40;
-/// Records begin at multiples of this.
+/// Records begin at multiples of this many bytes.
 pub(super) const ALIGNMENT: usize = 8;
-/// The payload of [`RecordKind::SegmentStart`].
+/// The payload size of [`RecordKind::SegmentStart`].
 pub(super) const START_PAYLOAD_BYTES: usize = 48;
-/// The payload of [`RecordKind::HardState`].
+/// The payload size of [`RecordKind::HardState`].
 const HARD_STATE_PAYLOAD_BYTES: usize = 8;
-/// The payload of [`RecordKind::SyncMarker`].
+/// The payload size of [`RecordKind::SyncMarker`].
 pub(super) const MARKER_PAYLOAD_BYTES: usize = 8;
 
 /// The bytes that the log needs for an entry with a payload of this length: header, payload, padding.
@@ -25,7 +25,7 @@ pub const fn record_size_bytes(payload_len: usize) -> u64 {
     ((HEADER_BYTES + payload_len).next_multiple_of(ALIGNMENT)) as u64
 }
 
-/// What kind of record it is.
+/// The type of a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordKind {
     /// The first record of each segment, written when the log rolls into it.
@@ -34,11 +34,11 @@ pub enum RecordKind {
     HardState,
     /// An entry. It drops any old ones at its index and after it.
     Entry(EntryKind),
-    /// Drops all entries: the log begins after this position, which a database file covers.
+    /// Drops all entries: the log begins after this position, which a snapshot covers.
     Reset,
-    /// Proves that everything before it is durable, and holds the commit index as far as it was known.
+    /// Proves that all earlier records are durable, and holds the last known commit index.
     SyncMarker,
-    /// The last record of a segment: the log goes on in the next one.
+    /// The last record of a segment: the log continues in the next segment.
     SegmentEnd,
 }
 
@@ -70,7 +70,7 @@ impl RecordKind {
         }
     }
 
-    /// In lower case, as `lograft log` shows it.
+    /// The kind's lowercase name, as shown by `lograft log`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::SegmentStart => "segment-start",
@@ -100,14 +100,14 @@ pub(super) struct Record<'a> {
     pub(super) payload: &'a [u8],
 }
 
-/// What is at an offset of a segment.
+/// The result of decoding the bytes at a segment offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordRead<'a> {
     /// A record, and its CRC.
     Record { record: Record<'a>, crc: u32 },
     /// A record with a valid CRC and an unknown kind: a newer version wrote it.
     UnknownKind { code: [u8; 2], durable: u64 },
-    /// Not a record.
+    /// The bytes are not a valid record.
     Broken,
 }
 
@@ -123,7 +123,7 @@ impl<'a> Record<'a> {
     /// Replaces the contents of `buffer` with the record, padding included. Returns its CRC.
     ///
     /// # Panics
-    /// If the payload has 4 GiB or more; segments are smaller.
+    /// Panics if the payload has 4 GiB or more; segments are smaller.
     pub(super) fn encode(&self, seed: u32, buffer: &mut Vec<u8>) -> u32 {
         let length = u32::try_from(self.payload.len()).expect("a payload is shorter than its segment");
         buffer.clear();
@@ -180,15 +180,15 @@ fn checksum(bytes: &[u8], seed: u32) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(bytes), &seed.to_le_bytes())
 }
 
-/// The payload of a segment's first record: the state of the log where the segment begins, so that neither a vote nor
-/// what is committed is lost when older segments are removed.
+/// The payload of a segment's first record: the log's state at that point, so that the vote and the commit index
+/// survive the removal of older segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentStart {
-    /// The segment before; 0 if there was none.
+    /// The previous segment's id; 0 if there was none.
     pub(super) prev_segment: u64,
-    /// The CRC of the last record of the segment before.
+    /// The CRC of the previous segment's last record.
     pub(super) prev_segment_crc: u32,
-    /// The commit index, as far as it was known. The entries up to it are in older segments, durable there.
+    /// The last known commit index. The entries up to it are durable in older segments.
     pub(super) committed: LogIndex,
     pub(super) hard_state: HardState,
 }

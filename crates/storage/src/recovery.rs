@@ -1,14 +1,14 @@
-//! Recovery at the start: it reads the whole log, judges it by the decision tables, and makes it durable
+//! Log recovery at startup: reads the whole log, classifies defects with the decision tables, and makes the log durable
 //! before reporting anything.
 //!
 //! 1. The files are flushed and their cached pages dropped: after a failed flush the cache may hold data that
-//!    the disk lacks, and such data must not be promised.
-//! 2. The segments must be numbered without a gap, be whole, and belong to this node. The oldest may be gone.
-//! 3. The started ones are read in order, each record checked against those before it. The beginnings of all segments
-//!    are read first, because they decide how the end of an earlier one is judged.
-//! 4. Where the reading stops, the table decides: go on, end, cut, or refuse.
-//! 5. The entries are fitted to the database file ([`fit`]): the log must reach back to it. If any step refuses the
-//!    log, nothing is changed.
+//!    the disk lacks, and such data must not be acknowledged.
+//! 2. The segments must be consecutive and intact, and belong to this node. The oldest may have been compacted.
+//! 3. The started segments are read in order, each record checked against those before it. The start records of all
+//!    segments are read first, because they decide how the end of an earlier segment is classified.
+//! 4. Where reading stops, the table decides: continue, end the log, truncate, or refuse to start.
+//! 5. The entries are reconciled with the snapshot ([`fit`]): there must be no gap between them. If any step rejects
+//!    the log, nothing is changed.
 //!
 //! A crash during recovery does not change the outcome: a cut zeroes only bytes that nothing proved durable.
 //!
@@ -37,17 +37,17 @@ mod table;
 
 use table::{Begin, Decision, Next, Role, Stop};
 
-/// This file says that the log was begun: if it exists and there are no segments, they were lost.
+/// The marker file for the log's creation: if it exists and there are no segments, they were lost.
 pub(super) const STARTED_FILE: &str = "log.started";
 
-/// A torn tail that was cut.
+/// A torn write at the end of the log that recovery truncates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// The segment.
+    /// The segment file's path.
     pub file: PathBuf,
-    /// Where it was cut, in bytes.
+    /// The byte offset of the truncation.
     pub offset: u64,
-    /// How many bytes from there to the last nonzero one, inclusive.
+    /// The number of bytes from `offset` through the last nonzero byte.
     pub bytes_cut: u64,
 }
 
@@ -56,18 +56,18 @@ pub struct Repair {
 pub(super) struct Scan<F> {
     pub(super) state: State,
     pub(super) entries: Vec<EntryMeta>,
-    /// The entries that the database file does not cover, with their payloads.
+    /// The entries that the snapshot does not cover, with their payloads.
     pub(super) replay: Vec<Entry>,
     pub(super) index: Index<F>,
     /// The segment with the log's end; `None` if no segment was ever started.
     pub(super) tail: Option<Tail>,
-    /// Segments after the tail, with what is left of writes that were never durable.
+    /// The prepared segments after the tail, each with the torn write that it contains, if any.
     pub(super) prepared: Vec<(SegmentHeader, Option<Repair>)>,
     /// The segments before the tail, oldest first.
     pub(super) sealed: Vec<SealedSegment>,
     /// The commit index according to the records.
     pub(super) recorded_committed: LogIndex,
-    /// An install was cut short: the whole log is to be dropped.
+    /// Whether a snapshot install was interrupted, so that all log entries must be dropped.
     pub(super) is_superseded: bool,
 }
 
@@ -105,10 +105,10 @@ impl<F> Default for Scan<F> {
     }
 }
 
-/// A segment with its bytes.
+/// A segment that was read into memory.
 pub(super) struct Image<F> {
     pub(super) path: PathBuf,
-    /// The file, open.
+    /// The open segment file, later shared with readers.
     file: Arc<F>,
     pub(super) header: SegmentHeader,
     pub(super) bytes: Bytes,
@@ -120,14 +120,14 @@ struct Probe {
     begin: Begin,
     start: Option<SegmentStart>,
     proof: bool,
-    /// What a write that never became durable left, if the beginning is broken.
+    /// The torn write to erase, if the start record is broken.
     rest: Option<Repair>,
 }
 
 /// A segment up to the end of its start record: enough to see whether it was started.
 const HEAD_BYTES: u64 = FIRST_RECORD + record_size_bytes(START_PAYLOAD_BYTES);
 
-/// Flushes the segments in `dir`, drops their cached pages, and has the disk begin to read them.
+/// Flushes the segments in `dir`, drops their cached pages, and starts read-ahead.
 pub(super) fn refresh<O: Os>(os: &O, dir: &Path) -> Result<(), LogError> {
     let ids = segments_in(os, dir)?;
     let newest = *ids.end();
@@ -135,7 +135,7 @@ pub(super) fn refresh<O: Os>(os: &O, dir: &Path) -> Result<(), LogError> {
         let path = segment_path(dir, id);
         let file = os.open(&path).map_err(LogError::io("open", &path))?;
         file.sync_and_drop_cache().map_err(LogError::io("flush", &path))?;
-        // The newest one is usually only prepared, and recovery reads nothing but its head.
+        // The newest segment is usually only prepared, so it gets no read-ahead.
         if id != newest {
             file.read_ahead();
         }
@@ -143,8 +143,8 @@ pub(super) fn refresh<O: Os>(os: &O, dir: &Path) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Reads the whole log in `dir` and changes nothing. `snapshot` is the last entry that the database file covers, or
-/// the origin without a file.
+/// Reads the whole log in `dir` and changes nothing. `snapshot` is the snapshot's last included entry, or the origin if
+/// there is no snapshot.
 pub(super) fn examine<O: Os>(
     os: &O,
     dir: &Path,
@@ -177,7 +177,7 @@ pub(super) fn examine<O: Os>(
     let first = probes.first().map_or(1, |probe| probe.header.id);
     // A log begins with segment 1. If the first one left has a higher number, earlier ones were removed.
     if found.tail.is_none() && (first > 1 || was_started(os, dir)?) {
-        let reason = "the log was begun once, but no started segment is left";
+        let reason = "the log was created earlier, but no started segment is left";
         return Err(corrupt(segment_path(dir, first), 0, LogIndex::ZERO, reason));
     }
     found.recorded_committed = found.state.committed;
@@ -205,7 +205,7 @@ pub(super) fn segments_in<O: Os>(os: &O, dir: &Path) -> Result<RangeInclusive<u6
     }
 }
 
-/// Reads a segment and checks that it is whole and, with an `identity`, that it belongs to that node.
+/// Reads a segment and validates its header and size. With an `identity`, also checks that it belongs to that node.
 pub(super) fn load<O: Os>(
     os: &O,
     dir: &Path,
@@ -215,7 +215,7 @@ pub(super) fn load<O: Os>(
     load_up_to(os, dir, id, identity, u64::MAX)
 }
 
-/// The same, but reads at most `max_bytes` of it.
+/// Like [`load`], but reads at most `max_bytes` of the segment.
 fn load_up_to<O: Os>(
     os: &O,
     dir: &Path,
@@ -236,7 +236,7 @@ fn load_up_to<O: Os>(
     let bytes = Bytes::from(bytes);
     let header = match SegmentHeader::decode(&bytes) {
         Ok(header) => header,
-        Err(HeaderDefect::Broken) => return Err(refuse("the header of the segment is damaged")),
+        Err(HeaderDefect::Broken) => return Err(refuse("the header of the segment is corrupt")),
         Err(HeaderDefect::Newer(found)) => {
             return Err(LogError::Newer { file: path, found, known: FORMAT_VERSION });
         }
@@ -248,7 +248,7 @@ fn load_up_to<O: Os>(
         return Err(refuse("the file is a copy of another segment"));
     }
     if header.size_bytes != size {
-        return Err(refuse("the file is shorter or longer than when it was prepared"));
+        return Err(refuse("the file size does not match the segment header"));
     }
     Ok(Image { path, file: Arc::new(file), header, bytes })
 }
@@ -281,7 +281,7 @@ impl<F> Image<F> {
         self.from(offset).iter().all(|byte| *byte == 0)
     }
 
-    /// A cut from the offset to the last nonzero byte.
+    /// Describes the truncation of all bytes from `offset` through the last nonzero byte.
     fn cut_at(&self, offset: u64) -> Repair {
         let last = self.from(offset).iter().rposition(|byte| *byte != 0);
         Repair { file: self.path.clone(), offset, bytes_cut: last.map_or(0, |last| last as u64 + 1) }
@@ -334,7 +334,7 @@ fn replay<F>(
     let fail = |found: &Scan<F>, offset, reason: &str| {
         corrupt(image.path.clone(), offset, found.state.last().index, reason)
     };
-    let segment = u32::try_from(id).map_err(|_| fail(found, 0, "its number is too large for a segment"))?;
+    let segment = u32::try_from(id).map_err(|_| fail(found, 0, "the segment id is too large"))?;
     found.index.add_segment(segment, image.header.seed, Arc::clone(&image.file));
     let mut reading =
         SegmentCursor { offset: FIRST_RECORD, last_crc: 0, last_kind: RecordKind::SegmentStart, covered };
@@ -387,9 +387,9 @@ struct SegmentCursor {
 
 impl SegmentCursor {
     fn start<F>(&mut self, found: &mut Scan<F>, image: &Image<F>, is_first: bool) -> Result<(), String> {
-        let (start, record, crc) = image.start().ok_or("the segment has no start")?;
+        let (start, record, crc) = image.start().ok_or("the segment has no start record")?;
         if start.prev_segment != image.header.id - 1 {
-            return Err(format!("it says that it follows segment {}", start.prev_segment));
+            return Err(format!("the start record names segment {} as its predecessor", start.prev_segment));
         }
         if is_first {
             found.state = State::at(&start, record.id())?;
@@ -401,8 +401,7 @@ impl SegmentCursor {
         Ok(())
     }
 
-    /// Reads records up to the first one that is missing, broken or contradictory, and says what a
-    /// contradictory one contradicts.
+    /// Reads records until one is missing, broken or inconsistent. For an inconsistent record, also returns the reason.
     fn run<F>(&mut self, found: &mut Scan<F>, image: &Image<F>, segment: u32) -> (Stop, Option<String>) {
         while self.last_kind != RecordKind::SegmentEnd {
             let (record, crc) = match image.decode(self.offset) {
@@ -430,14 +429,14 @@ impl SegmentCursor {
         segment: u32,
     ) -> Result<(), String> {
         if record.prev_crc != self.last_crc {
-            return Err("the record does not follow the one before it".to_owned());
+            return Err("the record's checksum chain is broken".to_owned());
         }
         match found.state.take(record)? {
             LogChange::None => {}
             LogChange::Entry(id, kind) => {
                 let slot = Slot::new(segment, self.offset, record.payload.len());
                 if id.index <= found.index.log_start() {
-                    // It replaces entries of segments that were removed.
+                    // This entry replaces entries of removed segments.
                     found.index.reset(found.state.start().index);
                 }
                 found.index.put(id.index, slot.ok_or("the segment is too large")?);

@@ -1,7 +1,7 @@
 //! Segment files: their names, their header, and how they are made. `docs/FORMAT.md` has the byte table.
 //!
 //! A segment's header fills a page of its own, which is written once, when the file is prepared: no later
-//! write can tear it. So an invalid header is damage, whatever follows it.
+//! write can tear it. So an invalid header is corruption, whatever follows it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,23 +23,23 @@ const HEADER_BYTES: usize = 64;
 const SUFFIX: &str = ".log";
 const TEMPORARY_SUFFIX: &str = ".log.tmp";
 
-/// What a segment file says about itself.
+/// The header of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub(super) identity: Identity,
     /// Counts up from 1; never reused.
     pub(super) id: u64,
     pub(super) size_bytes: u64,
-    /// Goes into the CRC of every record.
+    /// Mixed into the CRC of every record, so that a record is valid only in its own segment.
     pub(super) seed: u32,
 }
 
 /// Why a header is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeaderDefect {
-    /// It is not a header, or it is damaged.
+    /// The header is missing or corrupt.
     Broken,
-    /// A newer version of the program wrote it.
+    /// A newer version of Lograft wrote the segment, in this format version.
     Newer(u32),
 }
 
@@ -101,7 +101,7 @@ pub(super) fn segment_path(dir: &Path, id: u64) -> PathBuf {
 pub(super) fn segment_id(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(SUFFIX)?;
     let id = u64::from_str_radix(digits, 16).ok()?;
-    // Accept one spelling only: any other is a copy that somebody made. No segment has the id 0.
+    // Accept only the canonical name: any other is a manual copy. No segment has the id 0.
     (id > 0 && format!("{id:016x}") == digits).then_some(id)
 }
 
@@ -119,12 +119,12 @@ pub struct Preparation<O: Os> {
     pub(super) size: SegmentSize,
 }
 
-/// How large a segment is.
+/// Whether a segment has the normal size or was enlarged for a large entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SegmentSize {
-    /// The default size for its place in the log.
+    /// The normal size, which doubles with each segment up to the limit.
     Usual,
-    /// Larger, because an entry needs it.
+    /// Larger than normal, to fit a large entry.
     Enlarged,
 }
 
@@ -147,7 +147,7 @@ impl<O: Os> Preparation<O> {
     /// Prepares the segment under a temporary name, flushes it, renames it, syncs the directory.
     ///
     /// # Errors
-    /// Any I/O error. The job may be run again.
+    /// Fails on any I/O error. The job may be run again.
     pub fn run(&self) -> io::Result<PreparedSegment<O>> {
         let path = segment_path(&self.dir, self.header.id);
         let temporary = path.with_extension("log.tmp");

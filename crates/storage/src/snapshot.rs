@@ -1,29 +1,29 @@
-//! The database file: the state as of one entry, so that the log before it is no longer needed.
+//! Snapshots: the state as of one log entry, which makes the log up to that entry unnecessary (Raft paper, section 7).
 //!
-//! `docs/FORMAT.md` describes its lines. This module knows only the frame: header, blocks and trailer. The lines of
-//! the state in between belong to the store, and are plain bytes here.
+//! `docs/FORMAT.md` describes the file's lines. This module handles only the frame: header, blocks and trailer. The
+//! state lines in between belong to the store, and are opaque bytes here.
 //!
-//! - [`SnapshotWriter`] writes a file and reads it back from the disk. The file gets its name only once its lines are
-//!   proved to be the state.
-//! - [`SnapshotFile`] is an open file. Opening it checks the frame, and reading a block checks that block.
-//! - [`SnapshotReceiver`] takes a file that another node sends, chunk by chunk.
-//! - [`open_newest`] finds the newest file that can be believed, [`prune`] removes those that are not kept.
+//! - [`SnapshotWriter`] writes a snapshot and reads it back from the disk. It renames the file into place only after
+//!   the lines are verified against the state.
+//! - [`SnapshotFile`] is an open snapshot. Opening it checks the frame, and reading a block checks that block.
+//! - [`SnapshotReceiver`] receives a snapshot from another node, chunk by chunk.
+//! - [`open_newest`] finds the newest valid snapshot, and [`prune`] removes old ones.
 //!
-//! A file is a pure function of the cluster, the entry, the state and the configuration: it holds no clock and no
-//! node. So every replica writes the same bytes at the same index, and a transfer that one leader began can go on
-//! under another.
+//! A snapshot is a pure function of the cluster, the entry, the state and the configuration: it holds no timestamp and
+//! no node id. So every replica writes the same bytes at the same index, and a new leader can resume a transfer that
+//! its predecessor began.
 //!
 //! Writer and receiver work in small steps and never wait: the caller sets the pace, and a simulator can cut the
 //! power between any two steps.
 //!
 //! Invariants:
-//! - A file has its name only once all of its bytes are durable and were read back, and its lines were checked. It never
+//! - A snapshot gets its final name only after it is durable, was read back, and its lines were checked. It never
 //!   changes afterwards.
 //! - Every bit of a file is covered by a CRC-32C, or has only one possible value.
 //! - Files are read with `pread`, never through a mapping: a bad sector is an error, not a SIGBUS.
 //!
-//! Caveats: only the store can tell whether the lines of the state are in order and match the hash in the header, so the
-//! caller brings that check ([`CheckLines`]). What is allocated while a file is read is bounded by the file's size, but a
+//! Caveats: only the store can check that the state lines are in order and match the hash in the header, so the caller
+//! supplies that check ([`CheckLines`]). Memory use while reading a snapshot is bounded by the file's size, but a
 //! block may be as long as its longest line.
 
 mod encoder;

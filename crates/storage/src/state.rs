@@ -1,4 +1,4 @@
-//! What the records of a log add up to. The same code replays them at the start and keeps track of new ones.
+//! The log's logical state, derived from its records. The same code replays records at startup and tracks new ones.
 
 use lograft_types::{EntryId, EntryKind, HardState, LogIndex, MAX_COUNTER, Term, mark};
 
@@ -14,14 +14,14 @@ use super::record::{self, Record, RecordKind, SegmentStart};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) hard_state: HardState,
-    /// The commit index, as far as the log was told.
+    /// The highest commit index passed to the log or found in its records.
     pub(super) committed: LogIndex,
     start: Start,
     last_index: LogIndex,
     runs: Vec<EntryId>,
 }
 
-/// The place before the lowest entry that the records tell of.
+/// The position before the log's lowest known entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Start {
     pub(super) index: LogIndex,
@@ -41,27 +41,27 @@ impl Default for Start {
 /// What a record does to the entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogChange {
-    /// Nothing.
+    /// The record leaves the entries unchanged.
     None,
-    /// This entry is at its index now, and nothing after it.
+    /// The record stores this entry at its index, and drops all later entries.
     Entry(EntryId, EntryKind),
-    /// All entries are gone.
+    /// The record drops all entries; the log now starts after this position.
     Reset(EntryId),
 }
 
 impl State {
-    /// The place before the lowest entry.
+    /// The position before the lowest entry.
     pub(super) fn start(&self) -> Start {
         self.start
     }
 
-    /// The last entry; the place before the lowest one if there is none.
+    /// The last entry's id, or the log start if there are no entries.
     pub(super) fn last(&self) -> EntryId {
         let term = self.runs.last().map_or(self.start.term.unwrap_or_default(), |run| run.term);
         EntryId::new(term, self.last_index)
     }
 
-    /// The term of the entry at an index; `None` if the records do not tell it.
+    /// The term of the entry at an index; `None` if it is unknown.
     pub(super) fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index <= self.start.index || index > self.last_index {
             return self.start.term.filter(|_| index == self.start.index);
@@ -87,20 +87,20 @@ impl State {
         // The terms of removed entries are not all known.
         let before = if reaches_back { None } else { self.term_at(before) };
         if id.term == Term::ZERO || before.is_some_and(|before| id.term < before) {
-            return Err(format!("entry {id} has term 0 or one below that of the entry before it"));
+            return Err(format!("entry {id} has term 0 or a lower term than the previous entry"));
         }
         plausible(id)
     }
 
-    /// Checks that this may be the term and the vote from now on.
+    /// Checks that the new hard state's term is plausible and does not decrease.
     pub(super) fn check_hard_state(&self, new: HardState) -> Result<(), String> {
         if new.term < self.hard_state.term {
-            return Err(format!("term {} after term {}", new.term, self.hard_state.term));
+            return Err(format!("the term decreases to {} from {}", new.term, self.hard_state.term));
         }
         plausible(EntryId::new(new.term, LogIndex::ZERO))
     }
 
-    /// Checks that all entries may be dropped, and the log begin after this position.
+    /// Checks that a reset to `log_start` is plausible and does not go below the commit index.
     pub(super) fn check_reset(&self, log_start: EntryId) -> Result<(), String> {
         if log_start.index < self.committed {
             return Err(format!("a reset to {log_start} drops committed entries up to {}", self.committed));
@@ -108,7 +108,7 @@ impl State {
         plausible(log_start)
     }
 
-    /// Puts in an entry, which [`Self::check_entry`] must allow.
+    /// Adds an entry, dropping any at or after its index. It must have passed [`Self::check_entry`].
     pub(super) fn put(&mut self, id: EntryId) {
         if id.index <= self.start.index {
             mark!(LogReachesBack);
@@ -136,8 +136,8 @@ impl State {
         self.committed = self.committed.max(committed.min(self.last_index));
     }
 
-    /// Drops the entries up to this one, which must be in the log and whose term is known. From now on no record may
-    /// replace removed entries.
+    /// Drops the entries up to and including `log_start`, which must be in the log. From now on, no record may replace
+    /// removed entries.
     pub(super) fn begin_after(&mut self, log_start: EntryId) {
         let dropped = self.runs.partition_point(|run| run.index <= log_start.index);
         let cut = dropped.checked_sub(1).map(|last| self.runs[last]);
@@ -152,7 +152,7 @@ impl State {
         self.start = Start { index: log_start.index, term: Some(log_start.term), reaches_back: false };
     }
 
-    /// Applies a record, or says what it contradicts. The first record of a segment goes to [`Self::begin`].
+    /// Applies a record, or returns why it is inconsistent. A segment's first record goes to [`Self::begin`] instead.
     pub(super) fn take(&mut self, record: &Record<'_>) -> Result<LogChange, String> {
         match record.kind {
             RecordKind::SegmentStart => Err("a segment start in the middle of a segment".to_owned()),
@@ -182,7 +182,7 @@ impl State {
         }
     }
 
-    /// Applies the first record of a segment, or says what it contradicts.
+    /// Applies a segment's start record, or returns why it is inconsistent with the log so far.
     pub(super) fn begin(&mut self, start: &SegmentStart, id: EntryId) -> Result<(), String> {
         if start.hard_state != self.hard_state {
             return Err(format!(
@@ -200,7 +200,7 @@ impl State {
     pub(super) fn at(start: &SegmentStart, id: EntryId) -> Result<Self, String> {
         let last_index = id.index.prev().ok_or("the segment begins at index 0")?;
         if start.prev_segment == 0 && last_index != LogIndex::ZERO {
-            return Err(format!("the first segment of all begins at {id}"));
+            return Err(format!("the log's first segment begins at {id}, not at index 1"));
         }
         let mut state = Self { last_index, ..Self::default() };
         state.start = Start { index: last_index, term: Some(id.term), reaches_back: start.prev_segment != 0 };
@@ -211,7 +211,7 @@ impl State {
         Ok(state)
     }
 
-    /// Takes the commit index from a record.
+    /// Applies the commit index stored in a record. Fails if it is past the last entry.
     fn take_committed(&mut self, committed: LogIndex) -> Result<(), String> {
         if committed > self.last_index {
             return Err(format!("the commit index {committed} is past the log's end at {}", self.last_index));
@@ -226,5 +226,5 @@ pub(super) fn plausible(id: EntryId) -> Result<(), String> {
     let reached = id.term.get() < MAX_COUNTER && id.index.get() < MAX_COUNTER;
     reached
         .then_some(())
-        .ok_or_else(|| format!("term {} or index {} is so large that no log reaches it", id.term, id.index))
+        .ok_or_else(|| format!("term {} or index {} is implausibly large", id.term, id.index))
 }

@@ -26,12 +26,12 @@ pub(super) fn open(os: &MemOs) -> (Log<MemOs>, RecoveredLog) {
     try_open(os).expect("the log opens")
 }
 
-/// Opens a log that has no database file.
+/// Opens a log that has no snapshot.
 pub(super) fn try_open(os: &MemOs) -> Result<(Log<MemOs>, RecoveredLog), LogError> {
     open_after(os, EntryId::ORIGIN)
 }
 
-/// Opens a log whose database file covers the entries up to this one.
+/// Opens a log whose snapshot's last included entry is `snapshot`.
 pub(super) fn open_after(os: &MemOs, snapshot: EntryId) -> Result<(Log<MemOs>, RecoveredLog), LogError> {
     Log::open(os.clone(), dir(), IDENTITY, SMALL, snapshot)
 }
@@ -44,7 +44,7 @@ pub(super) fn entry(index: u64, term: u64, payload: &[u8]) -> Entry {
     }
 }
 
-/// Entries with consecutive indexes and payloads that say index and term.
+/// Entries with consecutive indexes, whose payloads contain their index and term.
 #[cfg(test)]
 pub(super) fn entries(indexes: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Entry> {
     indexes.map(|index| entry(index, term, format!("{{\"entry\":\"{index}@{term}\"}}").as_bytes())).collect()

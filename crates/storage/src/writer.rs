@@ -1,9 +1,9 @@
 //! The log thread: it alone touches the mapping.
 //!
-//! A store into a page that is being written back can block for seconds, so no other thread may wait for it:
-//! writes are handed over and reports come back. The thread takes everything that is waiting, copies it,
-//! flushes once and reports; writes that arrive meanwhile share the next flush. After 100 ms without work it
-//! writes a sync marker, which proves the tail.
+//! A store into a page that is being written back can block for seconds, so other threads only submit writes and
+//! receive reports. The thread drains its queue, copies the writes, flushes once and reports; writes that arrive
+//! meanwhile share the next flush (group commit). After 100 ms without work it writes a sync marker, which proves that
+//! the tail was durable.
 //!
 //! After a failure the thread touches nothing more. The same holds once its handle was dropped: a node that
 //! halts leaves its log as it is.
@@ -31,20 +31,20 @@ use lograft_types::{LogIndex, LogWrite, WriteSeq};
 /// After this much idle time a sync marker is written.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// After so many turns without a pause, a sync marker tells what is committed. If a node is the only one that is left, it
-/// can apply no more than that.
+/// A busy log writes a sync marker with the commit index after this many turns. A node that restarts without a quorum
+/// can apply entries only up to the recorded commit index.
 const MARKED_TURNS: u64 = 16;
 
 /// The pause before the preparation of a segment is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The state of the log.
+/// The log thread's status report: durability, credit and failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogReport {
     /// Everything up to this write is durable.
     pub persisted: WriteSeq,
-    /// How many bytes of records may be handed in after `persisted`; writes handed in since then count
-    /// against it.
+    /// How many bytes of records may be submitted after `persisted`. Writes already submitted since then count against
+    /// it.
     pub credit_bytes: u64,
     /// The disk has no space for the next segment. The credit does not grow until it has.
     pub disk_full: bool,
@@ -56,17 +56,17 @@ pub struct LogReport {
     pub segment_bytes: u64,
     /// How long it took to copy the latest writes into the log, and to flush it; zero if nothing was flushed.
     pub took: (Duration, Duration),
-    /// The log is closed after this failure, and nothing handed in after `persisted` may be promised: the
-    /// process must end.
+    /// The failure that closed the log, if any. No write after `persisted` may be acknowledged, and the process must
+    /// exit.
     pub failed: Option<LogFailure>,
 }
 
-/// Why a log is closed, with the error in words.
+/// Why the log was closed, with the error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogFailure {
-    /// The disk has failed, or the thread: what the log holds is unknown.
+    /// An I/O error occurred or the log thread failed: the state on disk is unknown.
     Broken(String),
-    /// The log's directory was removed, or another one was put in its place.
+    /// The log's directory was removed or replaced.
     DirectoryLost(String),
 }
 
@@ -78,7 +78,7 @@ impl From<LogError> for LogFailure {
 }
 
 impl LogReport {
-    /// What a log says of itself. It does not know what its owner has seen become durable, nor how long that took.
+    /// Builds a report of the log's credit and sizes. Leaves `persisted`, `took` and `failed` for the caller to set.
     pub fn from_log<O: Os>(log: &Log<O>) -> Self {
         let space = log.credit();
         Self {
@@ -92,9 +92,8 @@ impl LogReport {
     }
 }
 
-/// The log thread's handle. Dropping it ends the thread without waiting for it: the thread finishes its current call
-/// to the disk and touches nothing more, and what was handed over may be lost. [`LogThread::shutdown`] is the orderly
-/// end.
+/// The log thread's handle. Dropping it stops the thread without waiting: the thread finishes its current disk
+/// operation and does no more I/O, so submitted writes may be lost. Use [`LogThread::shutdown`] to stop gracefully.
 #[derive(Debug)]
 pub struct LogThread {
     commands: Sender<Message>,
@@ -108,11 +107,11 @@ enum Message {
     Write(LogWrite),
     /// An entry of this many bytes waits for credit.
     WantCredit(u64),
-    /// Entries up to this one are committed.
+    /// Raises the commit index.
     Commit(LogIndex),
-    /// Entries up to this one are in a database file.
+    /// Compacts the log up to this index, which a snapshot covers.
     Compact(LogIndex),
-    /// The preparer has news.
+    /// The background thread has reported a job's outcome.
     Preparation,
     Shutdown,
     /// The handle was dropped.
@@ -124,7 +123,7 @@ impl LogThread {
     /// fails. The first report comes at once.
     ///
     /// # Panics
-    /// If the operating system cannot start a thread.
+    /// Panics if the operating system cannot start a thread.
     pub fn spawn<O: Os>(log: Log<O>, on_report: impl Fn(LogReport) + Send + 'static) -> Self {
         let (commands, waiting) = mpsc::channel();
         let (alive, owner) = mpsc::channel();
@@ -148,36 +147,34 @@ impl LogThread {
         Self { commands, thread: Some(thread), owner: Some(alive) }
     }
 
-    /// Hands a write over. Never blocks. A report says when it is durable.
+    /// Submits a write without blocking. A later [`LogReport`] shows when it is durable.
     pub fn append(&self, write: LogWrite) {
-        // After a failure nobody receives this any more, and the report has said so.
+        // Sending fails only after a log failure, which was already reported.
         let _ = self.commands.send(Message::Write(write));
     }
 
-    /// Asks for credit for an entry of this many bytes, more than all of the credit. The log prepares a larger
-    /// segment, and a report says that the credit has risen, or counts a denial.
+    /// Requests credit for an entry of this many bytes, which exceeds the whole credit. The log prepares a larger
+    /// segment, and a later report shows either more credit or one more denial.
     pub fn want_credit(&self, bytes: u64) {
-        // After a failure nobody receives this any more, and the report has said so.
+        // Sending fails only after a log failure, which was already reported.
         let _ = self.commands.send(Message::WantCredit(bytes));
     }
 
-    /// Notes that entries up to this one are committed; only those that were handed over before this call count. The
-    /// next sync marker records it.
+    /// Raises the commit index, but not past the entries submitted before this call. The next sync marker records it.
     pub fn commit(&self, committed: LogIndex) {
-        // After a failure nobody receives this any more, and the report has said so.
+        // Sending fails only after a log failure, which was already reported.
         let _ = self.commands.send(Message::Commit(committed));
     }
 
-    /// Drops the entries up to this one, which a durable database file covers, and removes the segments that are left
-    /// without any.
+    /// Drops the entries up to `through`, which a durable snapshot covers, and removes the fully compacted segments.
     pub fn compact(&self, through: LogIndex) {
-        // After a failure nobody receives this any more, and the report has said so.
+        // Sending fails only after a log failure, which was already reported.
         let _ = self.commands.send(Message::Compact(through));
     }
 
-    /// Flushes what was handed over, writes a sync marker, ends the thread and waits for its end.
+    /// Flushes all submitted writes, writes a sync marker, and waits for the thread to exit.
     pub fn shutdown(mut self) {
-        // After a failure nobody receives this any more.
+        // Sending fails only after a log failure, which was already reported.
         let _ = self.commands.send(Message::Shutdown);
         if let Some(thread) = self.thread.take() {
             thread.join();
@@ -188,7 +185,7 @@ impl LogThread {
 impl Drop for LogThread {
     fn drop(&mut self) {
         drop(self.owner.take());
-        // The thread may be waiting. If it has ended, nobody receives this.
+        // Wake the thread in case it is waiting. Sending fails harmlessly if it has already exited.
         let _ = self.commands.send(Message::Abandoned);
     }
 }
@@ -220,8 +217,8 @@ impl<O: Os> Preparer<O> {
     }
 }
 
-/// What runs on the thread that prepares and removes segments. A job that fails is retried, and does not hold up the
-/// other: a removal may free the space that a preparation lacks.
+/// The state of the thread that prepares and removes segments. A failed job is retried and does not block the other:
+/// a removal may free the space that a preparation needs.
 struct BackgroundJobs<O: Os> {
     orders: Receiver<Job<O>>,
     results: Sender<JobOutcome<O>>,
@@ -251,18 +248,18 @@ impl<O: Os> BackgroundJobs<O> {
         }
     }
 
-    /// Returns whether anybody still listens.
+    /// Runs the pending segment removal, if any. Returns false if the log thread has exited.
     fn remove(&mut self) -> bool {
         let Some(job) = &mut self.removal else { return true };
         if let Err(error) = job.run() {
-            tracing::warn!(%error, "cannot remove an old segment of the log; trying again");
+            tracing::warn!(%error, "cannot remove an old log segment; retrying");
             return true;
         }
         self.removal = None;
         self.report(JobOutcome::Removed)
     }
 
-    /// Returns whether anybody still listens.
+    /// Runs the pending segment preparation, if any. Returns false if the log thread has exited.
     fn prepare(&mut self) -> bool {
         let Some(job) = &self.preparation else { return true };
         let outcome = job.run();
@@ -277,7 +274,7 @@ impl<O: Os> BackgroundJobs<O> {
     }
 }
 
-/// What runs on the log thread.
+/// The state and main loop of the log thread.
 struct Driver<O: Os, F: Fn(LogReport)> {
     log: Log<O>,
     persisted: WriteSeq,
@@ -285,7 +282,7 @@ struct Driver<O: Os, F: Fn(LogReport)> {
     /// Never receives anything: it is closed when the handle is dropped.
     owner: Receiver<Infallible>,
     outcomes: Receiver<JobOutcome<O>>,
-    /// `None` once the thread is ending.
+    /// `None` once the log thread is exiting.
     preparer: Option<Preparer<O>>,
     /// See [`LogReport::took`].
     took: (Duration, Duration),
@@ -306,11 +303,11 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
         self.report(None);
         if let Err(error) = self.work() {
             self.report(Some(error.into()));
-            // Nothing is touched any more: the owner ends the process.
+            // Do no more I/O after a failure: the owner exits the process.
         }
         if let Some(Preparer { jobs, thread }) = self.preparer.take() {
             drop(jobs);
-            // It may be in the middle of a segment; nobody may open the directory before it is done.
+            // The preparer may still be writing a segment; the directory must not be reopened until it finishes.
             thread.join();
         }
     }
@@ -360,7 +357,7 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
         }
     }
 
-    /// Handles everything that is waiting. Returns whether this is the end.
+    /// Handles all queued messages. Returns whether the thread should exit.
     fn turn(&mut self, first: Message) -> Result<bool, LogError> {
         let mut next = Some(first);
         while let Some(command) = next.filter(|_| !self.is_abandoned()) {
@@ -383,8 +380,7 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
     fn append(&mut self, write: &LogWrite) -> Result<(), LogError> {
         loop {
             match self.log.append_write(write) {
-                // The preparer is late. Wait for its segment: the log must not fail just because it did not
-                // wait.
+                // The next segment is still being prepared. Wait for it rather than fail the log.
                 Err(LogError::NoSpace { bytes }) if self.log.is_preparing() => {
                     let outcome = recv(&self.outcomes).map_err(|_| LogError::NoSpace { bytes })?;
                     let failed = matches!(outcome, JobOutcome::Prepared(Err(_)));

@@ -41,7 +41,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// Reads a whole file as text.
 ///
 /// # Errors
-/// As [`read`], or the file is not UTF-8.
+/// Fails if [`read`] fails or the file is not UTF-8.
 pub fn read_to_string(path: &Path) -> io::Result<String> {
     io::read_to_string(read(path)?.as_slice())
 }
@@ -60,7 +60,7 @@ fn read_to_end(path: &Path) -> io::Result<Vec<u8>> {
 /// reports such a link as "No such file" or "File exists", although `ls` shows the opposite.
 ///
 /// # Errors
-/// The message names the link and its target.
+/// Fails on an unresolvable link, with a message that names the link and its target.
 pub fn check_symlinks(path: &Path) -> io::Result<()> {
     // With a trailing slash, even `readlink` would follow the link.
     let path: PathBuf = path.components().collect();

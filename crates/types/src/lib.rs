@@ -30,19 +30,19 @@ pub use names::{MAX_PEER_URLS, check_name, check_peer_urls, parse_advertised_url
 pub use reason::Reason;
 pub use url::HttpUrl;
 
-/// The longest name of a lease, in bytes.
+/// The maximum length of a lease name, in bytes.
 ///
-/// 128: the name of a lock, a host and a process.
+/// 128 bytes fit a lock name, a host name and a process id.
 pub const MAX_LEASE_NAME_BYTES: usize = 128;
 
-/// A node of the cluster. Never 0 in a running node, and never reused for another data directory.
+/// The id of a node. Never 0 in a running node, and never reused for another data directory.
 ///
 /// Displayed in decimal, as protobuf tools and `meta.json` show it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(u64);
 
-/// A cluster. Nodes of different clusters refuse each other.
+/// The id of a cluster. Nodes with different cluster ids reject each other's messages.
 ///
 /// Displayed in decimal, as protobuf tools and `meta.json` show it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -60,17 +60,17 @@ pub struct LogIndex(u64);
 
 /// The sequence number of a write to the log: each batch handed to the log gets the next one.
 ///
-/// Promises refer to a write, never only to an index: a flush that covered an index before its entry was overwritten
-/// says nothing about the durability of the replacement.
+/// Durability is tracked by write, not by log index: a flush that covered an index before its entry was overwritten
+/// does not make the replacement durable.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteSeq(u64);
 
-/// Counts the changes of the key-value store. An empty store is at revision 1.
+/// A revision of the key-value store, which increases with each change. An empty store is at revision 1.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Revision(u64);
 
-/// A lease of the key-value store. Clients may choose it. 0 stands for no lease.
+/// The id of a lease, which the client may choose. 0 means no lease.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct LeaseId(u64);
@@ -78,13 +78,13 @@ pub struct LeaseId(u64);
 macro_rules! plain_number {
     ($($name:ident),+) => {$(
         impl $name {
-            /// Wraps a number.
+            /// Wraps a raw `u64`.
             #[inline]
             pub const fn new(number: u64) -> Self {
                 Self(number)
             }
 
-            /// The number.
+            /// Returns the raw `u64`.
             #[inline]
             pub const fn get(self) -> u64 {
                 self.0
@@ -110,10 +110,10 @@ plain_number!(NodeId, ClusterId, Term, LogIndex, WriteSeq, Revision, LeaseId);
 macro_rules! counts_up {
     ($($name:ident),+) => {$(
         impl $name {
-            /// The next number.
+            /// Returns this value plus one.
             ///
             /// # Panics
-            /// At 2^64 − 1, which takes longer to reach than the program can run.
+            /// Panics on overflow, which a 64-bit counter does not reach in practice.
             #[inline]
             #[must_use]
             pub const fn next(self) -> Self {
@@ -130,12 +130,12 @@ counts_up!(Term, LogIndex, WriteSeq, Revision);
 pub const MAX_COUNTER: u64 = 1 << 62;
 
 impl Term {
-    /// Before the first election.
+    /// The term before the first election.
     pub const ZERO: Self = Self(0);
 }
 
 impl LogIndex {
-    /// Before the first entry.
+    /// The index before the first entry.
     pub const ZERO: Self = Self(0);
 
     /// The previous index, or `None` at 0.
@@ -147,7 +147,7 @@ impl LogIndex {
         }
     }
 
-    /// The index `count` places after this one, or `None` on overflow.
+    /// Returns this index plus `count`, or `None` on overflow.
     #[inline]
     pub const fn checked_add(self, count: u64) -> Option<Self> {
         match self.0.checked_add(count) {
@@ -156,17 +156,17 @@ impl LogIndex {
         }
     }
 
-    /// The index `count` places after this one.
+    /// Returns this index plus `count`.
     ///
     /// # Panics
-    /// On overflow: use [`Self::checked_add`] for numbers from outside.
+    /// Panics on overflow. Use [`Self::checked_add`] for untrusted input.
     #[inline]
     #[must_use]
     pub const fn plus(self, count: u64) -> Self {
         self.checked_add(count).expect("a log index does not overflow")
     }
 
-    /// How many places this index is past `earlier`, or `None` if it is before it.
+    /// Returns this index minus `earlier`, or `None` if `earlier` is greater.
     #[inline]
     pub const fn distance_from(self, earlier: Self) -> Option<u64> {
         self.0.checked_sub(earlier.0)
@@ -174,7 +174,7 @@ impl LogIndex {
 }
 
 impl WriteSeq {
-    /// Before the first write.
+    /// The sequence number before the first write.
     pub const ZERO: Self = Self(0);
 }
 
@@ -204,7 +204,7 @@ impl EntryId {
     /// The position before the first entry of every log.
     pub const ORIGIN: Self = Self { term: Term::ZERO, index: LogIndex::ZERO };
 
-    /// An entry's id.
+    /// Creates an entry id from a term and an index.
     #[inline]
     pub const fn new(term: Term, index: LogIndex) -> Self {
         Self { term, index }
@@ -253,7 +253,7 @@ impl fmt::Debug for Entry {
     }
 }
 
-/// What a node must never forget (Raft §5.1): its term, and its vote in that term.
+/// The state that a node must persist (Raft §5.1): its term, and its vote in that term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term that this node has seen.
@@ -274,20 +274,20 @@ impl fmt::Display for HardState {
 /// A node's identity: every message between peers is checked against it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// The id of the node's cluster.
     pub cluster: ClusterId,
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
 }
 
-/// A member of the cluster, as configured at the first start.
+/// A member of the cluster, as configured at bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The member's id.
     pub id: NodeId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// The URLs at which its peers reach it.
+    /// The URLs at which peers reach the member.
     pub peer_urls: Vec<String>,
 }
 
@@ -297,12 +297,12 @@ pub struct Member {
 /// the log is replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogWrite {
-    /// The number of this write.
+    /// The sequence number of this write.
     pub seq: WriteSeq,
     /// A new term or vote, written first.
     pub hard_state: Option<HardState>,
-    /// Drops all entries, before any of `entries` is written: the log begins after this position, which a durable
-    /// database file covers.
+    /// If set, discards the whole log before `entries` are written. The log restarts after this entry, which a durable
+    /// snapshot covers.
     pub reset: Option<EntryId>,
     /// The commit index, as far as it is known when the write is made. At most the index of the last entry.
     pub committed: LogIndex,
@@ -310,10 +310,10 @@ pub struct LogWrite {
     pub entries: Vec<Entry>,
 }
 
-/// The largest value that any node can be configured to take, in bytes.
+/// The upper bound of the configurable value size limit, in bytes.
 pub const LARGEST_VALUE_BYTES: usize = 256 << 20;
 
-/// What the core knows about an entry. Payloads never enter the core.
+/// The metadata of a log entry. The Raft core sees only this, never the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryMeta {
     /// The entry's id.

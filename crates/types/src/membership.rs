@@ -1,7 +1,7 @@
-//! The members of the cluster as of one entry, with everything that is known of each.
+//! The cluster's membership as of one log entry, with each member's attributes.
 //!
-//! A membership is the payload of a configuration entry and part of a database file's header. So it has exactly one
-//! encoding: two nodes that hold the same membership write the same bytes, and decoding refuses any other spelling.
+//! A membership is the payload of a configuration entry and part of a snapshot's header. Its encoding is canonical: two
+//! nodes that hold the same membership write the same bytes, and decoding rejects any other encoding.
 //!
 //! ```text
 //! {"index":7,"feature_level":1,"voters":[1],"outgoing":[],"learners":[],"members":[{"id":1,"name":"n1",
@@ -10,8 +10,8 @@
 //!
 //! Invariants, checked by [`Membership::check`] wherever a membership enters the program:
 //! - There is at least one voter, and there are at most [`MAX_MEMBERS`] members.
-//! - Every list of ids rises strictly, and so do the ids of the members. A member is a voter, an outgoing voter or a
-//!   learner; nobody else is. No voter is a learner.
+//! - Every list of ids is strictly increasing, and so are the ids of the members. The members are exactly the voters,
+//!   outgoing voters and learners. No voter is a learner.
 //! - The encoding has at most [`MAX_MEMBERSHIP_BYTES`], so that the entry always fits into the log's reserve.
 
 use serde::{Deserialize, Serialize};
@@ -27,15 +27,15 @@ pub const MAX_NAME_BYTES: usize = 64;
 /// The longest URL of a member, in bytes.
 pub const MAX_URL_BYTES: usize = 512;
 
-/// The members as of one entry.
+/// The cluster's members and their roles, as of one configuration entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Membership {
-    /// The index of the configuration entry; 0 for the first members, which no entry lists.
+    /// The index of the configuration entry; 0 for the bootstrap membership, which has no entry.
     pub index: LogIndex,
     /// The feature level that every member is known to have. Newer kinds of entries and messages need a higher level.
     pub feature_level: u32,
-    /// The voters. A majority of them decides.
+    /// The voters; in a joint configuration, the incoming voters.
     pub voters: Vec<NodeId>,
     /// In a joint configuration: the outgoing voters, a majority of which must agree too. Otherwise empty.
     pub outgoing: Vec<NodeId>,
@@ -45,88 +45,88 @@ pub struct Membership {
     pub members: Vec<ConfiguredMember>,
 }
 
-/// What the cluster knows of one member.
+/// A member's attributes in the replicated configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfiguredMember {
-    /// Its id.
+    /// The member's node id.
     pub id: NodeId,
-    /// Its name.
+    /// The member's name, of at most [`MAX_NAME_BYTES`].
     pub name: String,
-    /// The URLs at which its peers reach it.
+    /// The URLs at which peers reach the member.
     pub peer_urls: Vec<String>,
-    /// The URLs at which clients reach it.
+    /// The URLs at which clients reach the member.
     pub client_urls: Vec<String>,
-    /// The incarnation of its data directory; 0 while unknown.
+    /// The incarnation of the member's data directory; 0 while unknown.
     pub incarnation: u64,
-    /// The index of the entry that added it; 0 for a first member.
+    /// The index of the entry that added the member; 0 for an initial member.
     pub added_index: LogIndex,
-    /// The feature level that it reports; 0 while unknown.
+    /// The highest feature level that the member supports; 0 while unknown.
     pub feature_level: u32,
-    /// It gets a vote only on request, not as soon as it has caught up.
+    /// Whether the member stays a learner until promoted explicitly, instead of being promoted once it has caught up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_auto_promote: bool,
 }
 
-/// What one of the first members has told the others before the cluster began.
+/// The attributes that an initial member announces to the others during bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitialMember {
-    /// Its id.
+    /// The member's node id.
     pub id: NodeId,
-    /// The incarnation of its data directory.
+    /// The incarnation of the member's data directory.
     pub incarnation: u64,
-    /// Its feature level.
+    /// The highest feature level that the member supports.
     pub feature_level: u32,
 }
 
-/// A requested change of the members. A member is identified by its name or its id.
+/// A requested membership change. A member is identified by its name or its id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum MemberChange {
-    /// Add a member. It receives the log but does not vote yet.
+    /// Add a member as a learner.
     Add {
-        /// Its name.
+        /// The new member's name.
         name: String,
-        /// Where its peers reach it.
+        /// The URLs at which peers reach the new member.
         peer_urls: Vec<String>,
-        /// It gets a vote only on request, not as soon as it has caught up.
+        /// Whether the member stays a learner until promoted explicitly, even after it has caught up.
         no_auto_promote: bool,
     },
-    /// Give a learner a vote.
+    /// Promote a learner to a voter.
     Promote {
-        /// Its name or its id.
+        /// The learner's name or id.
         member: String,
     },
     /// Remove a member.
     Remove {
-        /// Its name or its id.
+        /// The member's name or id.
         member: String,
     },
-    /// Pin a member that has started for the first time: from here on it cannot come back with another data directory.
+    /// Record a member's incarnation on its first start, so that it cannot rejoin with another data directory.
     Pin {
-        /// Its name.
+        /// The member's name.
         name: String,
-        /// The incarnation of its data directory.
+        /// The incarnation of the member's data directory.
         incarnation: u64,
-        /// Its feature level.
+        /// The highest feature level that the member supports.
         feature_level: u32,
     },
     /// Change the URLs at which a member's peers reach it.
     Update {
-        /// Its name or its id.
+        /// The member's name or id.
         member: String,
-        /// Where its peers reach it.
+        /// The member's new peer URLs.
         peer_urls: Vec<String>,
     },
 }
 
-/// Why something is not a membership.
+/// Why a membership or its encoding is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a configuration: {0}")]
+#[error("invalid membership: {0}")]
 pub struct MembershipError(String);
 
 impl Membership {
-    /// The first members, all of them voters.
+    /// Creates the bootstrap membership, in which all `members` are voters.
     pub fn first(members: &[Member]) -> Self {
         let mut members: Vec<ConfiguredMember> = members
             .iter()
@@ -152,8 +152,8 @@ impl Membership {
         }
     }
 
-    /// Notes what the first members have told each other, until an entry of the log says it. From the first entry on, no
-    /// other data directory can then take the place of one that has made promises.
+    /// Fills the bootstrap membership with the incarnations and feature levels exchanged during bootstrap; has no effect
+    /// on later memberships. This keeps a fresh data directory from replacing one that has voted or acknowledged entries.
     #[must_use]
     pub fn with_initial_members(mut self, initial_members: &[InitialMember]) -> Self {
         for initial in initial_members.iter().filter(|_| self.index == LogIndex::ZERO) {
@@ -164,7 +164,7 @@ impl Membership {
         self
     }
 
-    /// What the first members have told each other, as far as it is known.
+    /// Returns the bootstrap attributes of each member whose incarnation is known.
     pub fn initial_members(&self) -> Vec<InitialMember> {
         let known = self.members.iter().filter(|member| member.incarnation != 0);
         let initial = |member: &ConfiguredMember| InitialMember {
@@ -198,15 +198,15 @@ impl Membership {
         self.members.binary_search_by_key(&id, |member| member.id).ok().map(|at| &self.members[at])
     }
 
-    /// The index of this configuration, if it is one for good and a node was removed before it. `added_index`: the entry that
-    /// added the node.
+    /// Returns this configuration's index if it shows that `node` was removed: it is not joint, it is no older than
+    /// `added_index` (the entry that added the node), and it does not list the node.
     pub fn removal_index(&self, node: NodeId, added_index: LogIndex) -> Option<LogIndex> {
         let is_final = self.index > LogIndex::ZERO && !self.is_joint();
         let is_known = added_index <= self.index;
         (is_final && is_known && self.member(node).is_none()).then_some(self.index)
     }
 
-    /// The member with this id, to be changed.
+    /// Returns a mutable reference to the member with this id.
     pub fn member_mut(&mut self, id: NodeId) -> Option<&mut ConfiguredMember> {
         self.members.binary_search_by_key(&id, |member| member.id).ok().map(|at| &mut self.members[at])
     }
@@ -214,49 +214,49 @@ impl Membership {
     /// Checks the invariants. [`Self::encode`] and [`Self::decode`] do so too.
     ///
     /// # Errors
-    /// If one does not hold.
+    /// Fails if the membership violates an invariant, for example if it has no voters or is too large.
     pub fn check(&self) -> Result<(), MembershipError> {
         self.encode().map(drop)
     }
 
-    /// Its JSON, without whitespace.
+    /// Encodes the membership as canonical JSON, without whitespace.
     ///
     /// # Errors
     /// If [`Self::check`] fails.
     pub fn encode(&self) -> Result<Vec<u8>, MembershipError> {
-        check(self.index.get() < MAX_COUNTER, || format!("no log reaches index {}", self.index))?;
-        check(self.members.len() <= MAX_MEMBERS, || format!("it has {} members", self.members.len()))?;
-        check(!self.voters.is_empty(), || "it has no voters".to_owned())?;
+        check(self.index.get() < MAX_COUNTER, || format!("index {} is out of range", self.index))?;
+        check(self.members.len() <= MAX_MEMBERS, || format!("too many members: {}", self.members.len()))?;
+        check(!self.voters.is_empty(), || "no voters".to_owned())?;
         let ids: Vec<NodeId> = self.members.iter().map(|member| member.id).collect();
-        check(is_strictly_increasing(&ids), || "the ids of the members do not rise".to_owned())?;
+        check(is_strictly_increasing(&ids), || "member ids are unsorted or repeated".to_owned())?;
         let lists = [("voters", &self.voters), ("outgoing", &self.outgoing), ("learners", &self.learners)];
         for (list, ids) in lists {
-            check(is_strictly_increasing(ids), || format!("{list} does not rise"))?;
+            check(is_strictly_increasing(ids), || format!("{list} ids are unsorted or repeated"))?;
             if let Some(id) = ids.iter().find(|id| self.member(**id).is_none()) {
-                return Err(MembershipError(format!("{list} has {id}, which is no member")));
+                return Err(MembershipError(format!("{list} has {id}, which is not a member")));
             }
         }
         let both = self.voters.iter().find(|id| self.learners.contains(id));
-        check(both.is_none(), || "a voter is a learner too".to_owned())?;
+        check(both.is_none(), || "a voter is also a learner".to_owned())?;
         for member in &self.members {
             member.check(self)?;
         }
         let json = serde_json::to_vec(self).map_err(|error| MembershipError(error.to_string()))?;
-        check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("it has {} bytes", json.len()))?;
+        check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("too large: {} bytes", json.len()))?;
         Ok(json)
     }
 
-    /// Decodes what [`Self::encode`] wrote, and nothing else.
+    /// Decodes a membership, accepting only the canonical encoding that [`Self::encode`] produces.
     ///
     /// # Errors
     /// If the bytes are not the encoding of a membership whose invariants hold.
     pub fn decode(json: &[u8]) -> Result<Self, MembershipError> {
-        check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("it has {} bytes", json.len()))?;
+        check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("too large: {} bytes", json.len()))?;
         // The message may quote a field's name, control characters included.
         let invalid =
             |error: serde_json::Error| MembershipError(error.to_string().replace(char::is_control, "?"));
         let membership: Self = serde_json::from_slice(json).map_err(invalid)?;
-        check(membership.encode()? == json, || "it is not spelled as this program would".to_owned())?;
+        check(membership.encode()? == json, || "the JSON is not canonical".to_owned())?;
         Ok(membership)
     }
 }
@@ -270,15 +270,17 @@ impl ConfiguredMember {
             .any(|ids| ids.contains(id));
         check(has_role, || format!("member {id} is neither a voter nor a learner"))?;
         check(*added_index <= membership.index, || {
-            format!("member {id} was added at {added_index}, later than this")
+            format!("member {id} was added at {added_index}, after this configuration")
         })?;
         let plain = |text: &str, max_len: usize| {
             (1..=max_len).contains(&text.len()) && !text.chars().any(|char| char.is_control())
         };
-        check(plain(name, MAX_NAME_BYTES), || format!("the name of member {id} is empty, long or odd"))?;
+        check(plain(name, MAX_NAME_BYTES), || {
+            format!("the name of member {id} is empty, too long or unprintable")
+        })?;
         let mut urls = self.peer_urls.iter().chain(&self.client_urls);
         check(urls.all(|url| plain(url, MAX_URL_BYTES)), || {
-            format!("a URL of member {id} is empty, long or odd")
+            format!("a URL of member {id} is empty, too long or unprintable")
         })
     }
 }
@@ -351,18 +353,18 @@ mod tests {
         type Break = fn(&mut Membership);
         let broken: [(Break, &str); 13] = [
             (|it| it.voters.clear(), "no voters"),
-            (|it| it.voters.reverse(), "voters does not rise"),
-            (|it| it.outgoing.insert(0, id(2)), "outgoing does not rise"),
-            (|it| it.learners.push(id(5)), "learners has 5, which is no member"),
-            (|it| it.learners.insert(0, id(1)), "a voter is a learner too"),
+            (|it| it.voters.reverse(), "voters ids are unsorted or repeated"),
+            (|it| it.outgoing.insert(0, id(2)), "outgoing ids are unsorted or repeated"),
+            (|it| it.learners.push(id(5)), "learners has 5, which is not a member"),
+            (|it| it.learners.insert(0, id(1)), "a voter is also a learner"),
             (|it| it.learners.truncate(1), "member 4 is neither a voter nor a learner"),
-            (|it| it.members.swap(2, 3), "the ids of the members do not rise"),
-            (|it| it.members[1].added_index = LogIndex::new(10), "added at 10, later than this"),
+            (|it| it.members.swap(2, 3), "member ids are unsorted or repeated"),
+            (|it| it.members[1].added_index = LogIndex::new(10), "added at 10, after this configuration"),
             (|it| it.members[0].name.clear(), "the name of member 1"),
             (|it| it.members[0].name.push('\n'), "the name of member 1"),
             (|it| it.members[0].peer_urls.push("u".repeat(513)), "a URL of member 1"),
-            (|it| it.index = LogIndex::new(MAX_COUNTER), "no log reaches index"),
-            (|it| it.members[2].client_urls = vec!["u".repeat(MAX_URL_BYTES); 64], "it has 33525 bytes"),
+            (|it| it.index = LogIndex::new(MAX_COUNTER), "is out of range"),
+            (|it| it.members[2].client_urls = vec!["u".repeat(MAX_URL_BYTES); 64], "too large: 33525 bytes"),
         ];
         for (break_it, expected) in broken {
             let mut membership = joint();

@@ -1,4 +1,4 @@
-//! The rules for the names and the peer URLs of members, which settings and requests share.
+//! Validation of member names and peer URLs, shared by settings and API requests.
 
 use crate::HttpUrl;
 
@@ -10,28 +10,26 @@ pub fn check_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{name:?} is not a name: 1 to 64 letters, digits, '-', '_' and '.', not beginning with '-' or '.'"
+        "{name:?} is not a valid name: use 1 to 64 letters, digits, '-', '_' and '.', not beginning with '-' or '.'"
     ))
 }
 
-/// Reads a URL at which others reach a node.
+/// Parses an advertised URL, rejecting wildcard addresses and port 0.
 pub fn parse_advertised_url(text: &str) -> Result<HttpUrl, String> {
     let url = HttpUrl::parse(text)?;
     if url.is_unspecified() {
-        return Err(format!(
-            "nobody can reach {url}: advertise an address or a name that others can connect to"
-        ));
+        return Err(format!("cannot advertise {url}: use a reachable host and a non-zero port"));
     }
     Ok(url)
 }
 
-/// The most URLs at which peers reach a member. They try them in turn.
+/// The maximum number of peer URLs per member. Peers try them in turn.
 pub const MAX_PEER_URLS: usize = 4;
 
-/// Checks a member's peer URLs by the same rules as the URLs that a node advertises. Returns them as nodes spell them.
+/// Validates a member's peer URLs as advertised URLs, and returns them in normalized form.
 ///
 /// # Errors
-/// A message that says what is wrong.
+/// Fails if the list is empty or too long, or a URL is invalid or duplicated.
 pub fn check_peer_urls(member: &str, urls: &[String]) -> Result<Vec<String>, String> {
     if urls.is_empty() {
         let message = format!(

@@ -2,6 +2,7 @@
 //!
 //! gRPC sends a reason as `google.rpc.ErrorInfo`, and HTTP as the field `reason`. Programs match on it; the message of an
 //! error is for people and may change. A reason is never renamed, but new ones may be added.
+//! The doc comment of each reason appears in `docs/reference/errors.md`.
 
 use std::fmt;
 
@@ -46,9 +47,9 @@ reasons! {
     TlsRequired = "TLS_REQUIRED",
     /// No such HTTP path, or no such service in a health check.
     NotFound = "NOT_FOUND",
-    /// This port does not serve the method.
+    /// The port or HTTP path does not support the method.
     UnknownMethod = "UNKNOWN_METHOD",
-    /// The request is compressed with another algorithm than gzip.
+    /// The gRPC request uses compression other than gzip.
     UnsupportedEncoding = "UNSUPPORTED_ENCODING",
 
     /// Auth is enabled, and the request has no valid credentials.

@@ -1,13 +1,13 @@
-//! Tokens: secrets that name a user.
+//! Bearer tokens: secrets that authenticate a user.
 //!
-//! Whoever makes a token keeps it. The cluster only ever hears its SHA-256, and it has 256 random bits, so that hash gives
-//! nothing away.
+//! The client that generates a token keeps it; the cluster stores only its SHA-256. A token has 256 random bits, so it
+//! cannot be recovered from that hash.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest as hash};
 
-/// Tells people, and programs that look for leaked secrets, what it is.
+/// Makes a token recognizable to people and to secret scanners.
 const PREFIX: &str = "lograft_";
 
 /// The length of a token: the prefix, and 256 bits in base64.
@@ -16,10 +16,10 @@ const LENGTH: usize = PREFIX.len() + 43;
 /// The length of a token's SHA-256 in hexadecimal.
 pub const DIGEST_CHARS: usize = 64;
 
-/// So much of it tells a token from all others, for people.
+/// The length of a token's id: the prefix of its hexadecimal digest that is shown to users.
 pub const ID_CHARS: usize = 12;
 
-/// Makes a token.
+/// Generates a random token.
 pub fn new() -> String {
     let secret: [u8; 32] = rand::random();
     format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(secret))
@@ -28,19 +28,19 @@ pub fn new() -> String {
 /// The SHA-256 of a token, in hexadecimal.
 ///
 /// # Errors
-/// This is no token. The message never shows it.
+/// Fails if the token has the wrong prefix or length. The message never includes the token.
 pub fn digest(token: &str) -> Result<String, &'static str> {
     if !token.starts_with(PREFIX) {
-        return Err("that is no token: one begins with lograft_");
+        return Err("invalid token: tokens begin with lograft_");
     }
     if token.len() != LENGTH {
-        return Err("the token does not have the length of one: was it cut?");
+        return Err("invalid token: wrong length; it may be truncated");
     }
     let hash = hash(&SHA256, token.as_bytes());
     Ok(hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Whether the SHA-256 of a token can begin like this.
+/// Whether `text` is a valid prefix of a token digest: at most 64 lowercase hexadecimal digits.
 pub fn is_digest_prefix(text: &str) -> bool {
     text.len() <= DIGEST_CHARS && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
@@ -55,7 +55,7 @@ mod tests {
         assert_ne!(one, other);
         let known = digest(&one).unwrap();
         assert!(is_digest_prefix(&known) && known.len() == DIGEST_CHARS && Ok(known) != digest(&other));
-        assert!(digest(&one[..40]).unwrap_err().contains("was it cut"));
+        assert!(digest(&one[..40]).unwrap_err().contains("wrong length"));
         assert!(digest("secret").is_err());
     }
 }

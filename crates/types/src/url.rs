@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// `http://HOST:PORT` or `https://HOST:PORT`: a host name or an address, and always a port.
 ///
-/// Equal URLs are spelled equally: names are in lower case, addresses in their short form, no slash at the end.
+/// URLs are normalized: lowercase host names, IP addresses in their short form, and no trailing slash.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HttpUrl {
     is_tls: bool,
@@ -21,10 +21,10 @@ enum Host {
 }
 
 impl HttpUrl {
-    /// Reads a URL.
+    /// Parses `http://HOST:PORT` or `https://HOST:PORT`.
     ///
     /// # Errors
-    /// A sentence that says what is wrong and what to write instead.
+    /// Fails on any other form, with a message that explains how to correct the URL.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let Some((scheme, rest)) = text.split_once("://") else {
@@ -37,7 +37,7 @@ impl HttpUrl {
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         if rest.contains(['/', '?', '#', '@']) {
-            return Err(format!("{text:?}: only http://HOST:PORT, with nothing before or after it"));
+            return Err(format!("{text:?} must not have a path, query or user: write http://HOST:PORT"));
         }
         let Some((host, port)) = split_port(rest) else {
             return Err(format!("{text:?} has no port: write http://HOST:PORT"));
@@ -53,26 +53,26 @@ impl HttpUrl {
         Ok(Self { is_tls, host, port })
     }
 
-    /// Reads where a client connects to: a URL, or just HOST:PORT.
+    /// Parses a client endpoint: a URL, or just HOST:PORT.
     ///
     /// # Errors
-    /// As [`Self::parse`].
+    /// Fails if [`Self::parse`] rejects the URL, or the port is 0.
     pub fn parse_endpoint(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let url =
             if text.contains("://") { Self::parse(text) } else { Self::parse(&format!("http://{text}")) }?;
         if url.port == 0 {
-            return Err(format!("{text:?}: nobody listens on port 0"));
+            return Err(format!("{text:?}: cannot connect to port 0"));
         }
         Ok(url)
     }
 
-    /// Whether it is an address that only this machine reaches.
+    /// Whether the host is a loopback address or `localhost`.
     pub fn is_loopback(&self) -> bool {
         self.socket_addr().is_some_and(|address| address.ip().is_loopback())
     }
 
-    /// Whether it is `https://`.
+    /// Whether the scheme is `https://`.
     pub fn is_tls(&self) -> bool {
         self.is_tls
     }
@@ -85,27 +85,27 @@ impl HttpUrl {
         }
     }
 
-    /// The port.
+    /// Returns the port; 0 in a listen URL means any free port.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// The same host at another port.
+    /// Returns a copy of this URL with another port.
     pub fn with_port(&self, port: u16) -> Self {
         Self { port, ..self.clone() }
     }
 
-    /// The same place with TLS, or without.
+    /// Returns a copy of this URL with the scheme `https` if `is_tls`, and `http` otherwise.
     pub fn with_tls(&self, is_tls: bool) -> Self {
         Self { is_tls, ..self.clone() }
     }
 
-    /// Whether it means "everywhere" (0.0.0.0, \[::\]) or "any port": good for listening, but nobody can connect to it.
+    /// Whether the URL has a wildcard address (0.0.0.0, \[::\]) or port 0: valid for listening, but not for connecting.
     pub fn is_unspecified(&self) -> bool {
         self.port == 0 || matches!(self.host, Host::Address(address) if address.is_unspecified())
     }
 
-    /// Where to bind; `None` for a host name other than localhost, which may mean any machine.
+    /// Returns the socket address to bind; `None` for a host name other than localhost, which may be any machine.
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         match &self.host {
             Host::Address(address) => Some(SocketAddr::new(*address, self.port)),
@@ -114,12 +114,12 @@ impl HttpUrl {
         }
     }
 
-    /// How people name an endpoint: HOST:PORT, or the whole URL with TLS.
+    /// Formats the endpoint for display: HOST:PORT, or the whole URL if it uses TLS.
     pub fn endpoint(&self) -> String {
         if self.is_tls { self.to_string() } else { self.authority() }
     }
 
-    /// HOST:PORT.
+    /// Returns HOST:PORT, with an IPv6 address in brackets.
     pub fn authority(&self) -> String {
         match &self.host {
             Host::Address(IpAddr::V6(address)) => format!("[{address}]:{}", self.port),

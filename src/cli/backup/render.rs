@@ -1,4 +1,4 @@
-//! What was snapshotted, backed up, restored or verified, as bare lines, JSON, or a table.
+//! Renders the results of `snapshot`, `backup`, `restore` and `verify` as plain lines, JSON or a table.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ use lograft_server::backup::verify::{FileFacts, FileFindings, Findings, LogFindi
 #[cfg(test)]
 mod tests;
 
-/// A database file that a node wrote.
+/// Renders the result of `snapshot`.
 pub(super) fn snapshot(format: Format, answer: v1::SnapshotResponse) -> String {
     match format {
         Format::Simple => {
@@ -28,7 +28,7 @@ pub(super) fn snapshot(format: Format, answer: v1::SnapshotResponse) -> String {
     }
 }
 
-/// A backup that was taken.
+/// Renders the result of `backup`.
 pub(super) fn backup(format: Format, path: &Path, facts: &FileFacts) -> String {
     match format {
         Format::Simple => format!("{}: {}\n", shown(path), summary(facts)),
@@ -37,7 +37,7 @@ pub(super) fn backup(format: Format, path: &Path, facts: &FileFacts) -> String {
     }
 }
 
-/// A directory that was restored.
+/// Renders the result of `restore`.
 pub(super) fn restored(format: Format, dir: &Path, restored: &RestoreReport) -> String {
     let (meta, header) = (&restored.meta, &restored.header);
     match format {
@@ -79,7 +79,7 @@ pub(super) fn restored(format: Format, dir: &Path, restored: &RestoreReport) -> 
     }
 }
 
-/// The findings about a data directory or a file.
+/// Renders the result of `verify`.
 pub(super) fn findings(format: Format, path: &Path, findings: &Findings) -> String {
     match format {
         Format::Simple => parts(path, findings).iter().map(Part::line).collect(),
@@ -88,7 +88,7 @@ pub(super) fn findings(format: Format, path: &Path, findings: &Findings) -> Stri
     }
 }
 
-/// A file or a log, and the findings about it.
+/// The verification result of one snapshot file or of the log.
 struct Part {
     kind: &'static str,
     path: String,
@@ -98,8 +98,8 @@ struct Part {
 
 fn part(kind: &'static str, path: &Path, result: Result<String, String>) -> Part {
     let (state, details) = match result {
-        Ok(details) => ("whole", details),
-        Err(details) => ("DAMAGED", details),
+        Ok(details) => ("intact", details),
+        Err(details) => ("CORRUPT", details),
     };
     Part { kind, path: shown(path), state, details }
 }
@@ -114,7 +114,7 @@ impl Part {
 fn parts(path: &Path, findings: &Findings) -> Vec<Part> {
     let render_file = |file: &FileFindings| {
         let result = file.result.as_ref().map(summary).map_err(|error| visible(&error.to_string(), ""));
-        let part = part("database file", &file.path, result);
+        let part = part("snapshot", &file.path, result);
         if file.is_newer() { Part { state: "NEWER", ..part } } else { part }
     };
     let mut parts: Vec<Part> = findings.files.iter().map(render_file).collect();
@@ -130,7 +130,7 @@ fn parts(path: &Path, findings: &Findings) -> Vec<Part> {
 
 fn parts_table(parts: &[Part]) -> String {
     let rows = parts.iter().map(|Part { kind, path, state, details }| [path, *kind, *state, details]);
-    table(&["PATH", "WHAT", "STATE", "FOUND"], rows)
+    table(&["PATH", "TYPE", "STATE", "DETAILS"], rows)
 }
 
 fn summary(facts: &FileFacts) -> String {
@@ -146,14 +146,14 @@ fn summary(facts: &FileFacts) -> String {
     )
 }
 
-/// When and by which version a backup was taken.
+/// Describes when and by which version a backup was taken.
 fn origin(stamp: Option<&BackupStamp>) -> String {
     stamp.map_or_else(String::new, |BackupStamp { taken_at, version }| {
         visible(&format!(", taken {taken_at} by lograft {version}"), "")
     })
 }
 
-/// The same as fields of a document.
+/// Adds a backup's creation time and Lograft version to a JSON document.
 fn with_origin(stamp: Option<&BackupStamp>, mut document: Value) -> Value {
     if let Some(BackupStamp { taken_at, version }) = stamp {
         document["taken_at"] = json!(taken_at);
@@ -170,7 +170,7 @@ fn log_summary(log: &LogFindings) -> Result<String, String> {
     match &log.problem {
         None => Ok(entries),
         Some(torn @ Problem::Torn(_)) => Ok(format!("{entries}; {torn}")),
-        Some(Problem::NoLog(_)) => Ok("it was not begun yet".to_owned()),
+        Some(Problem::NoLog(_)) => Ok("not created yet".to_owned()),
         Some(problem @ Problem::Corrupt(_)) => Err(problem.to_string()),
     }
 }

@@ -1,4 +1,4 @@
-//! What was measured as bare lines, JSON, or a table.
+//! Renders benchmark results as plain lines, JSON or a table.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::cli::args::Format;
 use crate::cli::render::{line, table};
 use lograft_bench::{CheckReport, Part, Tally};
 
-/// What was measured.
+/// The results of all benchmark phases.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Report {
     pub(super) seed: u64,
@@ -51,7 +51,7 @@ pub(super) fn report(format: Format, report: &Report) -> String {
     }
 }
 
-/// The operations of one kind in one part.
+/// The results of one operation type (reads or writes) in one phase.
 struct Row<'a> {
     part: &'static str,
     kind: &'static str,
@@ -75,7 +75,7 @@ impl Row<'_> {
         per_second(self.tally, self.elapsed)
     }
 
-    /// The quantiles and their latencies in words; "-" if nothing succeeded.
+    /// Returns the name and formatted latency of each quantile; "-" if no operation succeeded.
     fn latencies(&self) -> [(&'static str, String); 5] {
         let latencies = self.tally.latencies();
         let format_us =
@@ -105,7 +105,7 @@ impl Row<'_> {
     }
 }
 
-/// What the rows do not show.
+/// Renders the lines below the rows: unsent operations and the result of `--check`.
 fn notes(report: &Report) -> String {
     let mut notes = String::new();
     if let Some(run) = report.run.as_ref().filter(|run| run.unsent > 0) {

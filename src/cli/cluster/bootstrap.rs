@@ -1,20 +1,20 @@
-//! Which members have a data directory, so that none of them is ever started with an empty one.
+//! Records which members have a data directory, so that no member is ever restarted with an empty one.
 //!
 //! A member that starts empty has forgotten its votes and the entries that it acknowledged: a majority that includes it
 //! can lose acknowledged writes. So the directories of a new cluster are made before any node runs, and then recorded
-//! in `cluster.json`. From then on, nodes are started with `--initial-cluster-state existing`: a node with an
-//! empty directory then founds nothing.
+//! in `cluster.json`. From then on, nodes are started with `--initial-cluster-state existing`, so a node with an empty
+//! directory never bootstraps a cluster.
 //!
-//! | `cluster.json` | directories | |
+//! | `cluster.json` | Data directories | Action |
 //! |---|---|---|
-//! | missing | none was used by a running node | what is missing is made, then recorded |
-//! | missing | all are there | recorded: this file was lost |
-//! | missing | one was used or begins with a backup, another is missing | refused |
-//! | there | at least one is there | those run; the cluster waits for the others |
-//! | there | none is there | refused |
+//! | missing | none was used by a running node | create the missing directories, then write the file |
+//! | missing | all exist | write the file again |
+//! | missing | one was used or restored, another is missing | refuse to start |
+//! | exists | at least one exists | start those nodes, and wait for the other directories |
+//! | exists | none exists | refuse to start |
 //!
 //! # Caveats
-//! - An older copy of a directory cannot be told from the directory itself.
+//! - A stale copy of a data directory cannot be distinguished from the original.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +25,7 @@ use lograft_server::server;
 use lograft_storage::{Directory, HostOs, MemberState, Os};
 
 const RECORD_FILE: &str = "cluster.json";
-/// A record of nine members is far smaller.
+/// Read limit for `cluster.json`. The file for the maximum of nine members is far smaller.
 const MAX_RECORD_BYTES: u64 = 1 << 20;
 
 /// The members whose data directories have been made.
@@ -42,10 +42,10 @@ struct ListedMember {
 }
 
 impl Plan {
-    /// Makes the data directories of a new cluster and records them; checks those of an old one.
+    /// Creates and records the data directories of a new cluster, or checks those of an existing cluster.
     ///
     /// # Errors
-    /// Why nothing may be started, and what to do.
+    /// Fails if starting the nodes would be unsafe, or on an I/O error. The message includes the remedy.
     pub(super) fn bootstrap(&self) -> Result<(), String> {
         let path = self.dir.join(RECORD_FILE);
         let is_there = |node: &&NodePlan| Directory::is_initialized(&node.data_dir);
@@ -62,8 +62,8 @@ impl Plan {
             return Ok(());
         }
         Err(format!(
-            "{} says that the members of a cluster have data directories here, and none is left: put them back, or give \
-             another --data-dir for a new cluster; nothing was started",
+            "{} lists cluster members, but all their data directories are missing: put them back, or use another \
+             --data-dir for a new cluster; nothing was started",
             path.display()
         ))
     }
@@ -73,8 +73,8 @@ impl Plan {
         let used = self.nodes.iter().find(|node| Directory::is_begun(&node.data_dir));
         if let (Some(missing), Some(used)) = (missing, used) {
             return Err(format!(
-                "{} was used by a cluster, and {} holds no node: put that very directory back, because an empty one in \
-                 its place can lose acknowledged writes; nothing was started",
+                "{} was used by a cluster, and {} is missing or empty: put the original directory back, because \
+                 starting empty can lose acknowledged writes; nothing was started",
                 used.data_dir.display(),
                 self.nodes[missing].data_dir.display()
             ));
@@ -87,7 +87,8 @@ impl Plan {
         };
         if let (Some(missing), Some(restored)) = (missing, self.nodes.iter().find(is_restored)) {
             return Err(format!(
-                "{} begins with a backup, and {} holds no node: restore the same backup there, too; nothing was started",
+                "{} was restored from a backup, but {} is missing or \
+                 empty: restore the same backup there, too; nothing was started",
                 restored.data_dir.display(),
                 self.nodes[missing].data_dir.display()
             ));
@@ -108,10 +109,10 @@ impl Record {
     }
 }
 
-/// The refusal of a directory that was made with other `--nodes` or ports.
+/// The error message for a directory that was created with different `--nodes` or ports.
 pub(super) fn other_cluster(dir: &Path, members: &[String]) -> String {
     format!(
-        "{} belongs to a cluster of {} ({}), which was made with other flags: give the same --nodes, \
+        "{} belongs to a cluster of {} ({}), created with different flags: use the same --nodes, \
          --base-client-port and --tls again, or another --data-dir; nothing was started",
         dir.display(),
         members.len(),
@@ -119,7 +120,7 @@ pub(super) fn other_cluster(dir: &Path, members: &[String]) -> String {
     )
 }
 
-/// The record; `None` before the first start.
+/// Reads `cluster.json`; `None` before the first start.
 fn read(path: &PathBuf) -> Result<Option<Record>, String> {
     use std::io::Read;
     let mut text = String::new();
@@ -132,8 +133,8 @@ fn read(path: &PathBuf) -> Result<Option<Record>, String> {
     }
     serde_json::from_str(&text).map(Some).map_err(|error| {
         format!(
-            "{} is damaged ({error}): if the data directories of all members are there, remove this file, and it is \
-             written again; nothing was started",
+            "{} is corrupt ({error}): if the data directories of all members exist, remove this file to have it \
+             recreated; nothing was started",
             path.display()
         )
     })
@@ -141,7 +142,7 @@ fn read(path: &PathBuf) -> Result<Option<Record>, String> {
 
 fn write(path: &Path, record: &Record) -> Result<(), String> {
     let json = serde_json::to_vec_pretty(record).expect("names and URLs can be written as JSON");
-    // The record must be durable before a node runs: it is what later tells a lost directory from a new one.
+    // The file must be durable before any node runs, because it later distinguishes a lost directory from a new one.
     HostOs
         .write_file_atomically(path, &json)
         .map_err(|error| format!("cannot write {}: {error}; nothing was started", path.display()))
@@ -170,7 +171,7 @@ mod tests {
         plan.nodes.iter().map(|node| Directory::is_initialized(&node.data_dir)).collect()
     }
 
-    /// Leaves what the first start of a node leaves.
+    /// Creates the marker file that a node writes on its first start.
     fn begin(node: &NodePlan) {
         std::fs::write(node.data_dir.join("log.started"), "").unwrap();
     }
@@ -209,12 +210,12 @@ mod tests {
         std::fs::rename(&plan.nodes[1].data_dir, dir.path().join("moved")).unwrap();
         plan.bootstrap().expect("the others run");
         assert_eq!(bootstrapped(&plan), [true, false, true]);
-        // The same without the record, for example because it was lost.
+        // The missing directory must also be detected if `cluster.json` was lost.
         std::fs::remove_file(dir.path().join(RECORD_FILE)).unwrap();
         begin(&plan.nodes[0]);
         assert_refused(
             &plan,
-            &["n2.lograft holds no node", "n1.lograft was used", "lose acknowledged writes"],
+            &["n2.lograft is missing or empty", "n1.lograft was used", "lose acknowledged writes"],
         );
         assert_eq!(bootstrapped(&plan), [true, false, true]);
         std::fs::rename(dir.path().join("moved"), &plan.nodes[1].data_dir).unwrap();
@@ -231,7 +232,10 @@ mod tests {
         let bootstrapped = directory.meta().unwrap().clone();
         directory.update(Meta { member_state: MemberState::Restored, ..bootstrapped }).unwrap();
         drop(directory);
-        assert_refused(&plan, &["n1.lograft begins with a backup", "n2.lograft holds no node", "restore"]);
+        assert_refused(
+            &plan,
+            &["n1.lograft was restored from a backup", "n2.lograft is missing or empty", "restore"],
+        );
         assert_eq!(plan.nodes.iter().filter(|node| Directory::is_initialized(&node.data_dir)).count(), 1);
     }
 
@@ -243,7 +247,7 @@ mod tests {
         for node in &plan.nodes {
             std::fs::remove_dir_all(&node.data_dir).unwrap();
         }
-        assert_refused(&plan, &["cluster.json", "none is left"]);
+        assert_refused(&plan, &["cluster.json", "all their data directories are missing"]);
         assert_eq!(bootstrapped(&plan), [false; 3]);
     }
 
@@ -257,6 +261,6 @@ mod tests {
         write(&path, &two).unwrap();
         assert_refused(&plan, &["belongs to a cluster of 2", "n2=http://127.0.0.1:41003"]);
         std::fs::write(&path, "{").unwrap();
-        assert_refused(&plan, &["cluster.json is damaged", "remove this file"]);
+        assert_refused(&plan, &["cluster.json is corrupt", "remove this file"]);
     }
 }

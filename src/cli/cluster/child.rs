@@ -1,4 +1,4 @@
-//! Keeping one node running.
+//! Supervises one node process.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -18,45 +18,45 @@ use tokio::time::{self, Instant};
 use super::super::exit::Code;
 use super::plan::{Plan, last_lines};
 
-/// How long a node may take to stop in order.
+/// How long a node may take to shut down gracefully.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node that ran this long counts as healthy: if it dies later, its restarts begin again with the shortest pause.
+/// A node that ran this long counts as healthy, which resets its restart backoff.
 const HEALTHY_AFTER: Duration = Duration::from_secs(60);
-/// The longest pause between two starts of a node that dies again and again.
+/// The maximum restart backoff for a node that keeps crashing.
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 
-/// What happens in a cluster.
+/// An event in the local cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Event {
-    /// A node's process runs.
+    /// A node's process was started.
     Started { node: usize, pid: u32, again: bool },
-    /// A node's process ended, or could not be started.
+    /// A node's process exited, or could not be started.
     Died {
         node: usize,
         reason: String,
         by_itself: bool,
         last_lines: Vec<String>,
-        /// How long it stays down; `None`: for good.
+        /// The delay before the restart; `None` if the node is not restarted.
         again_in: Option<Duration>,
     },
-    /// A node was removed from the cluster, or its data directory is an older copy: it stays down.
+    /// A node was removed from the cluster, or its data directory is a stale copy. The node is not restarted.
     PermanentlyRemoved { node: usize },
     /// The data directory of a node that should run is missing.
     Missing { node: usize },
-    /// Something worth a line.
+    /// A state change found by polling the nodes, as a line to print.
     Observed(String),
     /// Every node serves linearizable reads.
     Ready,
 }
 
-/// Whether and how the nodes must end.
+/// The shutdown request sent to the node supervisors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stop {
-    /// Not at all.
+    /// Keep running.
     No,
-    /// With a SIGTERM and time to stop in order.
+    /// Send SIGTERM and wait for a graceful shutdown.
     Graceful,
-    /// Now.
+    /// Send SIGKILL.
     Immediate,
 }
 
@@ -65,15 +65,14 @@ pub(super) struct NodeSupervisor {
     pub(super) plan: Arc<Plan>,
     pub(super) node: usize,
     pub(super) executable: PathBuf,
-    /// How long a node that died stays down, and how often to look for a missing data directory; `None`: the node stays
-    /// down.
+    /// The initial restart delay, and the polling interval for a missing data directory. `None` disables restarts.
     pub(super) restart_after: Option<Duration>,
     pub(super) events: mpsc::Sender<Event>,
     pub(super) stop: watch::Receiver<Stop>,
 }
 
 impl NodeSupervisor {
-    /// Starts the node and, if wanted, restarts it whenever it dies, until everything stops.
+    /// Starts the node and, if restarts are enabled, restarts it whenever it exits, until shutdown.
     pub(super) async fn run(mut self) {
         let mut again = false;
         let mut pause = self.restart_after;
@@ -85,8 +84,8 @@ impl NodeSupervisor {
             let died = match self.spawn() {
                 Ok((mut child, log_start)) => {
                     let pid = child.id().unwrap_or_default();
-                    // `wait` closes the child's stdin, which would tell the node that its parent is gone. So keep it
-                    // open here.
+                    // `wait` closes the child's stdin, which the node would take for the exit of its parent. So keep
+                    // the pipe open here.
                     let _alive = child.stdin.take();
                     self.report(Event::Started { node: self.node, pid, again }).await;
                     let ended = tokio::select! {
@@ -123,8 +122,8 @@ impl NodeSupervisor {
         }
     }
 
-    /// Waits until the node's data directory exists; false if the node must not run any more. The directory was made
-    /// before the first start: a node without it would have forgotten its promises.
+    /// Waits until the node's data directory exists; returns false if the supervisor should exit instead. A node
+    /// started without its original directory would have lost its votes and acknowledged entries.
     async fn has_directory(&mut self) -> bool {
         let mut reported = false;
         while !Directory::is_initialized(&self.plan.nodes[self.node].data_dir) {
@@ -140,7 +139,7 @@ impl NodeSupervisor {
         true
     }
 
-    /// Sleeps; false if everything stops meanwhile.
+    /// Sleeps for `pause`; returns false if shutdown is requested first.
     async fn sleep(&mut self, pause: Duration) -> bool {
         tokio::select! {
             () = time::sleep(pause) => true,
@@ -148,7 +147,7 @@ impl NodeSupervisor {
         }
     }
 
-    /// Starts the process. Returns how long its log file was before.
+    /// Starts the process. Also returns the log file's length before the start.
     fn spawn(&self) -> io::Result<(Child, u64)> {
         let path = &self.plan.nodes[self.node].log_file;
         let log = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
@@ -156,9 +155,9 @@ impl NodeSupervisor {
         let errors: File = log.try_clone()?;
         let child = Command::new(&self.executable)
             .args(self.plan.arguments(self.node))
-            // The node stops when this pipe closes, and the pipe closes when this process ends.
+            // The node shuts down when its stdin pipe closes, which happens when this process exits.
             .arg("--exit-on-stdin-eof")
-            // For systemd, the whole cluster is one service, and a node that stops does not end it.
+            // To systemd the whole cluster is one service, so an individual node must not report that it is stopping.
             .env_remove("NOTIFY_SOCKET")
             .stdin(Stdio::piped())
             .stdout(log)
@@ -174,13 +173,13 @@ impl NodeSupervisor {
     fn died(&self, ended: io::Result<ExitStatus>, log_start: u64, again_in: Option<Duration>) -> Event {
         let (reason, by_itself) = match ended {
             Ok(status) => (describe(status), status.signal().is_none()),
-            Err(error) => (format!("cannot be waited for: {error}"), true),
+            Err(error) => (format!("has an unknown exit status: {error}"), true),
         };
         let last_lines = last_lines(&self.plan.nodes[self.node].log_file, log_start);
         Event::Died { node: self.node, reason, by_itself, last_lines, again_in }
     }
 
-    /// Ends the process: in order if it is quick enough, otherwise at once.
+    /// Stops the process with SIGTERM, then with SIGKILL after a timeout or a second interrupt.
     async fn end(&mut self, mut child: Child) {
         // The kernel does not reuse the pid until the child has been waited for.
         let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
@@ -192,23 +191,23 @@ impl NodeSupervisor {
                 _ = self.stop.wait_for(|stop| *stop == Stop::Immediate) => {}
             }
         }
-        // If this fails, the process is gone already.
+        // Killing fails only if the process has already exited.
         let _ = child.kill().await;
     }
 
     async fn report(&self, event: Event) {
-        // Once everything stops, nobody receives events.
+        // The receiver is closed during shutdown.
         let _ = self.events.send(event).await;
     }
 }
 
-/// How a process ended, in words.
+/// Describes a process's exit status.
 fn describe(status: ExitStatus) -> String {
     match (status.signal(), status.code()) {
         (Some(signal), _) => format!("was killed by {}", signal_name(signal)),
         (None, Some(0)) => "stopped (exit code 0)".to_owned(),
-        (None, Some(code)) => format!("ended with exit code {code}"),
-        (None, None) => "ended".to_owned(),
+        (None, Some(code)) => format!("exited with code {code}"),
+        (None, None) => "exited".to_owned(),
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
     loop {
         interval.tick().await;
         let statuses = join_all(clients.iter().map(Client::status)).await;
-        // Whether it serves is all that a node tells without a token.
+        // With auth enabled, an unauthenticated client can only find out whether a node is serving.
         let needs_token = statuses.iter().any(is_denied);
         if !needs_token {
             let seen: Vec<Option<Observation>> =
@@ -62,7 +62,7 @@ fn client(endpoint: String, tls: TlsFiles) -> Option<Client> {
     Client::new(&options).ok()
 }
 
-/// Whether a node answers, and says nothing without a token.
+/// Whether the node is up but rejected the request for lack of credentials or permissions.
 fn is_denied<T>(answer: &Result<T, Error>) -> bool {
     matches!(answer, Err(Error::Denied(_)))
 }
@@ -72,7 +72,7 @@ async fn all_serve(clients: &[Client]) -> bool {
     let read = async |client: &Client| {
         let request = v1::GetRequest { key: "ready?".to_owned(), ..Default::default() };
         let read = client.get(request).await;
-        // The node has read the key before it refused to tell.
+        // A denial counts as serving, because the node performs the linearizable read before the permission check.
         read.is_ok() || is_denied(&read)
     };
     join_all(clients.iter().map(read)).await.into_iter().all(|served| served)

@@ -1,4 +1,4 @@
-//! Who listens where, and how each node is started.
+//! Assigns ports and directories to the nodes of a local cluster, and builds their command lines.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ pub(super) struct Plan {
     serve_flags: Vec<String>,
 }
 
-/// One of its nodes.
+/// The name, ports and paths of one node of a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NodePlan {
     pub(super) name: String,
@@ -36,12 +36,12 @@ pub(super) struct NodePlan {
 }
 
 impl NodePlan {
-    /// Where clients connect to, without the scheme.
+    /// The node's client address, as `HOST:PORT`.
     pub(super) fn client(&self) -> String {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    /// Where the other nodes connect to, without the scheme.
+    /// The node's peer address, as `HOST:PORT`.
     pub(super) fn peer(&self) -> String {
         format!("127.0.0.1:{}", self.peer_port)
     }
@@ -51,7 +51,7 @@ impl Plan {
     /// Assigns names, directories and ports to the nodes.
     ///
     /// # Errors
-    /// If there are not enough ports.
+    /// Fails if the port range would exceed 65535.
     pub(super) fn new(args: &ClusterArgs) -> Result<Self, String> {
         let nodes = (1..=args.nodes)
             .map(|number| {
@@ -69,7 +69,7 @@ impl Plan {
         let nodes = nodes.ok_or_else(|| {
             let max_base_port = u16::MAX - 2 * args.nodes + 1;
             format!(
-                "--base-client-port: {} nodes need ports up to 65535: give at most {max_base_port}",
+                "--base-client-port: the ports of {} nodes would exceed 65535: use at most {max_base_port}",
                 args.nodes
             )
         })?;
@@ -77,12 +77,12 @@ impl Plan {
         Ok(Self { nodes, dir, tls: args.tls, serve_flags })
     }
 
-    /// The URL of an address of this cluster.
+    /// Prefixes `address` with `https://` or `http://`, depending on `--tls`.
     pub(super) fn url(&self, address: &str) -> String {
         format!("{}://{address}", if self.tls { "https" } else { "http" })
     }
 
-    /// What --endpoints needs for this node.
+    /// The node's address in the form that `--endpoints` takes.
     pub(super) fn endpoint(&self, node: &NodePlan) -> String {
         if self.tls { self.url(&node.client()) } else { node.client() }
     }
@@ -91,7 +91,7 @@ impl Plan {
         self.dir.join("certs")
     }
 
-    /// The files for clients of this cluster.
+    /// The TLS files for clients of this cluster.
     pub(super) fn client_tls(&self) -> TlsFiles {
         if !self.tls {
             return TlsFiles::default();
@@ -101,32 +101,32 @@ impl Plan {
         TlsFiles { cacert: Some(cacert), cert: Some(cert), key: Some(key) }
     }
 
-    /// Makes the certificates, if the cluster needs any. The authority stays the same.
+    /// Issues the certificates if TLS is enabled. An existing CA is reused.
     ///
     /// # Errors
-    /// Which file cannot be written, or used.
+    /// Fails if a certificate or key file cannot be read or written.
     pub(super) fn certify(&self) -> Result<(), String> {
         let names = self.nodes.iter().map(|node| node.name.as_str());
         if self.tls { ca::provide(&self.certificates(), names, &[]) } else { Ok(()) }
     }
 
-    /// Where the nodes' logs are, for people.
+    /// Describes the location of the nodes' log files.
     pub(super) fn logs(&self) -> String {
         let names: Vec<String> = self.nodes.iter().map(|node| format!("{}.log", node.name)).collect();
         format!("{}: {}", self.dir.display(), names.join(", "))
     }
 
-    /// The arguments that a node is started with: its directory was made before, and with an empty one it founds nothing.
+    /// A node's `serve` arguments. Its directory is created beforehand, so the node itself never bootstraps a cluster.
     pub(super) fn arguments(&self, node: usize) -> Vec<String> {
         let mut arguments = self.bootstrap_arguments(node);
         arguments.extend(["--initial-cluster-state".to_owned(), "existing".to_owned()]);
         arguments
     }
 
-    /// The configuration with which a node's directory is made.
+    /// The configuration used to create a node's data directory.
     ///
     /// # Errors
-    /// What is wrong with the flags for the nodes, the environment or the configuration file.
+    /// Fails if the nodes' flags, the environment or the configuration file is invalid.
     pub(super) fn config(&self, node: usize) -> Result<ServerConfig, String> {
         let arguments = std::iter::once("lograft".to_owned()).chain(self.bootstrap_arguments(node));
         let cli = Cli::try_parse_from(arguments).map_err(|error| one_line(&error.render().to_string()))?;
@@ -168,7 +168,7 @@ impl Plan {
         arguments
     }
 
-    /// The same arguments as a command line for a shell.
+    /// A node's `serve` command line, quoted for a shell.
     pub(super) fn command_line(&self, node: usize) -> String {
         let words: Vec<String> = self.arguments(node).iter().map(|word| quoted(word)).collect();
         format!("lograft {}", words.join(" "))
@@ -177,7 +177,7 @@ impl Plan {
     /// Checks that the data directories that exist belong to a cluster with these nodes and ports.
     ///
     /// # Errors
-    /// The first one that does not belong to it, its members, and what to do.
+    /// Fails on the first directory that belongs to a different cluster. The message lists that cluster's members.
     pub(super) fn try_directories(&self) -> Result<(), String> {
         let same = |member: &Member, node: &NodePlan| {
             member.name == node.name && member.peer_urls == [self.url(&node.peer())]
@@ -203,15 +203,15 @@ impl Plan {
     /// Checks that every port is free.
     ///
     /// # Errors
-    /// The first one that is not, and what to do.
+    /// Fails on the first port that cannot be bound.
     pub(super) fn try_ports(&self) -> Result<(), String> {
         for node in &self.nodes {
             for port in [node.client_port, node.peer_port] {
                 // The listener is closed again at once: the node binds the port itself.
                 TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
                     format!(
-                        "{} cannot use 127.0.0.1:{port}: {error}: does a cluster run already? Stop what uses the \
-                         port, or give --base-client-port; nothing was started",
+                        "{} cannot use 127.0.0.1:{port}: {error}: is a cluster already running? Stop the process \
+                         using the port, or set --base-client-port; nothing was started",
                         node.name
                     )
                 })?;
@@ -221,7 +221,7 @@ impl Plan {
     }
 }
 
-/// The numbering of ports that the help describes; `None` past the last port.
+/// Returns the client port of node `number`, as described in the help; `None` if it would exceed 65535.
 fn client_port(number: u16, base: Option<u16>) -> Option<u16> {
     const FIRST: u16 = 2379;
     match (base, number) {
@@ -302,7 +302,7 @@ mod tests {
             let layers = lograft_config::Layers::load(&serve.flags, &|_| None).unwrap();
             let config = ServerConfig::from_layers(&layers).unwrap();
             assert_eq!(config.name, plan.nodes[node].name);
-            assert!(!config.may_bootstrap(), "an empty directory founds nothing");
+            assert!(!config.may_bootstrap(), "an empty directory must not bootstrap a cluster");
             assert_eq!(plan.config(node).unwrap().bootstrap_identity(0).unwrap().members.len(), 3);
         }
         assert!(plan.command_line(0).contains("--data-dir 'd d/n1.lograft'"));

@@ -11,40 +11,39 @@ pub(super) const BACKUP_NOTES: &str = "\
 Examples:
   lograft backup monday.db
   lograft --endpoints n2:2379 backup - | zstd > monday.db.zst
-  curl -fOJ http://127.0.0.1:2379/v1/backup      the same over HTTP
+  curl -fOJ http://127.0.0.1:2379/v1/backup      download a backup over HTTP
 
-The backup holds every write that was acknowledged before it began. The file is there
-whole and verified, or not at all; a file of that name is never replaced. What goes to
-stdout is not verified: `lograft verify` does it. --command-timeout is how long the node
-may take to write the file before the first byte comes.";
+The backup contains every write acknowledged before it started. The file is created only once it is complete
+and verified; an existing file is never overwritten. A backup written to stdout is not verified: use
+`lograft verify`. --command-timeout limits how long the node may take to write its snapshot before sending it.";
 
 pub(super) const RESTORE_NOTES: &str = "\
 Examples:
   lograft restore monday.db --name n1 --data-dir d1 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
-      make the directory of one node of three; run the same for the other two
+      restore one node of three; repeat for the other two
   zstd -dc monday.db.zst | lograft restore - --name n1 --data-dir d1
-      make the directory of a node that is alone
+      restore a single-node cluster
 
 Restore the same file for every node of the new cluster, with the same --initial-cluster and
---initial-cluster-token, then start them with `lograft serve` and these flags. The cluster is
-a new one: nodes of the old one, and nodes that did not restore the file, cannot join it.
-Keys keep their values and revisions. The flags mean what they mean to `serve`.";
+--initial-cluster-token, then start them with `lograft serve` and these flags. This creates a new
+cluster: nodes of the old cluster, and nodes that did not restore the file, cannot join it. Keys keep their
+values and revisions. The flags have the same meaning as for `serve`.";
 
 pub(super) const VERIFY_NOTES: &str = "\
 Examples:
   lograft verify monday.db
-  lograft verify /var/lib/lograft            of a stopped node
+  lograft verify /var/lib/lograft            the data directory of a stopped node
   zstd -dc monday.db.zst | lograft verify -
 
-Nothing is changed. The exit code is 0 if everything is whole, 1 if something is damaged,
-3 if it is neither a data directory nor a database file.";
+No files are modified. The exit code is 0 if everything is intact, 1 if corruption is found, and 3 if the
+path is neither a data directory nor a backup or snapshot.";
 
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// The file to write; "-" for stdout
+    /// Output file ("-" for stdout)
     pub file: PathBuf,
-    /// Take what the endpoint has, although no majority answers any more; the writes of the last moment may be missing
+    /// Back up the endpoint's local state without a quorum; the most recent writes may be missing
     #[arg(long)]
     pub serializable: bool,
     #[command(flatten)]
@@ -53,9 +52,9 @@ pub struct BackupArgs {
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The backup; "-" for stdin
+    /// Backup file ("-" for stdin)
     pub file: PathBuf,
-    /// How to print
+    /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
     pub write_out: Format,
     #[command(flatten)]
@@ -64,21 +63,21 @@ pub struct RestoreArgs {
 
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// A node's data directory, or a backup; "-" for a backup from stdin
+    /// Data directory or backup file ("-" to read a backup from stdin)
     #[arg(value_name = "DIR|FILE")]
     pub path: PathBuf,
-    /// How to print
+    /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
     pub write_out: Format,
 }
 
-/// The settings of `serve`, of which a restore reads a few: pairs of a setting and its value.
+/// The `serve` flags given to `restore`, as (setting, value) pairs. A restore uses only a few of them.
 #[derive(Clone, Debug, Default)]
 pub struct RestoreSettings {
     pub flags: Vec<(String, String)>,
 }
 
-/// What the help shows. The others are taken, too, so that the flags of the node fit as they are.
+/// The settings listed in the help of `restore`. The others are accepted too, so a node's flags can be reused as is.
 const SHOWN: [&str; 4] = ["name", "data-dir", "initial-cluster", "initial-cluster-token"];
 
 impl FromArgMatches for RestoreSettings {

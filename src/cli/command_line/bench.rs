@@ -11,102 +11,98 @@ use lograft_config::parse_duration;
 
 pub(super) const BENCH_NOTES: &str = "\
 Examples:
-  lograft bench                                        Sets in a closed loop for 10 s
+  lograft bench                                        write in a closed loop for 10 s
   lograft bench --fill 1000000                         write a million keys, each once
   lograft bench --fill 1000 --duration 5s --check      then read everything back
   lograft bench --rate 2000 --reads 90 --duration 1m   2000 operations per second
   lograft bench --distribution zipf --endpoints n1:2379,n2:2379,n3:2379 -w json
 
-With --rate, operations are due at fixed times, and latency counts from the time when an
-operation was due: what waits for a slow operation is slow too. Without it, each client
-sends its next operation when its last one has ended.
+With --rate, operations are scheduled at fixed times and latency is measured from the scheduled time, so it
+includes queueing delay. Without --rate, each client sends its next operation when the previous one
+completes. Errors are counted by outcome: writes not applied, writes with an unknown outcome, and others
+(reads without a response). Requests are retried only with --request-ids. Keys have the prefix bench/ and are
+not deleted afterwards. Ctrl-C stops the run early and prints the results so far.";
 
-Errors are counted by outcome: writes that were not applied, writes with an unknown
-outcome, and others (reads without a response). Nothing is sent twice without --request-ids.
-
-The keys begin with bench/ and stay in the store. Ctrl-C ends the load early, and prints
-the figures until then.";
-
-/// The load, and the cluster to put it on.
+/// The workload and the target cluster.
 #[derive(Debug, Args)]
 pub struct BenchArgs {
-    /// Write this many keys first, each once
+    /// First write this many keys, once each
     #[arg(long, value_name = "KEYS", value_parser = value_parser!(u64).range(1..=MAX_KEYS))]
     fill: Option<u64>,
     /// How long to measure [default: 10s, or only --fill if given]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     duration: Option<Duration>,
-    /// How long to run before measuring
+    /// Warm-up time before the measurement starts
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     warm_up: Option<Duration>,
-    /// Operations per second (open loop) [default: as many as clients can send one after another]
+    /// Operations per second (open loop) [default: unlimited, closed loop]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// How many clients, each with at most one operation in flight
+    /// Number of clients, each with at most one operation in flight
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = value_parser!(u16).range(1..=10_000))]
     clients: u16,
-    /// How many connections the clients share, over the endpoints in turn [default: 8, or --clients if fewer]
+    /// Number of shared connections, spread round-robin over the endpoints [default: 8, or --clients if fewer]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=10_000))]
     connections: Option<u16>,
-    /// How many keys to read and write [default: those of --fill, or 100000]
+    /// Number of distinct keys to read and write [default: --fill, or 100000]
     #[arg(long, value_name = "KEYS", value_parser = value_parser!(u64).range(1..=MAX_KEYS))]
     keys: Option<u64>,
-    /// The size of a key
+    /// Key size in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 16, value_parser = value_parser!(u32).range(7..=MAX_KEY_BYTES))]
     key_bytes: u32,
-    /// The size of a value
+    /// Value size in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = value_parser!(u32).range(0..=MAX_VALUE_BYTES))]
     value_bytes: u32,
-    /// Which keys to read and write
+    /// Key distribution
     #[arg(long, value_enum, default_value_t = Shape::Uniform)]
     distribution: Shape,
-    /// For zipf: key i is drawn in proportion to 1/i^S, with S above 0 and up to 10 [default: 0.99]
+    /// Zipf exponent, above 0 and at most 10: key i is chosen with probability proportional to 1/i^S [default: 0.99]
     #[arg(long, value_name = "S", value_parser = exponent)]
     zipf_exponent: Option<f64>,
-    /// How many percent of the operations are reads
+    /// Percentage of operations that are reads
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = value_parser!(u8).range(0..=100))]
     reads: u8,
-    /// What reads ask for; a serializable read returns what the endpoint has at once
+    /// Read consistency
     #[arg(long, value_enum, default_value_t = Consistency::Linearizable)]
     consistency: Consistency,
-    /// Give each write an id, as other commands do, so that it is sent again if its response is lost
+    /// Attach a request ID to each write, as other subcommands do, so that it is retried if its response is lost
     #[arg(long)]
     pub request_ids: bool,
-    /// The keys drawn and the values follow from this number
+    /// Random seed for keys and values
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// Read back what was written, and fail if a key holds something else
+    /// Read back the written keys, and fail if a value is wrong
     #[arg(long)]
     check: bool,
     #[command(flatten)]
     pub client: ClientArgs,
 }
 
-/// The largest key and value that a server can be configured to take.
+/// The largest configurable key and value sizes.
 const MAX_KEY_BYTES: i64 = 1 << 20;
 const MAX_VALUE_BYTES: i64 = 256 << 20;
 
 const DEFAULT_CONNECTIONS: u16 = 8;
-/// The exponent of the Yahoo! Cloud Serving Benchmark.
+/// The Zipf exponent used by the Yahoo! Cloud Serving Benchmark (YCSB).
 const DEFAULT_ZIPF_EXPONENT: f64 = 0.99;
 
-/// Which keys.
+/// The values of `--distribution`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Shape {
-    /// Each key is as likely as any other
+    /// All keys are equally likely
     Uniform,
-    /// A few keys are drawn most of the time
+    /// A few hot keys get most operations
     Zipf,
-    /// One key after another
+    /// Keys are used in order
     Sequential,
 }
 
-/// What reads ask for.
+/// The values of `--consistency`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Consistency {
-    /// The latest value
+    /// Read the latest committed value
     Linearizable,
-    /// The value that the endpoint has
+    /// Read the endpoint's local state, which may be stale
     Serializable,
 }
 
@@ -116,27 +112,25 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 fn exponent(text: &str) -> Result<f64, String> {
     let number = text.parse().ok().filter(|exponent| *exponent > 0.0 && *exponent <= 10.0);
-    number.ok_or_else(|| format!("{text:?} is not a number above 0 and up to 10"))
+    number.ok_or_else(|| format!("{text:?} is not a number above 0 and at most 10"))
 }
 
 impl BenchArgs {
-    /// The load that the arguments ask for.
+    /// Builds the workload from the arguments.
     ///
     /// # Errors
-    /// Arguments that contradict each other.
+    /// Fails if the arguments contradict each other.
     pub fn plan(&self) -> Result<Plan, Failure> {
         let wrong = |message: String| Err(Failure::new(Code::BadArguments, message));
         let fill = self.fill.unwrap_or(0);
         let keys = self.keys.or(self.fill).unwrap_or(Plan::default().keys);
         let only_fills = self.fill.is_some() && self.duration.is_none();
         if only_fills && (self.rate.is_some() || self.warm_up.is_some()) {
-            return wrong(
-                "--rate and --warm-up are not for the keys of --fill: give --duration too".to_owned(),
-            );
+            return wrong("--rate and --warm-up do not apply to --fill: also specify --duration".to_owned());
         }
         if let Some(connections) = self.connections.filter(|connections| *connections > self.clients) {
             let clients = self.clients;
-            return wrong(format!("--connections {connections} is more than --clients {clients} can use"));
+            return wrong(format!("--connections {connections} must not exceed --clients {clients}"));
         }
         if self.zipf_exponent.is_some() && self.distribution != Shape::Zipf {
             return wrong("--zipf-exponent needs --distribution zipf".to_owned());
@@ -145,7 +139,7 @@ impl BenchArgs {
         if key_bytes < min_bytes {
             let keys = keys.max(fill);
             return wrong(format!(
-                "--key-bytes {key_bytes} is too short to number {keys} keys: write {min_bytes}"
+                "--key-bytes {key_bytes} is too small for {keys} distinct keys: use at least {min_bytes}"
             ));
         }
         Ok(Plan {
@@ -175,7 +169,7 @@ impl BenchArgs {
         })
     }
 
-    /// How many connections to make, at most one per client.
+    /// The number of connections to open, at most one per client.
     pub fn connections(&self) -> usize {
         usize::from(self.connections.unwrap_or(DEFAULT_CONNECTIONS.min(self.clients)))
     }

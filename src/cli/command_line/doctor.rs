@@ -8,17 +8,17 @@ use crate::cli::args::ClientArgs;
 
 pub(super) const DOCTOR_NOTES: &str = "\
 Examples:
-  lograft doctor                          look at the cluster
-  lograft doctor --data-dir n1.lograft    look at this directory and its disk, too
-It asks the endpoints, and then all members that they know: one endpoint that answers is enough. It only writes a small
-file of its own, which it deletes, to see how long flushes take. The exit code is 1 if something is wrong.";
+  lograft doctor                          check the cluster
+  lograft doctor --data-dir n1.lograft    also check this data directory and its disk
+Doctor queries the endpoints and then every member that they list, so one reachable endpoint is enough. Its
+only write is a small temporary file, used to measure flush latency. The exit code is 1 if any check fails.";
 
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// Look at this data directory and its disk, too
+    /// Also check this data directory and its disk
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// It always asks the whole cluster: this is only here because `status` and `health` have it
+    /// Ignored: doctor always queries all members. Accepted for consistency with `status` and `health`
     #[arg(long, hide = true)]
     cluster: bool,
     #[command(flatten)]

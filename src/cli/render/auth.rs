@@ -1,4 +1,4 @@
-//! Roles and users.
+//! Renders roles, users and tokens.
 
 use super::{cell, line, table};
 use crate::cli::args::Format;
@@ -6,7 +6,7 @@ use lograft_client::v1;
 use lograft_os::clock::date;
 use lograft_types::token::ID_CHARS;
 
-/// The answer to a change.
+/// Renders a ChangeAuth response.
 pub(in super::super) fn changed(format: Format, changed: v1::ChangeAuthResponse) -> String {
     match format {
         Format::Json => line(&changed),
@@ -14,7 +14,7 @@ pub(in super::super) fn changed(format: Format, changed: v1::ChangeAuthResponse)
     }
 }
 
-/// The answer to whoever makes the cluster check rights: who may change them back, and by which tokens.
+/// Renders the result of `auth enable`: the operators, who can disable auth again, and the existing tokens.
 pub(in super::super) fn enabled(format: Format, auth: v1::ShowAuthResponse) -> String {
     if format == Format::Json {
         return line(&auth);
@@ -29,7 +29,7 @@ pub(in super::super) fn enabled(format: Format, auth: v1::ShowAuthResponse) -> S
     format!("OK\noperators: {}\n{tokens}", operators.join(", "))
 }
 
-/// All tokens, as the cluster knows them.
+/// Renders the token list.
 pub(in super::super) fn tokens(format: Format, auth: v1::ShowAuthResponse) -> String {
     match format {
         Format::Simple => {
@@ -43,7 +43,7 @@ pub(in super::super) fn tokens(format: Format, auth: v1::ShowAuthResponse) -> St
     }
 }
 
-/// How people name a token.
+/// A token's short ID: a prefix of its SHA-256 digest.
 fn id(token: &v1::Token) -> String {
     token.sha256.chars().take(ID_CHARS).collect()
 }
@@ -60,16 +60,16 @@ fn token_table(auth: &v1::ShowAuthResponse) -> String {
     table(&["TOKEN", "USER", "CREATED", "EXPIRES"], rows)
 }
 
-/// All roles, users and tokens.
+/// Renders the auth state with all roles, users and tokens.
 pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> String {
     if format == Format::Json {
         return line(&auth);
     }
-    let state = if auth.enabled { "rights are checked" } else { "rights are not checked" };
+    let state = if auth.enabled { "authentication is enabled" } else { "authentication is disabled" };
     format!("{state}\n{}{}{}", role_table(&auth), user_table(&auth), token_table(&auth))
 }
 
-/// All roles.
+/// Renders the role list.
 pub(in super::super) fn roles(format: Format, auth: v1::ShowAuthResponse) -> String {
     match format {
         Format::Json => line(&auth),
@@ -77,7 +77,7 @@ pub(in super::super) fn roles(format: Format, auth: v1::ShowAuthResponse) -> Str
     }
 }
 
-/// All users.
+/// Renders the user list.
 pub(in super::super) fn users(format: Format, auth: v1::ShowAuthResponse) -> String {
     match format {
         Format::Json => line(&auth),
@@ -92,7 +92,7 @@ fn user_table(auth: &v1::ShowAuthResponse) -> String {
         let quotas: Vec<_> = quotas.map(|(role, used)| format!("{role}: {used}")).collect();
         [user.name.clone(), user.roles.join(", "), quotas.join("; ")]
     });
-    table(&["USER", "ROLES", "USED OF THEIR QUOTAS"], rows)
+    table(&["USER", "ROLES", "QUOTA USAGE"], rows)
 }
 
 fn role_table(auth: &v1::ShowAuthResponse) -> String {
@@ -116,7 +116,7 @@ fn role_table(auth: &v1::ShowAuthResponse) -> String {
         let also: Vec<_> = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, name)| name).collect();
         [role.name.clone(), read, write, also.join(", "), used(role)]
     });
-    table(&["ROLE", "READ", "WRITE", "ALSO", "USED OF ITS QUOTA"], rows)
+    table(&["ROLE", "READ", "WRITE", "PRIVILEGES", "QUOTA USAGE"], rows)
 }
 
 /// How much of its quota a role uses: `12 of 1000 keys`.

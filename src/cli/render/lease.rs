@@ -1,10 +1,10 @@
-//! The answers about leases.
+//! Renders lease responses.
 
 use super::{Format, cell, id_text, line, number, number_table, table, visible};
 use lograft_client::v1;
 use lograft_os::clock::date;
 
-/// The answer to a Grant.
+/// Renders a Grant response.
 pub(in super::super) fn granted(format: Format, answer: v1::GrantResponse) -> String {
     match format {
         Format::Simple => format!("{}\n", answer.id),
@@ -13,7 +13,7 @@ pub(in super::super) fn granted(format: Format, answer: v1::GrantResponse) -> St
     }
 }
 
-/// The answer to a KeepAlive.
+/// Renders a KeepAlive response.
 pub(in super::super) fn kept(format: Format, answer: v1::KeepAliveResponse) -> String {
     match format {
         Format::Simple => format!("{}\n", answer.ttl_ms),
@@ -22,7 +22,7 @@ pub(in super::super) fn kept(format: Format, answer: v1::KeepAliveResponse) -> S
     }
 }
 
-/// The answer to a Revoke.
+/// Renders a Revoke response.
 pub(in super::super) fn revoked(format: Format, answer: v1::RevokeResponse) -> String {
     match format {
         Format::Simple => format!("{}\n", answer.deleted),
@@ -31,7 +31,7 @@ pub(in super::super) fn revoked(format: Format, answer: v1::RevokeResponse) -> S
     }
 }
 
-/// The answer to a TimeToLive.
+/// Renders a TimeToLive response.
 pub(in super::super) fn time_to_live(format: Format, answer: v1::TimeToLiveResponse) -> Vec<u8> {
     match format {
         Format::Simple => {
@@ -48,7 +48,7 @@ pub(in super::super) fn time_to_live(format: Format, answer: v1::TimeToLiveRespo
     }
 }
 
-/// The answer to a List.
+/// Renders the lease list.
 pub(in super::super) fn list(format: Format, answer: v1::LeaseListResponse) -> String {
     match format {
         Format::Simple => answer.leases.iter().map(lease_line).collect(),
@@ -63,7 +63,7 @@ pub(in super::super) fn list(format: Format, answer: v1::LeaseListResponse) -> S
     }
 }
 
-/// The id, and what is known of its holder.
+/// Renders a lease's ID, followed by its owner, name and grant time where known.
 fn lease_line(lease: &v1::LeaseInfo) -> String {
     let known = [
         (!lease.owner.is_empty()).then(|| format!("of {}", lease.owner)),

@@ -1,8 +1,8 @@
-//! The watches of a tenant take turns.
+//! Fair scheduling of a tenant's watches.
 //!
-//! One write may wake thousands of watches, and each may have a long response to make. The runtime would run them all before
-//! it comes back to the actor, the links, or any other client. So after a burst of responses the remaining watches wait in
-//! line, and everything else goes first. That limits no rate: if nothing else is to be done, the next burst follows at once.
+//! One write may wake thousands of watches, each with a large response to build. The runtime would run them all before
+//! returning to the actor, the links or any other client. So after a burst of responses, the remaining watches queue up
+//! and yield to all other tasks. This is not a rate limit: on an idle node the next burst follows immediately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,34 +12,34 @@ use tokio::task::yield_now;
 
 use crate::tasks::spawn;
 
-/// The watches of a tenant do as much work in one go as it is to send so many bytes, and one response more.
+/// The work that a tenant's watches may do before yielding, in response bytes. One response may exceed it.
 ///
 /// 256 KiB: about a millisecond.
 const BURST_BYTES: usize = 256 << 10;
 
-/// See the [module](self).
+/// The queue in which one tenant's watches wait to send responses. See the [module](self).
 #[derive(Debug, Default)]
 pub struct DeliveryQueue {
-    /// The work of the present burst.
+    /// The work done in the current burst, in response bytes.
     spent_bytes: AtomicUsize,
-    /// Those who wait get it in the order of their arrival.
+    /// Waiting watches acquire this lock in FIFO order.
     line: Mutex<()>,
 }
 
 impl DeliveryQueue {
-    /// Waits until a watch may go on.
+    /// Waits until the calling watch may send a response.
     pub async fn turn(self: &Arc<Self>) {
         let mut is_first = self.line.try_lock().is_ok();
         while !is_first || self.is_spent() {
             let (queue, (call, called)) = (Arc::clone(self), oneshot::channel());
-            // A task stands in line for the watch, which nobody polls while its client reads nothing.
+            // Queue in a separate task, because the watch is not polled while its client is not reading.
             spawn(async move {
                 let _first = queue.line.lock().await;
                 if queue.is_spent() {
                     yield_now().await;
                     queue.spent_bytes.store(0, Ordering::Relaxed);
                 }
-                // The watch may have ended.
+                // Ignore the error: the watch may have been dropped.
                 let _ = call.send(());
             });
             if called.await.is_err() {
@@ -50,7 +50,7 @@ impl DeliveryQueue {
         }
     }
 
-    /// A watch does as much work as it is to send so many bytes.
+    /// Charges the current burst for work equivalent to sending `bytes`.
     pub fn spend(&self, bytes: usize) {
         self.spent_bytes.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -1,7 +1,7 @@
-//! Ranges of keys that are found by a key in them.
+//! An interval tree that finds all key ranges containing a given key.
 //!
-//! A treap: a search tree whose nodes also form a heap of random priorities, which keeps it balanced. Each node knows how far
-//! the ranges below it reach, so a search passes over all that end before the key.
+//! It is a treap: a search tree whose nodes also form a heap of random priorities, which keeps it balanced. Each node
+//! stores the maximum range end in its subtree, so a search skips subtrees that end before the key.
 
 use std::cmp::Ordering;
 use std::mem::take;
@@ -9,7 +9,7 @@ use std::mem::take;
 use bytes::Bytes;
 use lograft_kv::KeyRange;
 
-/// A map from ranges to values. Equal ranges are one.
+/// A map from key ranges to values. Equal ranges share one entry.
 #[derive(Debug)]
 pub(super) struct IntervalTree<T>(Option<Box<Node<T>>>);
 
@@ -18,7 +18,7 @@ struct Node<T> {
     range: KeyRange,
     value: T,
     priority: u64,
-    /// The furthest end of this range and of those below it; `None`: one has no end.
+    /// The maximum range end in this subtree; `None` if a range is unbounded.
     reach: Option<Bytes>,
     /// The ranges that sort before this one.
     left: IntervalTree<T>,
@@ -32,7 +32,7 @@ impl<T> Default for IntervalTree<T> {
 }
 
 impl<T: Default> IntervalTree<T> {
-    /// The value of a range, which is new if the range is.
+    /// Returns the value for `range`, inserting a default value if the range is absent.
     pub(super) fn entry(&mut self, range: &KeyRange) -> &mut T {
         if self.get_mut(range).is_none() {
             let (before, after) = take(self).split(range);
@@ -41,12 +41,12 @@ impl<T: Default> IntervalTree<T> {
             let node = Node { range: range.clone(), value: T::default(), priority, reach, left, right };
             *self = before.join(Self(Some(Box::new(node)))).join(after);
         }
-        self.get_mut(range).expect("it is here now")
+        self.get_mut(range).expect("the range was just inserted")
     }
 }
 
 impl<T> IntervalTree<T> {
-    /// The value of a range.
+    /// Returns the value for exactly this range, if present.
     pub(super) fn get_mut(&mut self, range: &KeyRange) -> Option<&mut T> {
         let node = self.0.as_mut()?;
         match order(range, &node.range) {
@@ -56,7 +56,6 @@ impl<T> IntervalTree<T> {
         }
     }
 
-    /// Removes a range.
     pub(super) fn remove(&mut self, range: &KeyRange) {
         let Some(node) = &mut self.0 else { return };
         match order(range, &node.range) {
@@ -70,7 +69,7 @@ impl<T> IntervalTree<T> {
         node.measure();
     }
 
-    /// Removes each range that has the key, and calls this with its value.
+    /// Removes every range that contains `key`, and passes its value to `call`.
     pub(super) fn take_key(&mut self, key: &[u8], call: &mut impl FnMut(T)) {
         let Some(node) = &mut self.0 else { return };
         if node.reach.as_ref().is_some_and(|reach| **reach <= *key) {
@@ -81,7 +80,7 @@ impl<T> IntervalTree<T> {
             node.right.take_key(key, call);
         }
         if node.range.contains(key) {
-            let found = self.0.take().expect("it is here");
+            let found = self.0.take().expect("the tree is not empty");
             *self = found.left.join(found.right);
             call(found.value);
         } else {
@@ -89,7 +88,7 @@ impl<T> IntervalTree<T> {
         }
     }
 
-    /// Removes all ranges, and calls this with their values.
+    /// Removes all ranges, and passes their values to `call`.
     pub(super) fn take_all(&mut self, call: &mut impl FnMut(T)) {
         let Some(mut node) = self.0.take() else { return };
         node.left.take_all(call);
@@ -97,7 +96,7 @@ impl<T> IntervalTree<T> {
         node.right.take_all(call);
     }
 
-    /// The ranges that sort before this one, and the others.
+    /// Splits the tree into the ranges that sort before `range`, and the rest.
     fn split(self, range: &KeyRange) -> (Self, Self) {
         let Some(mut node) = self.0 else { return Default::default() };
         if order(&node.range, range).is_lt() {
@@ -113,7 +112,7 @@ impl<T> IntervalTree<T> {
         }
     }
 
-    /// Both in one. All ranges of `other` sort after these.
+    /// Merges two trees. All ranges of `other` must sort after those of `self`.
     fn join(self, other: Self) -> Self {
         match (self.0, other.0) {
             (rest, None) | (None, rest) => Self(rest),
@@ -132,11 +131,11 @@ impl<T> IntervalTree<T> {
 }
 
 impl<T> Node<T> {
-    /// Finds out how far the ranges here reach.
+    /// Recomputes the maximum range end of this subtree.
     fn measure(&mut self) {
         let below = [&self.left, &self.right].into_iter().filter_map(|tree| Some(&tree.0.as_ref()?.reach));
         let furthest = below.chain([&self.range.end]).max_by(|one, other| compare_ends(one, other));
-        self.reach = furthest.expect("there is its own").clone();
+        self.reach = furthest.expect("the node's own range has an end to compare").clone();
     }
 }
 

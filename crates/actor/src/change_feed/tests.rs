@@ -1,4 +1,4 @@
-//! Who is woken, and what they read then.
+//! Tests which watches a change wakes, and what they then read.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -101,7 +101,7 @@ fn a_watcher_at_a_future_revision_sleeps_until_the_node_reaches_it() {
     bench.set("a");
     assert!(!is_woken(&watch));
     bench.set("b");
-    assert!(is_woken(&watch), "though the last change does not concern it");
+    assert!(is_woken(&watch), "the watch is woken although the last change is outside its range");
     assert_eq!(watch.read(100), Ok(WindowRead::Behind));
 }
 

@@ -118,7 +118,7 @@ async fn an_expired_forward_is_not_sent_and_others_carry_their_remaining_timeout
     assert_eq!(outbox.next_forward().await, Err(ForwardId(1)));
     let Ok(Forward { id: ForwardId(2), timeout_ms, .. }) = outbox.next_forward().await else { panic!() };
     assert!((1..=59_990).contains(&timeout_ms), "{timeout_ms}");
-    assert_eq!(outbox.lock().forwards_weight, Weight::default(), "both have made place for others");
+    assert_eq!(outbox.lock().forwards_weight, Weight::default(), "both requests released their capacity");
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn timeout_now_is_sent_before_a_heartbeat_and_never_without_a_link() {
     outbox.link_down();
     outbox.push(PeerMessage::TimeoutNow(request));
     outbox.link_up();
-    assert!(outbox.next_urgent().now_or_never().is_none(), "the leader may have gone on");
+    assert!(outbox.next_urgent().now_or_never().is_none(), "a stale handover is dropped");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn notice(request_id: u64) -> PeerMessage {
     PeerMessage::Heartbeat(AppendEntries { is_notice: true, ..append(request_id, 0) })
 }
 
-/// The id of the heartbeat or notice that would leave now.
+/// Returns the id of the heartbeat or commit notice that would be sent next.
 fn leaving(outbox: &Outbox) -> Option<u64> {
     match outbox.next_urgent().now_or_never()? {
         OutboundMessage::Heartbeat(heartbeat) => Some(heartbeat.request_id),
@@ -184,7 +184,7 @@ fn leaving(outbox: &Outbox) -> Option<u64> {
     }
 }
 
-/// The outbox of a peer without clients, which has had notice 1 in this tick. Notice 2 is held.
+/// Returns the outbox of a peer without clients, with notice 1 sent in this tick and notice 2 deferred.
 fn holding() -> Outbox {
     let outbox = linked(&Limits::default());
     outbox.peer_has_clients(false);
@@ -204,7 +204,7 @@ fn a_peer_without_clients_gets_the_first_notice_at_once_and_the_newest_with_the_
     assert_eq!([leaving(&outbox), leaving(&outbox)], [Some(3), None]);
     outbox.tick();
     outbox.push(notice(4));
-    assert_eq!(leaving(&outbox), Some(4), "after a quiet tick, it is the first one again");
+    assert_eq!(leaving(&outbox), Some(4), "after a quiet tick, the next notice is sent immediately");
 }
 
 #[test]

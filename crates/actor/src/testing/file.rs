@@ -1,4 +1,4 @@
-//! A small database file, for tests.
+//! Small snapshots for tests.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use lograft_types::{EntryId, LogIndex, Member, Membership, Term};
 
 use super::{CLUSTER, NODE};
 
-/// The store of a cluster of one node with this many keys, which were the first entries of its log.
+/// Returns the store of a single-node cluster whose first log entries set `keys` keys.
 pub fn store(keys: u64, value_bytes: usize) -> Store {
     let mut store = Store::new();
     for index in 1..=keys {
@@ -22,12 +22,12 @@ pub fn store(keys: u64, value_bytes: usize) -> Store {
     store
 }
 
-/// Writes the database file of that store.
+/// Writes a snapshot of the store that [`store`] returns for these arguments.
 pub fn snapshot_file(dir: &Path, keys: u64, value_bytes: usize) -> SnapshotFile<HostOs> {
     write_snapshot(dir, &store(keys, value_bytes))
 }
 
-/// What the database file of a cluster of one node in this state says about itself.
+/// Returns the snapshot header of a single-node cluster with this store.
 pub(super) fn snapshot_header(store: &Store) -> SnapshotHeader {
     let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
     SnapshotHeader {
@@ -40,7 +40,7 @@ pub(super) fn snapshot_header(store: &Store) -> SnapshotHeader {
     }
 }
 
-/// Writes that file.
+/// Writes a snapshot of `store` into `dir`.
 pub fn write_snapshot(dir: &Path, store: &Store) -> SnapshotFile<HostOs> {
     let lines = lograft_node::snapshot_lines(store.lines());
     let mut writer = lograft_node::snapshot_writer(HostOs, dir, snapshot_header(store), lines);

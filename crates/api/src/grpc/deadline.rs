@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName};
 
-/// How long before its deadline a request is answered at most.
+/// The maximum margin by which a response precedes the client's deadline.
 ///
-/// 250 ms: on a machine with more work than processors, either end may be late by a tenth of a second. A client that gives
-/// up first says that there was no response, although the node was about to say that it has no leader.
+/// On a machine with overloaded CPUs, each side can be delayed by 100 ms. A client that times out first reports "no
+/// response" instead of the node's more useful error, such as "no leader".
 const MAX_MARGIN: Duration = Duration::from_millis(250);
 
-/// The timeout of the request, less a fifth (at most 250 ms) for the way back: a client that times out by
-/// itself does not learn the outcome of its write. `None` if the header is missing or malformed.
+/// The request's timeout, minus a fifth (at most 250 ms) for the response to reach the client, which would otherwise
+/// not learn the outcome of its write. `None` if the header is missing or malformed.
 pub(super) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let timeout = parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?)?;
     Some(timeout.saturating_sub((timeout / 5).min(MAX_MARGIN)))
 }
 
-/// At most eight digits and a unit, as the gRPC protocol specifies.
+/// Parses a `grpc-timeout` value: at most eight digits and a unit, as the gRPC protocol specifies.
 fn parse(header: &str) -> Option<Duration> {
     let (digits, unit) = header.split_at_checked(header.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {

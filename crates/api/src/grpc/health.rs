@@ -5,8 +5,8 @@
 //! leader. The empty name stands for the first service of the port, so a load balancer that checks it learns about the
 //! service it fronts.
 //!
-//! Each check asks the node; nothing runs without a check. A watch looks every [`WATCH_INTERVAL`], and all of them share an
-//! answer of the node.
+//! Each check queries the node; nothing runs in the background. Health watches poll every [`WATCH_INTERVAL`] and share
+//! one status query.
 
 use std::time::Duration;
 
@@ -22,10 +22,10 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use lograft_actor::NodeHandle;
 use lograft_actor::single_flight::SingleFlight;
 
-/// How often a watch looks, and how old the answer may be that it gets.
+/// The polling interval of a health watch, and the maximum age of the status that it uses.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A service, and when it serves.
+/// A service name, and whether the service needs a leader to be SERVING.
 #[derive(Clone, Copy, Debug)]
 struct ServiceHealth {
     name: &'static str,

@@ -1,7 +1,7 @@
 //! Runs the handler of a method through tonic, after admission.
 //!
-//! tonic allocates as much memory as the first five bytes of a message announce. So it sees a single request message only once
-//! all of it has arrived and was counted. The messages of a client stream are small.
+//! tonic allocates as much memory as a message's length prefix declares. A single request message is therefore passed
+//! to tonic only after it has fully arrived and its memory is reserved. Client stream messages have a small size limit.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -37,7 +37,7 @@ use crate::decode_guard::Nesting;
 use crate::error::{from_status, shorten, status};
 use crate::{Served, Session};
 
-/// What precedes each message: a flag for compression, and the length in big-endian order.
+/// The size of the gRPC message prefix: a compression flag and a big-endian length.
 const PREFIX_BYTES: usize = 5;
 
 /// tonic's buffers start at this size. Its default of 8 KiB is far more than most messages need.
@@ -46,10 +46,10 @@ const BUFFER_BYTES: usize = 512;
 /// A stream's messages are batched up to this size, as in tonic's default.
 const BATCH_BYTES: usize = 32 * KIB;
 
-/// What a queued frame of a client stream takes beside its bytes.
+/// The memory overhead of a queued client stream frame, in addition to its payload.
 const FRAME_OVERHEAD_BYTES: usize = 128;
 
-/// What a reflection stream holds if its client reads nothing: a few descriptors.
+/// The memory that a reflection stream holds if its client stops reading: a few descriptors.
 const REFLECTION_BYTES: usize = 200 * KIB;
 
 /// How long a reflection stream may last. Tools keep one open while they work.
@@ -57,7 +57,7 @@ const REFLECTION_TIMEOUT: Duration = Duration::from_secs(300);
 
 type Messages<T> = BoxStream<'static, Result<T, Error>>;
 
-/// A request for a method of the table.
+/// An incoming request, with its row in the method table.
 pub(super) struct Incoming {
     pub(super) session: Session,
     pub(super) method: &'static Method,
@@ -159,7 +159,7 @@ async fn call_standard_service(call: &Call, request: Request<Body>) -> Response<
     response.map(Body::new)
 }
 
-/// Replaces an error of tonic's own, which has no reason or outcome: it could not decompress the request.
+/// Converts an error raised by tonic itself (a failed decompression) into one with a reason and an outcome.
 fn with_reason(response: Response<tonic::body::Body>) -> Result<Response<Body>, Error> {
     match Status::from_header_map(response.headers()) {
         Some(status) if status.details().is_empty() => Err(from_status(&status)),
@@ -167,7 +167,7 @@ fn with_reason(response: Response<tonic::body::Body>) -> Result<Response<Body>, 
     }
 }
 
-/// How the messages of a request may be compressed.
+/// Parses the request's `grpc-encoding` header.
 fn encoding(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Error> {
     match headers.get("grpc-encoding").map(HeaderValue::as_bytes) {
         None | Some(b"identity") => Ok(None),
@@ -268,8 +268,9 @@ fn split_prefix(bytes: &[u8]) -> Option<(bool, usize, &[u8])> {
 
 /// Reads the body of a client stream as it arrives.
 ///
-/// If the client takes no responses, its next requests are not polled, and would wait in the HTTP library where nothing counts
-/// them. Here every queued frame but the first is reserved, and the stream ends if that fails.
+/// If the client stops reading responses, its further requests are not polled and would queue up unaccounted in the
+/// HTTP library. Here, memory is reserved for every queued frame but the first, and the stream fails if that is not
+/// possible.
 fn read_ahead(body: Body, reservation: Reservation) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
     spawn(async move {
@@ -284,7 +285,7 @@ fn read_ahead(body: Body, reservation: Reservation) -> Body {
             let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
                 let reserve = || reservation.reserve_queued(FRAME_OVERHEAD_BYTES + bytes.len());
                 let memory = (Arc::strong_count(&queued) > 1).then(reserve).transpose();
-                // A slice of the library's buffer would keep all of it.
+                // Copy the frame: a slice would keep the HTTP library's whole buffer alive.
                 Ok((
                     Bytes::copy_from_slice(&bytes),
                     memory.map_err(|error| status(&error))?,
@@ -300,7 +301,7 @@ fn read_ahead(body: Body, reservation: Reservation) -> Body {
     Body::from_stream(UnboundedReceiverStream::new(frames).map_ok(|(bytes, ..)| bytes))
 }
 
-/// A handler as the service that tonic calls, once.
+/// Adapts a handler to a service that tonic calls exactly once.
 struct Handler<H> {
     call: Option<Call>,
     handler: H,

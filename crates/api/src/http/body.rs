@@ -17,11 +17,11 @@ use crate::call::Call;
 use crate::decode_guard;
 use crate::error::shorten;
 
-/// Over HTTP/1.1, a rejected body is read and dropped up to this size, so that the client gets a response instead of a broken
-/// connection.
+/// Over HTTP/1.1, a rejected body is read and dropped up to this size, so that the client gets a response instead of a
+/// broken connection.
 const DRAIN_BYTES: usize = 16 << 20;
 
-/// 256 KiB: a role with many permissions, or the most membership changes with the longest names and the most URLs.
+/// 256 KiB fits a role with many permissions, or the largest valid batch of membership changes.
 const MAX_DOCUMENT_BYTES: usize = 256 << 10;
 
 /// How large the body of a route may be.
@@ -110,7 +110,7 @@ pub(super) async fn decode<T: Send + 'static>(
     .await
 }
 
-/// Decodes a JSON body. The error says `what` it should have been, and shows `example`.
+/// Decodes a JSON body. On failure, the error names the expected content (`what`) and shows `example`.
 pub(super) async fn document<T: DeserializeOwned + Send + 'static>(
     call: &Call,
     body: Bytes,
@@ -118,7 +118,7 @@ pub(super) async fn document<T: DeserializeOwned + Send + 'static>(
     example: &'static str,
 ) -> Result<T, Error> {
     let explain = move |error: serde_json::Error| {
-        format!("the body is not {what} ({}): write, for example, {example}", shorten(&error.to_string()))
+        format!("the body is not {what} ({}); example: {example}", shorten(&error.to_string()))
     };
     decode(call, body, move |text| serde_json::from_str(text).map_err(explain)).await
 }

@@ -20,7 +20,7 @@ pub(super) async fn show_auth(call: Call, parts: Parts, _: Bytes) -> HandlerResu
 pub(super) async fn change_auth(call: Call, parts: Parts, body: Bytes) -> HandlerResult {
     Query::parse(parts.uri.query(), &[])?;
     let example = r#"{"set_user":{"name":"ann","roles":["app"]}}"#;
-    let change = body::document(&call, body, "a change", example).await?;
+    let change = body::document(&call, body, "a valid auth change", example).await?;
     Ok(respond::json(StatusCode::OK, &call.change_auth(change).await?))
 }
 
@@ -41,7 +41,7 @@ pub(super) async fn transfer_leadership(call: Call, parts: Parts, _: Bytes) -> H
     Ok(respond::json(StatusCode::OK, &call.transfer_leadership(v1::TransferLeadershipRequest { to }).await?))
 }
 
-/// Responds once the file is durable, however long that takes.
+/// Takes a snapshot and responds once it is durable, without a timeout.
 pub(super) async fn snapshot(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     Query::parse(parts.uri.query(), &[])?;
     Ok(respond::json(StatusCode::OK, &call.snapshot().await?))
@@ -56,6 +56,6 @@ pub(super) async fn backup(call: Call, parts: Parts, _: Bytes) -> HandlerResult 
     let mut response = respond::stream("application/x-ndjson", Body::from_stream(backup.chunks));
     let headers = response.headers_mut();
     headers.insert(CONTENT_LENGTH, HeaderValue::from(backup.size_bytes));
-    headers.insert(CONTENT_DISPOSITION, HeaderValue::try_from(disposition).expect("it is ASCII"));
+    headers.insert(CONTENT_DISPOSITION, HeaderValue::try_from(disposition).expect("the file name is ASCII"));
     Ok(response)
 }

@@ -20,7 +20,7 @@ use super::respond;
 
 const PARAMETER: &str = "if_mod_revision";
 
-/// The tag of a key with this mod_revision.
+/// The `ETag` of a key with this mod_revision.
 pub(super) fn etag(mod_revision: u64) -> HeaderValue {
     HeaderValue::from_str(&quoted(mod_revision)).expect("digits fit into a header")
 }
@@ -29,7 +29,7 @@ fn quoted(mod_revision: u64) -> String {
     format!("\"{mod_revision}\"")
 }
 
-/// What must hold for a write to be applied.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteCondition {
     None,
@@ -44,14 +44,14 @@ pub(super) enum WriteCondition {
 }
 
 impl WriteCondition {
-    /// Reads the headers of a write. `parameter`: its `if_mod_revision`.
+    /// Parses the condition of a write from its headers and its `if_mod_revision` query `parameter`.
     ///
     /// # Errors
-    /// The condition cannot be expressed, or there are several.
+    /// Fails if the condition is unsupported, or if more than one is given.
     pub(super) fn from_headers(headers: &HeaderMap, parameter: Option<u64>) -> Result<Self, Error> {
         if headers.contains_key(IF_UNMODIFIED_SINCE) {
             return Err(Error::invalid(
-                "If-Unmodified-Since cannot be a condition, because keys have no time of modification: use If-Match",
+                "If-Unmodified-Since is not supported, because keys have no modification time: use If-Match",
             ));
         }
         let if_match = single(headers, &IF_MATCH)?;
@@ -63,13 +63,13 @@ impl WriteCondition {
             (None, Some(tag), None) => match revision(tag) {
                 Some(revision) => Ok(Self::Is(revision)),
                 None => Err(Error::invalid(format!(
-                    "If-Match is {}, but of a write it must be * (the key exists) or one ETag, such as \"5\"",
+                    "If-Match is {}, but on a write it must be * (the key exists) or one ETag, such as \"5\"",
                     shown(tag)
                 ))),
             },
             (None, None, Some("*")) => Ok(Self::Absent),
             (None, None, Some(tag)) => Err(Error::invalid(format!(
-                "If-None-Match is {}, but of a write it can only be * (no such key)",
+                "If-None-Match is {}, but on a write it can only be * (no such key)",
                 shown(tag)
             ))),
             (parameter, if_match, if_none_match) => {
@@ -80,12 +80,15 @@ impl WriteCondition {
                 ];
                 let given: Vec<&str> =
                     given.into_iter().filter_map(|(given, name)| given.then_some(name)).collect();
-                Err(Error::invalid(format!("a write has one condition, not {}", given.join(" and "))))
+                Err(Error::invalid(format!(
+                    "a write accepts only one condition, but got {}",
+                    given.join(" and ")
+                )))
             }
         }
     }
 
-    /// The condition as the store knows it.
+    /// The equivalent `if_mod_revision`, if there is one.
     pub(super) fn if_mod_revision(self) -> Option<u64> {
         match self {
             Self::None | Self::Exists => None,
@@ -117,7 +120,7 @@ impl WriteCondition {
     }
 }
 
-/// `If-Match: *` does not hold.
+/// The error for a failed `If-Match: *`.
 pub(super) fn missing() -> Error {
     let asked = "If-Match is * (any value)";
     Error::condition_failed(asked, "there is no such key", Revision::new(0))
@@ -128,7 +131,7 @@ fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a st
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(Error::invalid(format!("{name} is given twice: a write has one condition")));
+        return Err(Error::invalid(format!("{name} is given twice: a write accepts only one condition")));
     }
     let value = value.to_str().map_err(|_| Error::invalid(format!("{name} is not ASCII")))?;
     Ok(Some(value.trim()))
@@ -146,18 +149,18 @@ pub(super) struct ReadCondition {
     if_none_match: Option<String>,
 }
 
-/// How a read of a key that exists is answered.
+/// The result of evaluating a read's conditions against an existing key.
 pub(super) enum Verdict {
-    /// As without a condition.
+    /// Send the normal response.
     Respond,
     /// The client has this value already.
     NotModified,
-    /// The key has another value than the client wants.
+    /// `If-Match` does not match the key's `ETag`.
     Failed(Error),
 }
 
 impl ReadCondition {
-    /// Reads the headers of a read.
+    /// Parses the conditional headers of a read.
     pub(super) fn from_headers(headers: &HeaderMap) -> Self {
         let all = |name: &HeaderName| -> Option<String> {
             let values: Vec<_> = headers.get_all(name).iter().map(|value| value.as_bytes()).collect();
@@ -166,7 +169,7 @@ impl ReadCondition {
         Self { if_match: all(&IF_MATCH), if_none_match: all(&IF_NONE_MATCH) }
     }
 
-    /// The verdict for a key with this mod_revision.
+    /// Evaluates the conditions for a key with this mod_revision.
     pub(super) fn verdict(&self, mod_revision: u64) -> Verdict {
         // A weak tag says that two values are equivalent. That lets a client keep its copy, but `If-Match` needs an
         // exact match.
@@ -192,7 +195,7 @@ impl ReadCondition {
     }
 }
 
-/// A header's value in an error message. It is printable ASCII, and has quotes of its own.
+/// Truncates a header value for an error message. The value is printable ASCII and already quoted.
 fn shown(value: &str) -> &str {
     &value[..value.floor_char_boundary(MAX_QUOTED_BYTES)]
 }

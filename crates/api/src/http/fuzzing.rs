@@ -1,4 +1,4 @@
-//! For `testing/fuzz`: any bytes as requests on the client port.
+//! A fuzz target for `testing/fuzz` that sends arbitrary bytes as HTTP requests to the client port.
 
 use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
@@ -16,11 +16,11 @@ use crate::fuzzing::{keeps_to, run};
 /// The most requests sent from one input.
 const MAX_REQUESTS: usize = 8;
 
-/// Any requests, one after another: the request line, header lines, an empty line, the body. A line of `---`
-/// separates two requests.
+/// Parses the input as a sequence of requests and sends them. Each has a request line, header lines, an empty line and
+/// a body. A line of `---` separates two requests.
 ///
-/// Every request gets a response that is not an error of our own. Nothing that breaks a limit reaches the
-/// node. A value that was put can be read back.
+/// Asserts that no request causes an internal error, that no request over a limit reaches the node, and that a stored
+/// value can be read back.
 pub fn http(bytes: &[u8]) -> &'static str {
     let limits = Limits { max_key_bytes: 24, max_value_bytes: 64, max_list_keys: 10, ..Limits::default() };
     run(limits, async |session, script| play(session, script, &limits, bytes).await)
@@ -39,7 +39,7 @@ async fn play(session: &Session, script: &Script, limits: &Limits, bytes: &[u8])
     reached
 }
 
-/// The request, if an HTTP server would accept it as one.
+/// Parses a request. Returns `None` if an HTTP server would reject it as malformed.
 fn parse(bytes: &[u8]) -> Option<Request<Vec<u8>>> {
     let (head, body) = split_once(bytes, b"\n\n");
     let mut lines = head.split(|byte| *byte == b'\n');
@@ -66,9 +66,9 @@ struct Answer {
 async fn send(session: &Session, request: Request<Vec<u8>>) -> Answer {
     let (parts, body) = session.serve(request.map(Body::from)).await.response.into_parts();
     let body = if parts.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == EVENT_STREAM) {
-        // It has no end.
+        // An event stream never ends, so read only its first event.
         let first = body.into_data_stream().next().await;
-        first.expect("a watch begins at once").expect("it does not break").to_vec()
+        first.expect("a watch begins at once").expect("the first event is not an error").to_vec()
     } else {
         axum::body::to_bytes(body, 64 * KIB).await.expect("a short response").to_vec()
     };
@@ -112,15 +112,15 @@ async fn exchange(
         304 => "304",
         308 => "308",
         400 => "400",
-        // It names no user, and an earlier one has made the node check rights.
+        // The request is unauthenticated, and an earlier request enabled auth.
         401 => "401",
-        // A right is missing, or it comes from a page of another site.
+        // A permission is missing, or the request is cross-origin.
         403 => "403",
         404 => "404",
         405 => "405",
         412 => "412",
         413 => "413",
-        // The scripted node has no database file.
+        // The scripted node has no snapshot.
         503 if ["/v1/snapshot", "/v1/backup"].contains(&uri.path()) => "503",
         other => panic!("unexpected status {other} for {method} {uri}"),
     }
@@ -129,8 +129,8 @@ async fn exchange(
 /// GET must return the value that was put, byte for byte, unless the user may only write.
 async fn was_put(session: &Session, uri: &Uri, authorization: Option<HeaderValue>, value: &[u8]) {
     let path = uri.path();
-    decode("key", path.strip_prefix(PREFIX).expect("only keys are put")).expect("a key that was taken");
-    let mut get = Request::get(path).body(Vec::new()).expect("a path that was taken");
+    decode("key", path.strip_prefix(PREFIX).expect("only keys are put")).expect("an accepted key is valid");
+    let mut get = Request::get(path).body(Vec::new()).expect("an accepted path is valid");
     get.headers_mut().extend(authorization.map(|value| (AUTHORIZATION, value)));
     let answer = send(session, get).await;
     if answer.status == StatusCode::FORBIDDEN {

@@ -23,7 +23,7 @@ fn key_and_query(uri: &Uri, known: &[&str]) -> Result<(Bytes, Query), Error> {
     Ok((key, Query::parse(uri.query(), known)?))
 }
 
-/// The id of a request that may come again. The quotes of a structured header are no part of it.
+/// Returns the `Idempotency-Key` header without its structured-field quotes, or an empty string if it is absent.
 pub(super) fn request_id(headers: &HeaderMap) -> Result<String, Error> {
     let mut ids = headers.get_all("idempotency-key").iter();
     let Some(id) = ids.next() else { return Ok(String::new()) };
@@ -36,7 +36,7 @@ pub(super) fn request_id(headers: &HeaderMap) -> Result<String, Error> {
     if id.is_empty() { Err(invalid("is empty")) } else { Ok(id.to_owned()) }
 }
 
-/// Reads one key: its plain value, or a document.
+/// Reads one key, as a raw value or as JSON.
 pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     let (key_bytes, query) = key_and_query(&parts.uri, &["serializable"])?;
     let condition = ReadCondition::from_headers(&parts.headers);
@@ -68,7 +68,7 @@ pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     Ok(response)
 }
 
-/// Stores the body.
+/// Stores the request body as the key's value.
 pub(super) async fn put(call: Call, parts: Parts, value_bytes: Bytes) -> HandlerResult {
     let (key_bytes, query) = key_and_query(&parts.uri, &PUT_PARAMETERS)?;
     let condition = WriteCondition::from_headers(&parts.headers, query.number("if_mod_revision")?)?;
@@ -102,7 +102,7 @@ pub(super) async fn put(call: Call, parts: Parts, value_bytes: Bytes) -> Handler
     Ok(response)
 }
 
-/// Stores a value if the key exists. A Set has no such condition, but a transaction has.
+/// Stores a value only if the key exists. Set has no such condition, so this uses a transaction.
 async fn set_existing(call: Call, mut set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
     use v1::compare::{Operand, Result as Relation};
     use v1::op_result::Result as OpResult;
@@ -127,7 +127,7 @@ async fn set_existing(call: Call, mut set: v1::SetRequest) -> Result<v1::SetResp
     }
 }
 
-/// Removes a key. A missing key is no error: the document says that nothing was deleted.
+/// Deletes a key. A missing key is not an error: the response reports 0 deleted keys.
 pub(super) async fn delete(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     let known = ["if_mod_revision", "prev_kv", "if_lease", "issued_revision"];
     let (key_bytes, query) = key_and_query(&parts.uri, &known)?;
@@ -176,7 +176,7 @@ const LIST_PARAMETERS: [&str; 14] = [
     "max_create_revision",
 ];
 
-/// What a list is sorted by.
+/// Parses the `sort` parameter of a list.
 fn sort(query: &Query) -> Result<Sort, Error> {
     Ok(match query.text("sort").as_deref() {
         None | Some("key") => Sort::Key,
@@ -225,7 +225,7 @@ fn put_header(headers: &mut HeaderMap, header: &v1::Header) {
     headers.insert("lograft-revision", HeaderValue::from(header.revision));
 }
 
-/// The default is the plain value: `*/*` is what curl sends.
+/// Whether `Accept` explicitly lists JSON. Otherwise, as for curl's `*/*`, the raw value is returned.
 fn wants_document(headers: &HeaderMap) -> bool {
     headers
         .get_all(ACCEPT)

@@ -18,7 +18,10 @@ fn id(parts: &Parts) -> Result<u64, Error> {
     let text = parts.uri.path().strip_prefix(PREFIX).unwrap_or_default();
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| digits).ok_or_else(|| {
-        Error::invalid(format!("{} is no id of a lease: it is a number, as in `GET /v1/leases`", quote(text)))
+        Error::invalid(format!(
+            "{} is not a valid lease id: expected a number, as listed by `GET /v1/leases`",
+            quote(text)
+        ))
     })
 }
 
@@ -31,27 +34,27 @@ pub(super) async fn grant(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     Ok(respond::json(StatusCode::OK, &call.grant(grant).await?))
 }
 
-/// Gives a lease its whole time again.
+/// Renews a lease to its full TTL.
 pub(super) async fn keep_alive(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     Query::parse(parts.uri.query(), &[])?;
     let kept = call.keep_alive(v1::KeepAliveRequest { id: id(&parts)? }).await?;
     if kept.ttl_ms == 0 {
         return Err(Error::new(
             Reason::LeaseExpired,
-            format!("there is no lease {}: it has ended, or never was", kept.id),
+            format!("lease {} not found: it has expired, was revoked, or never existed", kept.id),
         ));
     }
     Ok(respond::json(StatusCode::OK, &kept))
 }
 
-/// Ends a lease.
+/// Revokes a lease.
 pub(super) async fn revoke(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     Query::parse(parts.uri.query(), &[])?;
     let revoked = call.revoke(v1::RevokeRequest { id: id(&parts)? }).await?;
     Ok(respond::json(StatusCode::OK, &revoked))
 }
 
-/// Tells how much time is left of a lease.
+/// Returns a lease's remaining TTL.
 pub(super) async fn time_to_live(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &["keys", "start_after"])?;
     let (keys, start_after) = (query.flag("keys")?, query.bytes("start_after"));

@@ -22,27 +22,27 @@ const LIVE_WITHIN: Duration = Duration::from_secs(2);
 /// them.
 const READY_WITHIN: Duration = Duration::from_millis(800);
 
-/// What the node knows about itself and its cluster.
+/// Returns this node's status, including its view of the cluster.
 pub(super) async fn status(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     Query::parse(parts.uri.query(), &[])?;
     let status = call.status(v1::StatusRequest::default()).await?;
     Ok(respond::json(StatusCode::OK, &status))
 }
 
-/// The status of every member that answers, and what is wrong with the cluster.
+/// Returns the status of every reachable member, and any problems found.
 pub(super) async fn cluster(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     Query::parse(parts.uri.query(), &[])?;
     let status = call.status(v1::StatusRequest { others: true }).await?;
     Ok(respond::json(StatusCode::OK, &ClusterDoc::new(status)))
 }
 
-/// The status of every member, as they have answered one of them.
+/// The response to `/v1/cluster`: the status of every member, as collected by this node.
 #[derive(Serialize)]
 struct ClusterDoc {
-    /// The name; absent if no leader is known.
+    /// The leader's name; absent if no leader is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     leader: Option<String>,
-    /// What is not as it should be, the worst first.
+    /// The problems found, most severe first.
     findings: Vec<Finding>,
     nodes: Vec<v1::OtherMember>,
 }
@@ -94,7 +94,7 @@ pub(super) async fn livez(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     })
 }
 
-/// Whether this node can serve a linearizable read now. With `verbose`, also what that depends on.
+/// Whether this node can serve a linearizable read now. With `verbose`, also lists the individual checks.
 pub(super) async fn readyz(mut call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     let verbose = Query::parse(parts.uri.query(), &["verbose"])?.flag("verbose")?;
     let status = if verbose { Some(call.clone().status(v1::StatusRequest::default()).await?) } else { None };

@@ -17,7 +17,7 @@ pub(super) fn not_utf8(field: &str, error: &std::str::Utf8Error) -> Error {
     Error::invalid(format!("{field} is not UTF-8: the byte at offset {} is invalid", error.valid_up_to()))
 }
 
-/// A key in the path, or a part of the query.
+/// Percent-decodes a key in the path or a component of the query.
 pub(super) fn decode(field: &'static str, raw: &str) -> Result<Bytes, Error> {
     let bytes = raw.as_bytes();
     let is_escape =
@@ -34,7 +34,7 @@ fn text(field: &'static str, raw: &str) -> Result<String, Error> {
     String::from_utf8(decode(field, raw)?.into()).map_err(|error| not_utf8(field, &error.utf8_error()))
 }
 
-/// The parameters of a request: only known ones, none twice.
+/// A request's query parameters. Unknown and duplicate parameters are rejected.
 #[derive(Debug, Default)]
 pub(super) struct Query {
     parameters: Vec<(String, Bytes)>,
@@ -51,7 +51,7 @@ impl Query {
             if !known.contains(&name.as_str()) {
                 let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
                 return Err(Error::invalid(format!(
-                    "unknown parameter {}; known here: {known}",
+                    "unknown parameter {}; supported parameters: {known}",
                     quote(name)
                 )));
             }
@@ -67,13 +67,13 @@ impl Query {
         self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
-    /// Any bytes; empty if not given.
+    /// Returns a parameter as raw bytes; empty if it is absent.
     pub(super) fn bytes(&self, name: &str) -> Bytes {
         self.get(name).cloned().unwrap_or_default()
     }
 
-    /// A key that names or bounds what is meant; empty if not given. If it is given and empty, somebody's variable was not set,
-    /// and they do not mean all keys.
+    /// Returns a key or range bound; empty if it is absent. An explicitly empty value is rejected, because it probably
+    /// comes from an unset variable and would select all keys.
     pub(super) fn key(&self, name: &'static str) -> Result<Bytes, Error> {
         let wanted = "a key of at least one byte";
         match self.get(name) {
@@ -82,12 +82,12 @@ impl Query {
         }
     }
 
-    /// Text, if given. Bytes that are not text become U+FFFD.
+    /// Returns a parameter as text, if present. Invalid UTF-8 is replaced with U+FFFD.
     pub(super) fn text(&self, name: &str) -> Option<Cow<'_, str>> {
         self.get(name).map(|value| String::from_utf8_lossy(value))
     }
 
-    /// A number, if given.
+    /// Parses a parameter as an unsigned integer, if present.
     pub(super) fn number(&self, name: &'static str) -> Result<Option<u64>, Error> {
         let wanted = "a number from 0 to 18446744073709551615";
         self.text(name)
@@ -99,7 +99,7 @@ impl Query {
             .transpose()
     }
 
-    /// Yes or no; the bare name means yes.
+    /// Parses a boolean parameter. A name without a value means true.
     pub(super) fn flag(&self, name: &'static str) -> Result<bool, Error> {
         match self.text(name).as_deref() {
             Some("" | "true" | "1") => Ok(true),

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use lograft_proto::v1;
 
-/// A document with a line break at the end, for terminals.
+/// A JSON response with a trailing newline, for terminals.
 pub(super) fn json(status: StatusCode, document: &impl Serialize) -> Response<Body> {
     let mut bytes = serde_json::to_vec(document)
         .expect("our documents have text keys and nothing that fails to serialize");
@@ -20,18 +20,18 @@ pub(super) fn json(status: StatusCode, document: &impl Serialize) -> Response<Bo
     with_type(status, "application/json", bytes.into())
 }
 
-/// The document of what a client has asked for. A long one is written on another thread.
+/// A JSON response for a potentially large message. Large messages are serialized on another thread.
 pub(super) async fn long(call: &Call, message: impl Message + Serialize + 'static) -> Response<Body> {
     call.offload(message.encoded_len(), move || json(StatusCode::OK, &message)).await
 }
 
-/// The same for a List that asked only for keys.
+/// A JSON response for a keys-only List. Large lists are serialized on another thread.
 pub(super) async fn keys_only(call: &Call, list: v1::ListResponse) -> Response<Body> {
     let size_bytes = list.encoded_len();
     call.offload(size_bytes, move || json(StatusCode::OK, &lograft_proto::json::keys_only(&list))).await
 }
 
-/// A stored value, as it is.
+/// A response whose body is the raw stored value.
 pub(super) fn value(kv: &v1::KeyValue) -> Response<Body> {
     if kv.value_bytes.is_empty() {
         text(StatusCode::OK, kv.value.clone())
@@ -40,19 +40,17 @@ pub(super) fn value(kv: &v1::KeyValue) -> Response<Body> {
     }
 }
 
-/// Plain text.
 pub(super) fn text(status: StatusCode, text: String) -> Response<Body> {
     with_type(status, "text/plain; charset=utf-8", text.into())
 }
 
-/// No body.
 pub(super) fn empty(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response
 }
 
-/// The response to HEAD: that to GET without its body, but with its length.
+/// Converts a GET response into a HEAD response: drops the body but keeps its length.
 pub(super) fn without_body(response: Response<Body>) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
     // A 304 response to GET has no body either, and thus no length.
@@ -62,8 +60,8 @@ pub(super) fn without_body(response: Response<Body>) -> Response<Body> {
     Response::from_parts(parts, Body::empty())
 }
 
-/// A response whose body is produced over time. Without `X-Accel-Buffering: no`, nginx holds it back until its buffer is
-/// full.
+/// A response whose body is produced over time. Without `X-Accel-Buffering: no`, nginx holds it back until its buffer
+/// is full.
 pub(super) fn stream(content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = with_type(StatusCode::OK, content_type, body);
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
@@ -88,9 +86,9 @@ fn document(error: &Error) -> ErrorDoc<'_> {
     ErrorDoc { code: code_name(code(error)), reason: error.reason.as_str(), message: error.message() }
 }
 
-/// An error as a document in one line, for a response that has begun.
+/// Serializes an error as single-line JSON, for a stream whose headers were already sent.
 pub(super) fn error_document(error: &Error) -> String {
-    serde_json::to_string(&document(error)).expect("its parts are text")
+    serde_json::to_string(&document(error)).expect("an error document has only strings")
 }
 
 /// The error as a JSON document, with the outcome of a write in the headers.

@@ -323,14 +323,18 @@ async fn what_is_not_percent_encoded_is_invalid() {
 async fn parameters_are_known_unambiguous_and_of_their_kind() {
     let edge = Edge::new();
     for (method, path, message) in [
-        ("GET", "/v1/kv/k?linearizable=1", r#"unknown parameter "linearizable"; known here: serializable"#),
+        (
+            "GET",
+            "/v1/kv/k?linearizable=1",
+            r#"unknown parameter "linearizable"; supported parameters: serializable"#,
+        ),
         (
             "PUT",
             "/v1/kv/k?ttl=5",
-            "unknown parameter \"ttl\"; known here: if_mod_revision, prev_kv, lease, if_lease, keep_lease, \
+            "unknown parameter \"ttl\"; supported parameters: if_mod_revision, prev_kv, lease, if_lease, keep_lease, \
              keep_value, issued_revision",
         ),
-        ("GET", "/v1/status?x", r#"unknown parameter "x"; known here: none"#),
+        ("GET", "/v1/status?x", r#"unknown parameter "x"; supported parameters: none"#),
         ("GET", "/v1/kv?limit=1&limit=2", r#"parameter "limit" is given twice"#),
         (
             "GET",
@@ -444,5 +448,17 @@ async fn unknown_methods_and_paths_get_a_helpful_error() {
     }
     for path in ["/", "/v1", "/v1/kvs", "/v2/kv/k", "/readyz/"] {
         edge.get(path).await.assert_reason(404, Reason::NotFound);
+    }
+}
+
+#[test]
+fn the_reference_lists_every_route() {
+    let page = include_str!("../../../../docs/reference/http-api.md");
+    for route in super::ROUTES {
+        // `/v1/kv/` is `/v1/kv/{key}` with an empty key, and needs no entry of its own.
+        let path = route.path.replace("{*", "{");
+        let is_listed = |path: &str| page.contains(&format!("`{} {path}`", route.method));
+        let is_empty_key = is_listed(&format!("{path}{{key}}"));
+        assert!(is_listed(&path) || is_empty_key, "http-api.md does not list {} {path}", route.method);
     }
 }

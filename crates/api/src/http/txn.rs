@@ -1,4 +1,4 @@
-//! Several operations at once.
+//! Transactions and range deletions over HTTP.
 
 use super::HandlerResult;
 use crate::call::Call;
@@ -14,7 +14,7 @@ use super::respond;
 use lograft_proto::json::parse_txn;
 use lograft_proto::v1;
 
-/// Carries out the transaction in the body.
+/// Executes the transaction in the request body.
 pub(super) async fn txn(call: Call, parts: Parts, body: Bytes) -> HandlerResult {
     Query::parse(parts.uri.query(), &[])?;
     let request_id = request_id(&parts.headers)?;

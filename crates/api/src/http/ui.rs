@@ -1,4 +1,4 @@
-//! The page of a node: three files that are a part of the program.
+//! The web console: three static files that are embedded in the binary.
 
 use super::HandlerResult;
 use crate::call::Call;
@@ -13,11 +13,11 @@ use lograft_service::{Error, Reason};
 
 use super::respond;
 
-/// The page loads nothing from elsewhere, and nobody can show it inside theirs.
+/// The content security policy: the console loads nothing from other origins and cannot be framed.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// A file of the page.
+/// Serves a static file of the web console.
 pub(super) async fn get(_: Call, parts: Parts, _: Bytes) -> HandlerResult {
     let (content_type, text) = match parts.uri.path() {
         "/ui" => {
@@ -28,7 +28,7 @@ pub(super) async fn get(_: Call, parts: Parts, _: Bytes) -> HandlerResult {
         "/ui/" => ("text/html; charset=utf-8", include_str!("ui/index.html")),
         "/ui/app.css" => ("text/css; charset=utf-8", include_str!("ui/app.css")),
         "/ui/app.js" => ("text/javascript; charset=utf-8", include_str!("ui/app.js")),
-        _ => return Err(Error::new(Reason::NotFound, "the page has no such file")),
+        _ => return Err(Error::new(Reason::NotFound, "no such file in the web console")),
     };
     let mut response = respond::with_type(StatusCode::OK, content_type, text.into());
     for (name, value) in [

@@ -1,7 +1,7 @@
 //! Changes as Server-Sent Events (the `text/event-stream` of the HTML standard), which every browser understands.
 //!
-//! The id of an event is the watch's position. A client that loses its connection sends it back as `Last-Event-ID`, to any
-//! node, and goes on where it was. An `EventSource` does that by itself.
+//! The id of an event is the watch's position. A disconnected client resumes on any node by sending that id as
+//! `Last-Event-ID`. An `EventSource` does so automatically.
 
 use super::HandlerResult;
 use crate::call::Call;
@@ -24,10 +24,10 @@ use lograft_proto::v1;
 const PARAMETERS: [&str; 10] =
     ["key", "prefix", "start", "end", "from", "initial", "prev_kv", "no_set", "no_delete", "no_coalesce"];
 
-/// The type of the response.
+/// The content type of a watch response.
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 
-/// Begins a watch.
+/// Starts a watch.
 pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &PARAMETERS)?;
     let watch = v1::WatchRequest {
@@ -42,7 +42,7 @@ pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
         no_set: query.flag("no_set")?,
         no_delete: query.flag("no_delete")?,
         no_coalesce: query.flag("no_coalesce")?,
-        // It also shows a client, and everything in between, that the connection lives.
+        // Progress notifications also act as keep-alives for the client and any proxies.
         progress: true,
         ..Default::default()
     };
@@ -57,7 +57,7 @@ pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     Ok(response)
 }
 
-/// The position of a client that goes on; empty if it begins.
+/// Returns the resume position from `Last-Event-ID`; empty for a new watch.
 fn last_event_id(headers: &HeaderMap) -> Result<String, Error> {
     let Some(id) = headers.get("last-event-id") else { return Ok(String::new()) };
     let position = id.to_str().ok().filter(|id| Position::parse(id).is_some());
@@ -66,26 +66,27 @@ fn last_event_id(headers: &HeaderMap) -> Result<String, Error> {
     })
 }
 
-/// An event without data only sets the id: a browser does not pass it on.
+/// Encodes a watch response as a Server-Sent Event. An event without data only sets the id; browsers do not dispatch
+/// it.
 fn event(response: Result<v1::WatchResponse, Error>) -> Bytes {
     let response = match response {
         Ok(response) => response,
         Err(error) => return format!("event: error\ndata: {}\n\n", respond::error_document(&error)).into(),
     };
     let id = match response.position.as_str() {
-        // The client goes on with the revision that it has asked for.
+        // Without an id, a reconnecting client resumes from the revision that it originally requested.
         "" => String::new(),
         position => format!("id: {position}\n"),
     };
-    // The end of a difference is worth an event, even if it tells no change.
+    // The last response of a diff is sent as data even if it has no events.
     if response.events.is_empty() && !response.restart && !response.coalesced {
-        // A comment, if there is no id: an event has at least a line.
+        // An event needs at least one line, so send an SSE comment if there is no id.
         return if id.is_empty() { ":\n\n".into() } else { (id + "\n").into() };
     }
     let mut event = format!("{id}data: ").into_bytes();
-    serde_json::to_writer(&mut event, &response).expect("its parts are text and numbers");
+    serde_json::to_writer(&mut event, &response).expect("a watch response has only strings and numbers");
     event.extend(b"\n\n");
-    // A client may take its time.
+    // A slow client may hold this buffer for a long time.
     event.shrink_to_fit();
     event.into()
 }

@@ -1,4 +1,4 @@
-//! What requests leave in the audit log.
+//! The audit events that requests produce.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ async fn every_event_has_its_user_in_the_audit_log() {
     api.user("root").change(Change::AddToken(token)).await.unwrap();
     let root = api.bearer(&secret);
     root.change(Change::Enabled(false)).await.unwrap();
-    // While auth is disabled, the token still identifies who enables it.
+    // Even with auth disabled, the token identifies the user who enables it.
     root.change(Change::Enabled(true)).await.unwrap();
     root.transfer_leadership(Default::default()).await.unwrap();
     root.member_change(remove_member("n3")).await.unwrap();

@@ -6,7 +6,7 @@ use lograft_service::Detail;
 use super::*;
 use Reason::{PermissionDenied, Unauthenticated};
 
-/// Replaces the role of ann.
+/// Replaces the role of the user ann.
 async fn allow_ann(api: &Client, keys: v1::KeyPermission) {
     let role = v1::Role { name: "ann".to_owned(), keys: vec![keys], ..Default::default() };
     api.user("root").change(Change::SetRole(role)).await.unwrap();
@@ -92,7 +92,7 @@ async fn a_node_that_has_not_caught_up_authorizes_against_a_confirmed_state() {
     let dir = tempfile::tempdir().unwrap();
     let file = lograft_actor::testing::snapshot_file(dir.path(), 1, 1);
     let api = Client::with_file(&file, |_| {}).with_auth().await;
-    // Until it has applied the log again, it does not know that auth is enabled.
+    // Until the node has replayed its log, its state does not show that auth is enabled.
     api.handle().feed().publish(api.handle().feed().present(), None, None, Vec::new());
     assert_eq!(reason(api.transfer_leadership(Default::default()).await), Unauthenticated);
     assert_eq!(reason(api.member_change(remove_member("n9")).await), Unauthenticated);
@@ -123,7 +123,7 @@ async fn a_user_with_all_the_leases_that_they_get_leaves_some_for_others() {
         ann.grant(grant(id)).await.unwrap();
     }
     assert_eq!(reason(ann.grant(grant(13)).await), Reason::Overloaded);
-    assert_eq!(reason(ann.grant(grant(12)).await), Reason::LeaseExists, "it may be a retry");
+    assert_eq!(reason(ann.grant(grant(12)).await), Reason::LeaseExists, "the grant may be a retry");
     api.user("root").grant(grant(13)).await.unwrap();
 }
 
@@ -221,7 +221,7 @@ async fn operators_are_warned_before_their_last_token_expires() {
     };
     let warnings = add(60).await;
     assert!(
-        matches!(&warnings[..], [one] if one.starts_with("the last token of an operator expires")),
+        matches!(&warnings[..], [one] if one.starts_with("the last operator token expires")),
         "{warnings:?}"
     );
     assert_eq!(add(0).await, Vec::<String>::new());
@@ -300,7 +300,7 @@ async fn a_quiet_watch_ends_when_its_token_is_revoked_or_expires() {
 #[tokio::test]
 async fn watches_backups_and_member_lists_are_denied_only_by_confirmed_auth_state() {
     let api = Client::new().with_auth().await;
-    // The token may be so new that only other nodes know it.
+    // The token may be so new that this node has not applied it yet.
     let unknown = api.bearer(&token::new());
     assert_eq!(reason(unknown.watch(watch("")).await), Unauthenticated);
     api.script.fail_with(RequestError::ReadTimedOut { waited_ms: 1000 });
@@ -309,7 +309,11 @@ async fn watches_backups_and_member_lists_are_denied_only_by_confirmed_auth_stat
     assert_eq!(reason(unknown.snapshot().await), Reason::NoLeader);
     assert_eq!(reason(unknown.member_list(Default::default()).await), Reason::NoLeader);
     let stale = v1::BackupRequest { serializable: true, ..Default::default() };
-    assert_eq!(reason(api.backup_chunks(stale).await), Unauthenticated, "it needs a token, and no leader");
+    assert_eq!(
+        reason(api.backup_chunks(stale).await),
+        Unauthenticated,
+        "a serializable backup still needs a token"
+    );
 }
 
 #[tokio::test]

@@ -1,14 +1,14 @@
-//! Backups of a scripted node whose database file is real.
+//! Backups from a scripted node that has a real snapshot file.
 
 use lograft_actor::testing::{snapshot_file, store, write_snapshot};
 use lograft_service::MAX_BACKUPS;
 
 use super::*;
 
-/// Several chunks.
+/// Large enough for the backup to span several chunks.
 const VALUE_BYTES: usize = 4 << 10;
 const KEYS: u64 = 400;
-/// A time limit that a test lets pass.
+/// A timeout that is short enough for a test to wait out.
 const BRIEF: Duration = Duration::from_millis(50);
 
 async fn read(backup: &mut Stream<v1::BackupChunk>) -> Result<Vec<u8>, Error> {
@@ -36,7 +36,7 @@ async fn start_when_free(api: &Client) -> Stream<v1::BackupChunk> {
     started.unwrap()
 }
 
-/// Takes all slots, with backups that are not read.
+/// Occupies all backup slots with backups that are never read.
 async fn start_all(api: &Client) -> Vec<Stream<v1::BackupChunk>> {
     let mut backups = Vec::new();
     for _ in 0..MAX_BACKUPS {
@@ -74,7 +74,7 @@ async fn an_unread_backup_ends_when_auth_is_enabled() {
     assert_eq!(reason(read(&mut backup).await), Reason::Unauthenticated);
 }
 
-/// Changes a bit of a file.
+/// Flips one bit in a file.
 fn corrupt(file: &SnapshotFile<HostOs>, at: u64) {
     let mut bytes = std::fs::read(file.path()).unwrap();
     bytes[usize::try_from(at).unwrap()] ^= 1;
@@ -84,7 +84,7 @@ fn corrupt(file: &SnapshotFile<HostOs>, at: u64) {
 #[tokio::test]
 async fn a_corrupt_snapshot_fails_the_backup_and_the_next_backup_succeeds() {
     let size_bytes = snapshot_file(tempfile::tempdir().unwrap().path(), KEYS, VALUE_BYTES).size_bytes();
-    // The second block is only read on the way.
+    // The second block is read only while streaming.
     let second = size_bytes / 4 * 3;
     for at in [20, second, size_bytes - 20] {
         let dir = tempfile::tempdir().unwrap();
@@ -97,7 +97,7 @@ async fn a_corrupt_snapshot_fails_the_backup_and_the_next_backup_succeeds() {
         if at == second {
             let error = read(&mut backup).await.map(drop).unwrap_err();
             assert!(
-                error.reason == Reason::SnapshotFailed && error.message().contains("is damaged"),
+                error.reason == Reason::SnapshotFailed && error.message().contains("is corrupt"),
                 "{error}"
             );
             assert!(backup.next().await.is_none());
@@ -156,7 +156,7 @@ async fn a_receiver_that_stalls_is_cut_off_and_learns_it() {
     let mut stalled = start_all(&api).await;
     // A slot is freed although no client has disconnected.
     let _next = start_when_free(&api).await;
-    // Without an error, the chunks that were queued could pass for a whole file.
+    // Without an error, the client could mistake the queued chunks for a complete file.
     let ends = futures_util::future::join_all(stalled.iter_mut().map(read)).await;
     assert!(ends.into_iter().any(|end| end.is_err_and(|error| error.reason == Reason::BackupAborted)));
 }
@@ -198,7 +198,7 @@ async fn the_wait_for_a_snapshot_ends_at_the_deadline_of_the_client() {
     api.set(set("a")).await.unwrap();
     api.script.hold();
     assert_eq!(reason(api.snapshot().await), Reason::SnapshotFailed);
-    // An abandoned backup keeps no slot.
+    // An abandoned backup releases its slot.
     for _ in 0..=MAX_BACKUPS {
         let backup = v1::BackupRequest { serializable: true, ..Default::default() };
         assert_eq!(reason(api.backup_chunks(backup).await), Reason::SnapshotFailed);

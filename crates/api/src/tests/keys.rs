@@ -10,7 +10,7 @@ use super::*;
 /// The selection that reaches the node.
 async fn selection(list: v1::ListRequest) -> Selection {
     let api = Client::new();
-    // A List in a write reaches the node even if it is a search.
+    // Wrap the List in a write transaction, so that it reaches the node even if it needs a scan.
     let delete = v1::op::Op::Delete(v1::DeleteRequest { key: "k".to_owned(), ..Default::default() });
     let success = [v1::op::Op::List(list), delete].map(|op| v1::Op { op: Some(op) }).into();
     api.txn(v1::TxnRequest { success, ..Default::default() }).await.unwrap();
@@ -78,7 +78,7 @@ async fn only_a_set_that_needs_it_is_a_transaction() {
     let Command::Idempotent(_, inner) = command(v1::SetRequest { prev_kv: true, ..marked }).await else {
         panic!()
     };
-    assert!(matches!(*inner, Command::Txn(_)), "the response has to be remembered whole");
+    assert!(matches!(*inner, Command::Txn(_)), "the whole response must be stored for retries");
     for set in [
         v1::SetRequest { prev_kv: true, ..set("k") },
         v1::SetRequest { lease: 7, ..set("k") },

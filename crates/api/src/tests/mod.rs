@@ -113,12 +113,12 @@ impl Client {
         self.seen().into_iter().filter_map(command).collect()
     }
 
-    /// Applies a command without the service.
+    /// Applies a command directly, bypassing the service.
     async fn apply(&self, command: Command) {
         self.handle().request(ClientRequest::Write(command), RequestOptions::default()).await.unwrap();
     }
 
-    /// Changes the auth state as root, without the service.
+    /// Changes the auth state as root, bypassing the service.
     async fn apply_as_root(&self, change: AccessChange) {
         self.apply(Command::Authenticated(
             UserRef::User("root".to_owned()),
@@ -131,8 +131,8 @@ impl Client {
         self.change_auth(v1::ChangeAuthRequest { change: Some(change) }).await
     }
 
-    /// Adds users: root may do everything, ann may read the prefix `a` and grant leases, eyes is an observer, and saver may
-    /// take backups. Sets the keys `a` and `b`.
+    /// Adds users: root may do everything, ann may read the prefix `a` and grant leases, eyes is an observer, and saver
+    /// may take backups. Sets the keys `a` and `b`.
     async fn with_users(self) -> Self {
         let permission =
             |prefix: &'static str, write| KeyPermission { prefix: prefix.into(), read: true, write };
@@ -226,7 +226,7 @@ async fn next<T>(stream: &mut Stream<T>) -> Result<T, Error> {
     tokio::time::timeout(STEP_TIMEOUT, stream.next()).await.expect("an item in time").expect("an item")
 }
 
-/// Waits for a state that no event announces.
+/// Polls until a condition holds.
 async fn eventually(mut holds: impl AsyncFnMut() -> bool) {
     let poll = async {
         while !holds().await {

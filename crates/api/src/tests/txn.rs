@@ -25,8 +25,8 @@ async fn written(json: &str) -> Txn {
 #[test]
 fn an_empty_bound_or_condition_is_rejected() {
     for (json, expected) in [
-        (r#"{"success":[{"delete_range":{"start":"a","end":""}}]}"#, "a start or an end is empty"),
-        (r#"{"success":[{"list":{"end64":""}}]}"#, "a start or an end is empty"),
+        (r#"{"success":[{"delete_range":{"start":"a","end":""}}]}"#, "range start or end is empty"),
+        (r#"{"success":[{"list":{"end64":""}}]}"#, "range start or end is empty"),
         (r#"{"if_lease":null}"#, "an id: a number"),
     ] {
         let error = parse_txn(json).unwrap_err();
@@ -40,8 +40,8 @@ async fn an_invalid_transaction_is_rejected_with_an_explanation() {
         (r#"{"compare":[{"version":1}]}"#, "neither a key nor a prefix"),
         (r#"{"compare":[{"key":"a","prefix":"a","version":1}]}"#, "both a key and a prefix"),
         (r#"{"compare":[{"key":"a"}]}"#, "no operand"),
-        (r#"{"success":[{"txn":{"if_lease":7}}]}"#, "belong to the whole transaction"),
-        (r#"{"success":[{"txn":{"request_id":"a"}}]}"#, "belong to the whole transaction"),
+        (r#"{"success":[{"txn":{"if_lease":7}}]}"#, "set them on the transaction"),
+        (r#"{"success":[{"txn":{"request_id":"a"}}]}"#, "set them on the transaction"),
         (r#"{"if_lease":"0"}"#, "no lease has the id 0"),
         (r#"{"success":[{"set":{"key":"","value":"b"}}]}"#, "key is 0 bytes"),
         (r#"{"success":[{"delete_range":{}}]}"#, "no range is given"),
@@ -64,7 +64,7 @@ async fn an_invalid_transaction_is_rejected_with_an_explanation() {
     let op = v1::Op { op: Some(v1::op::Op::Set(set)) };
     let txn = v1::TxnRequest { success: vec![op], ..Default::default() };
     let error = error(Client::new().txn(txn).await).to_string();
-    assert!(error.contains("put it into the comparisons"), "{error}");
+    assert!(error.contains("use the transaction's comparisons"), "{error}");
 }
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn a_transaction_that_is_too_long_or_too_deep_is_refused() {
     assert_eq!(reason(submit(&nested(5)).await), Reason::TooManyOperations);
 }
 
-/// No node would take a larger entry from its leader, so the leader must not have it.
+/// Followers would reject a larger entry, so the leader must not append it.
 #[tokio::test]
 async fn pitfall_79_a_transaction_fits_into_an_entry_whatever_the_limits_of_the_node_are() {
     let value = Bytes::from(vec![0; LARGEST_VALUE_BYTES / 2]);

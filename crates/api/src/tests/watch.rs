@@ -1,4 +1,4 @@
-//! What a client hears, from a scripted node.
+//! Watch responses from a scripted node.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -30,7 +30,7 @@ async fn response(watch: &mut Stream<v1::WatchResponse>) -> v1::WatchResponse {
     next(watch).await.unwrap()
 }
 
-/// `=` for a Set, `-` for a deletion, with the revision.
+/// Formats events as `=` for a Set or `-` for a deletion, with the revision.
 fn event_summaries(response: &v1::WatchResponse) -> Vec<String> {
     let show = |event: &v1::Event| {
         let kv = event.kv.as_ref().unwrap();
@@ -69,7 +69,7 @@ async fn a_position_ahead_of_the_whole_cluster_is_of_another_history() {
     assert_eq!((event_summaries(&batch), batch.complete_revision), (vec!["a=2".to_owned()], 2));
     let mut exact = api.watch(goes_on(true)).await.unwrap();
     assert_eq!(reason(next(&mut exact).await), Reason::Compacted);
-    // Who names a later revision may mean it.
+    // A watch may deliberately start at a future revision.
     let mut later = api.watch(from(1001)).await.unwrap();
     let batch = response(&mut later).await;
     assert_eq!((batch.restart, batch.complete_revision, &*batch.position), (false, 1000, ""));
@@ -152,7 +152,7 @@ async fn a_watch_resumes_from_the_position_of_another_node() {
         );
         assert_eq!(batch.restart, position.starts_with('0'));
     }
-    // This node lags behind the one that the client has left, and cannot catch up for now.
+    // This node lags behind the client's previous node, and cannot catch up yet.
     api.script.fail_with(RequestError::ReadTimedOut { waited_ms: 5 });
     let mut early = api.watch(at("2-4")).await.unwrap();
     let first = response(&mut early).await;
@@ -161,7 +161,7 @@ async fn a_watch_resumes_from_the_position_of_another_node() {
     set(&api, "c", "1").await;
     assert_eq!(event_summaries(&response(&mut early).await), ["b=3", "c=4"]);
     let refused = api.watch(at("here")).await.map(drop).unwrap_err();
-    assert_eq!(refused.message(), "position must be that of an earlier response");
+    assert_eq!(refused.message(), "invalid position: pass the position from an earlier watch response");
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ async fn a_lagging_watch_gets_a_diff_or_a_compacted_error() {
     for _ in 0..17 {
         set(&api, "a", vec![b'x'; MIB]).await;
     }
-    // A node that is busy is asked again.
+    // A request that the busy node rejects is retried.
     api.script.fail_with(RequestError::Overloaded { what: "max-pending-requests", limit: 1 });
     let recover = async {
         let is_view = |request: &ClientRequest| matches!(request, ClientRequest::View { .. });
@@ -188,7 +188,7 @@ async fn a_lagging_watch_gets_a_diff_or_a_compacted_error() {
     );
     let gone = error(next(&mut strict).await);
     assert_eq!(gone.reason, Reason::Compacted);
-    assert!(gone.message().starts_with("the changes after revision 1 are gone"), "{gone}");
+    assert!(gone.message().starts_with("the changes after revision 1 have been compacted"), "{gone}");
     let mut late = api.watch(v1::WatchRequest { no_coalesce: true, ..from(3) }).await.unwrap();
     assert_eq!(reason(next(&mut late).await), Reason::Compacted);
 }
@@ -245,11 +245,11 @@ async fn a_watch_that_contradicts_itself_is_refused() {
         ),
         (
             v1::WatchRequest { initial: true, from_revision: 2, ..key() },
-            "a watch is either initial or has a from_revision: give one of them",
+            "initial and from_revision are mutually exclusive",
         ),
         (
             v1::WatchRequest { no_set: true, no_delete: true, ..key() },
-            "with both no_set and no_delete, there is nothing to tell: give one of them",
+            "no_set and no_delete are mutually exclusive: together they filter out all events",
         ),
         (
             v1::WatchRequest { key: "x".repeat(4097), ..key() },
@@ -300,7 +300,7 @@ async fn an_unread_watch_blocks_no_other_watch_of_its_tenant() {
     let (mut unread, mut read) = (api.watch(from(2)).await.unwrap(), api.watch(from(2)).await.unwrap());
     let watcher = Watcher::new(KeyRange::default(), Position::default());
     api.handle().feed().subscribe(watcher, Tenant::default()).unwrap().queue.spend(MIB);
-    assert!(unread.next().now_or_never().is_none(), "it waits for its turn");
+    assert!(unread.next().now_or_never().is_none(), "the watch waits for a slot");
     assert_eq!(event_summaries(&response(&mut read).await), ["a=2"]);
 }
 

@@ -46,7 +46,7 @@ fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> 
         }
         Some(Change::RemoveRole(name)) => AccessChange::RemoveRole { name },
         Some(Change::SetUser(v1::User { tokens, .. })) if !tokens.is_empty() => {
-            return Err(Error::invalid("set_user takes no tokens: add them one by one"));
+            return Err(Error::invalid("set_user does not accept tokens: use add_token"));
         }
         Some(Change::SetUser(user)) => {
             AccessChange::SetUser { name: user.name, roles: user.roles.into_iter().collect() }
@@ -58,7 +58,7 @@ fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> 
         Some(Change::RemoveToken(v1::Token { user, sha256, .. })) => {
             AccessChange::RemoveToken { user, sha256 }
         }
-        None => return Err(Error::invalid("the request has no change that this version knows")),
+        None => return Err(Error::invalid("the auth change is missing, or unknown to this version")),
     })
 }
 

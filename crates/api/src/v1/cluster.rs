@@ -98,14 +98,12 @@ fn member_change(change: v1::MemberChange) -> Result<MemberChange, Error> {
             MemberChange::Update { member, peer_urls }
         }
         None => {
-            return Err(Error::invalid(
-                "a change is none of add, promote, remove and update: this node knows no other",
-            ));
+            return Err(Error::invalid("unknown membership change: expected add, promote, remove or update"));
         }
     })
 }
 
-/// The members of a committed configuration. What a configuration lacks is filled in from this node's status.
+/// Converts a committed configuration to a member list. Runtime fields are filled in from this node's status.
 fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
     let Members { membership: Membership { voters, learners, members, .. }, status } = reply.value;
     let known = status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();

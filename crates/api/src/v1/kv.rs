@@ -82,7 +82,7 @@ impl Call {
     }
 }
 
-/// The key, the value unless it is kept, and the lease of a Set.
+/// Extracts the key, the value (`None` with `keep_value`) and the lease of a Set.
 pub(super) fn set_arguments(set: v1::SetRequest) -> Result<(Bytes, Option<Bytes>, Attachment), Error> {
     let lease = match (set.lease, set.keep_lease) {
         (0, false) => Attachment::None,
@@ -98,13 +98,13 @@ pub(super) fn set_arguments(set: v1::SetRequest) -> Result<(Bytes, Option<Bytes>
     Ok((key, (!set.keep_value).then_some(value), lease))
 }
 
-/// The range of a DeleteRange. An empty request does not mean all keys, because a variable may just have been unset.
+/// The range of a DeleteRange. An empty request is rejected, so that an unset variable cannot delete all keys.
 pub(super) fn deleted_range(delete: v1::DeleteRangeRequest, limits: &Limits) -> Result<KeyRange, Error> {
     let (prefix, start) = ((delete.prefix, delete.prefix_bytes), (delete.start, delete.start_bytes));
     let end = (delete.end, delete.end_bytes);
     if [&prefix, &start, &end].iter().all(|(text, bytes)| text.is_empty() && bytes.is_empty()) {
         return Err(Error::invalid(
-            "no range is given: give a prefix, a start or an end; a start of the byte 0 (%00 in a URL, \"\\u0000\" in JSON) \
+            "no range is given: set prefix, start or end; a start of one zero byte (%00 in a URL, \"\\u0000\" in JSON) \
              means every key",
         ));
     }
@@ -118,7 +118,11 @@ pub(super) fn selection(list: v1::ListRequest, limits: &Limits) -> Result<Select
         Ok(Wire::Version) => Sort::Version,
         Ok(Wire::CreateRevision) => Sort::CreateRevision,
         Ok(Wire::ModRevision) => Sort::ModRevision,
-        Err(_) => return Err(Error::invalid("this version does not know what the list is to be sorted by")),
+        Err(_) => {
+            return Err(Error::invalid(
+                "unknown sort field: expected KEY, VERSION, CREATE_REVISION or MOD_REVISION",
+            ));
+        }
     };
     let start_after = bound("start_after", (list.start_after, list.start_after_bytes), limits)?;
     let (prefix, start) = ((list.prefix, list.prefix_bytes), (list.start, list.start_bytes));
@@ -149,7 +153,7 @@ pub(super) fn selection(list: v1::ListRequest, limits: &Limits) -> Result<Select
     })
 }
 
-/// A page without a header.
+/// Converts a page of keys to a List response without a header.
 pub(super) fn page(page: &Page) -> v1::ListResponse {
     v1::ListResponse {
         header: None,

@@ -27,7 +27,7 @@ impl Call {
     }
 }
 
-/// The decoders limit the depth of a request, and so that of this recursion.
+/// Converts a transaction and its nested transactions. The decoders' depth limit bounds the recursion.
 struct Converter<'a> {
     limits: &'a Limits,
     /// Whether all reads so far are serializable; `None` before the first.
@@ -66,7 +66,7 @@ impl Converter<'_> {
                 check_no_options(None, delete.if_lease, &delete.request_id)?;
                 if delete.limit > 0 {
                     return Err(Error::invalid(
-                        "a DeleteRange in a transaction has no limit: give it an end",
+                        "DeleteRange does not support limit in a transaction: set end instead",
                     ));
                 }
                 Op::DeleteRange { prev_kv: delete.prev_kv, range: kv::deleted_range(delete, self.limits)? }
@@ -127,12 +127,12 @@ fn check_no_options(
 ) -> Result<(), Error> {
     if if_mod_revision.is_some() {
         return Err(Error::invalid(
-            "an operation has a condition: put it into the comparisons of the transaction",
+            "if_mod_revision is not allowed on an operation: use the transaction's comparisons",
         ));
     }
     if if_lease.is_some() || !request_id.is_empty() {
         return Err(Error::invalid(
-            "an operation has an if_lease or a request_id: they belong to the whole transaction",
+            "if_lease and request_id are not allowed on an operation: set them on the transaction",
         ));
     }
     Ok(())

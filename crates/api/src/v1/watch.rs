@@ -25,21 +25,18 @@ impl Call {
     ) -> Result<BoxStream<'static, Result<WatchBatch, Error>>, Error> {
         let start = match (watch.position.as_str(), watch.initial, watch.from_revision) {
             (_, true, 1..) => {
-                return Err(Error::invalid(
-                    "a watch is either initial or has a from_revision: give one of them",
-                ));
+                return Err(Error::invalid("initial and from_revision are mutually exclusive"));
             }
             ("", true, 0) => WatchStart::Initial,
             ("", false, 0) => WatchStart::Now,
             ("", false, from) => WatchStart::Revision(Revision::new(from)),
-            (position, ..) => WatchStart::Resume(
-                Position::parse(position)
-                    .ok_or_else(|| Error::invalid("position must be that of an earlier response"))?,
-            ),
+            (position, ..) => WatchStart::Resume(Position::parse(position).ok_or_else(|| {
+                Error::invalid("invalid position: pass the position from an earlier watch response")
+            })?),
         };
         if watch.no_set && watch.no_delete {
             return Err(Error::invalid(
-                "with both no_set and no_delete, there is nothing to tell: give one of them",
+                "no_set and no_delete are mutually exclusive: together they filter out all events",
             ));
         }
         let options = WatchOptions {

@@ -1,4 +1,4 @@
-//! Those who hold leases and locks, against scripted nodes.
+//! Tests leases and locks against scripted nodes.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ async fn waiters_acquire_a_lock_in_order() {
     let before = first.revision();
     first.unlock().await.unwrap();
     second.turn().await.unwrap();
-    assert!(second.revision() > before, "a number that rises with each holder");
+    assert!(second.revision() > before, "the fencing token increases with each holder");
     assert_eq!(leader().await.as_deref(), Some("n2"));
     assert!(!third.is_finished());
     second.unlock().await.unwrap();
@@ -57,8 +57,8 @@ async fn pitfall_124_deleting_its_key_removes_a_lock_holder_or_waiter() {
     };
     delete(&second).await;
     let error = second.turn().await.unwrap_err();
-    assert!(error.to_string().starts_with("jobs: its place in line is gone"), "{error}");
-    // The third one waits for the first now.
+    assert!(error.to_string().starts_with("jobs: removed from the lock queue"), "{error}");
+    // The third candidate now waits for the first.
     let third = tokio::spawn(async move { third.turn().await.map(|()| third) });
     assert!(first.is_held());
     delete(&first).await;
@@ -67,9 +67,9 @@ async fn pitfall_124_deleting_its_key_removes_a_lock_holder_or_waiter() {
     let lease = first.lease().id();
     drop(first);
     assert!(third.await.unwrap().unwrap().is_held());
-    // Its late writes are refused from then on.
+    // Once the lease is revoked, the former holder's writes are fenced.
     let ended = async { while client.keep_alive(lease).await.unwrap().ttl_ms > 0 {} };
-    timeout(TIMEOUT, ended).await.expect("its lease is revoked");
+    timeout(TIMEOUT, ended).await.expect("the lock's lease is revoked");
 }
 
 #[tokio::test]
@@ -89,8 +89,11 @@ async fn unread_watches_block_neither_a_lock_nor_another_watch() {
         other.set(v1::SetRequest { key, value, ..Default::default() }).await.unwrap();
     }
     other.delete(v1::DeleteRequest { key: lock.key().to_owned(), ..Default::default() }).await.unwrap();
-    timeout(TIMEOUT, lock.lost()).await.expect("its holder hears of it");
-    assert_eq!(timeout(TIMEOUT, read.next()).await.expect("so does the watch").unwrap().events.len(), 1);
+    timeout(TIMEOUT, lock.lost()).await.expect("the holder detects the lost lock");
+    assert_eq!(
+        timeout(TIMEOUT, read.next()).await.expect("the watch receives the change").unwrap().events.len(),
+        1
+    );
 }
 
 #[tokio::test]
@@ -106,7 +109,7 @@ async fn only_keys_named_after_their_lease_are_lock_candidates() {
     let first = client.lock("jobs", ttl).await.unwrap();
     let leader = client.leader("jobs").await.unwrap().kv.unwrap();
     assert_eq!(leader.key, first.key());
-    // Whoever sets its key without its lease takes the lock away, and leaves nothing in the way of others.
+    // Overwriting the key without its lease breaks the lock, and the leftover key does not block other candidates.
     client.set(set(first.key())).await.unwrap();
     first.lost().await;
     client.lock("jobs", ttl).await.unwrap();
@@ -140,11 +143,11 @@ async fn an_attempt_that_is_applied_late_cannot_bring_a_lease_back() {
     first.script.fail_with(RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
     let client = client(&[first.address.to_string(), second.address.to_string()]);
     let granted = client.grant(v1::GrantRequest { ttl_ms: 60_000, ..Default::default() }).await.unwrap();
-    let on_its_way = first.script.seen().into_iter().find_map(|(request, _)| match request {
+    let in_flight = first.script.seen().into_iter().find_map(|(request, _)| match request {
         ClientRequest::Write(Command::Grant { lease, .. }) => Some(lease.get()),
         _ => None,
     });
-    assert_ne!(on_its_way.expect("it was asked"), granted.id);
+    assert_ne!(in_flight.expect("the node received the request"), granted.id);
 }
 
 #[tokio::test]
@@ -179,7 +182,7 @@ async fn a_lease_that_cannot_be_renewed_is_reported_lost_in_time() {
     let begun = Instant::now();
     let lease = client.lease(Duration::from_millis(300)).await.unwrap();
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert!(lease.is_held(), "it was kept alive meanwhile");
+    assert!(lease.is_held(), "the lease was kept alive meanwhile");
     port.script.hold();
     lease.lost().await;
     assert!(!lease.is_held() && begun.elapsed() >= Duration::from_millis(400));
@@ -191,7 +194,7 @@ async fn a_lease_that_cannot_be_renewed_is_reported_lost_in_time() {
 
 #[tokio::test]
 async fn pitfall_57_lease_validity_counts_from_the_request_not_the_response() {
-    // A lease that ends before its renewal proves nothing: a slow machine needs a longer one.
+    // If the lease expires before its renewal, the run is inconclusive: a slow machine needs a longer TTL.
     for ttl in [1, 4, 16, 64].map(Duration::from_secs) {
         if let Some((received, until)) = renew_with_a_late_response(ttl).await {
             return assert!(until <= received + ttl);
@@ -200,7 +203,7 @@ async fn pitfall_57_lease_validity_counts_from_the_request_not_the_response() {
     panic!("no lease was renewed");
 }
 
-/// Returns when the node had received a keep-alive, and the lease's new deadline. `None`: the lease ended first.
+/// Returns when the node had received a keep-alive, and the lease's new deadline. `None` if the lease expired first.
 async fn renew_with_a_late_response(ttl: Duration) -> Option<(Instant, Instant)> {
     let port = Port::open(Limits::default()).await;
     // With this timeout, the keep-alive is not sent again while the lease lasts.
@@ -231,7 +234,7 @@ async fn pitfall_57_a_lock_is_not_acquired_with_a_lost_lease() {
     let second = client.queue("jobs", "n2".into(), Duration::from_millis(300)).await.unwrap();
     port.script.hold();
     let error = second.turn().await.unwrap_err();
-    assert!(error.to_string().contains("the lease was lost before its turn came"), "{error}");
+    assert!(error.to_string().contains("the lease expired while waiting for the lock"), "{error}");
 }
 
 #[tokio::test]
@@ -247,5 +250,5 @@ async fn lock_waiters_and_holders_tolerate_a_stalled_watch() {
     turn.expect("the lock is free").unwrap();
     let delete = v1::DeleteRequest { key: second.key().to_owned(), ..Default::default() };
     client.delete(delete).await.unwrap();
-    timeout(TIMEOUT, second.lost()).await.expect("somebody has taken it away");
+    timeout(TIMEOUT, second.lost()).await.expect("the lock was broken by another client");
 }

@@ -1,4 +1,4 @@
-//! The client against scripted nodes and servers that break.
+//! Tests the client against scripted nodes and faulty servers.
 
 use std::time::Duration;
 
@@ -42,8 +42,7 @@ async fn dead() -> String {
     listener.local_addr().unwrap().to_string()
 }
 
-/// A server that accepts connections and breaks each one once a request has arrived; ends after `connections` of
-/// them.
+/// A server that breaks each connection once a request has arrived. It exits after `connections` connections.
 async fn breaking(connections: usize) -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     const EMPTY_SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -82,7 +81,7 @@ async fn without_any_connection_each_endpoint_is_named_with_its_reason() {
     }
 }
 
-/// How the requests were marked that a node got.
+/// The request ids of the writes that a node received.
 fn marks(port: &Port) -> Vec<RequestId> {
     let mark = |(request, _): (ClientRequest, u64)| match request {
         ClientRequest::Write(Command::Idempotent(once, _)) => Some(once),
@@ -121,8 +120,8 @@ async fn a_write_carries_its_issued_revision_only_on_retry() {
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     client.set(set()).await.unwrap();
     let issued = |port: &Port| -> Vec<_> { marks(port).into_iter().map(|once| once.issued).collect() };
-    assert_eq!(issued(&lost), [None, None], "a client that was idle knows old revisions only");
-    assert_eq!(issued(&port), [Some(Revision::new(2))], "that of the first write");
+    assert_eq!(issued(&lost), [None, None], "first attempts have no issued_revision");
+    assert_eq!(issued(&port), [Some(Revision::new(2))], "the revision of the first write");
 }
 
 #[tokio::test]
@@ -158,7 +157,7 @@ async fn a_read_fails_over_to_a_working_endpoint() {
     assert_eq!((leaderless.script.seen().len(), port.script.seen().len()), (1, 1));
 }
 
-/// A client whose calls have time on any machine, but not enough to wait for an endpoint that hangs.
+/// A client whose timeout is long enough on any machine, but too short to wait out a hung endpoint.
 fn client_with_dial_timeout(endpoints: &[String], dial_timeout: Duration) -> Client {
     let command_timeout = Duration::from_secs(30);
     let endpoints = endpoints.to_vec();
@@ -193,7 +192,7 @@ async fn a_write_skips_a_hanging_endpoint_without_sending_to_it() {
         client.set(set()).await.unwrap();
         assert_eq!(port.script.seen().len(), 1);
         drop(client);
-        assert!(!mute.got_a_request().await, "the write left for the endpoint that hangs");
+        assert!(!mute.got_a_request().await, "the write was sent to the hung endpoint");
     }
 }
 
@@ -216,7 +215,7 @@ async fn an_error_names_each_endpoint_and_what_happened_there() {
     let (dead, mute) = (dead().await, MutePort::open().await);
     let client = client_with_dial_timeout(&[dead.clone(), mute.address.clone()], Duration::from_millis(100));
     let expected = format!(
-        "{dead}: Connection refused (os error 111); {}: connected, but nothing was answered within 100ms",
+        "{dead}: Connection refused (os error 111); {}: connected, but the node sent no response within 100ms",
         mute.address
     );
     assert_eq!(client.set(set()).await, Err(Error::BadConnection(expected.clone())));
@@ -254,7 +253,7 @@ async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
     home.ended().await;
     for result in [client.set(set()).await.map(drop), client.get(get()).await.map(drop)] {
         let Err(Error::Failed(message)) = result else { panic!("{result:?}") };
-        assert!(message.contains("is of cluster 8") && message.contains("for cluster 193"), "{message}");
+        assert!(message.contains("belongs to cluster 8") && message.contains("for cluster 193"), "{message}");
     }
     assert_eq!(other.script.seen(), []);
 }
@@ -296,7 +295,7 @@ async fn watch_responses_imply_nothing_about_other_endpoints() {
     let mut watch = client.watch(v1::WatchRequest::default());
     watch.next().await.unwrap();
     for _ in 0..4 {
-        // The client looks for another endpoint, and may be at the other cluster's when its watch hears something.
+        // The client fails over, so its current endpoint may be in the other cluster when the watch receives an event.
         home.script.fail_with(RequestError::ShuttingDown);
         client.set(set()).await.unwrap_err();
         home.script.recover();
@@ -363,7 +362,7 @@ async fn leadership_is_moved_by_one_request() {
         client.transfer_leadership(String::new()).await,
         Err(Error::Failed(cause(Reason::TransferFailed, why)))
     );
-    // Each begins with a look at the rights.
+    // Each call starts by reading the auth state.
     let begun = port.script.seen().into_iter().filter(|(request, _)| *request == ClientRequest::Barrier);
     assert_eq!(begun.count(), 2);
 }
@@ -431,7 +430,7 @@ async fn a_write_without_an_answer_in_time_is_unknown_and_a_read_just_failed() {
 #[tokio::test]
 async fn errors_are_classified_for_the_caller() {
     let port = Port::open(Limits::default()).await;
-    // A request that is refused for now is sent again until the timeout.
+    // A temporarily rejected request is retried until the timeout.
     let command_timeout = Duration::from_millis(100);
     let endpoints = vec![port.address.to_string()];
     let client = Client::new(&Options { endpoints, command_timeout, ..Options::default() }).unwrap();
@@ -451,7 +450,7 @@ async fn errors_are_classified_for_the_caller() {
     ] {
         port.script.fail_with(error.clone());
         let Err(Error::Failed(message)) = client.set(set()).await else { panic!("{error}") };
-        // The node tells how long it waited for one attempt, and the client how long all of them took.
+        // The node reports how long one attempt waited, and the client adds the total time of all attempts.
         assert!(message.starts_with(&error.to_string()), "{message}");
     }
     let unknown = RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() };
@@ -479,7 +478,7 @@ async fn every_endpoint_is_asked_for_its_status() {
     let statuses = Client::new(&held).unwrap().statuses().await;
     let Err(Error::BadConnection(message)) = &statuses[0].1 else { panic!("{statuses:?}") };
     assert!(
-        message.starts_with(&format!("{}: connected, but nothing was answered", mute.address)),
+        message.starts_with(&format!("{}: connected, but the node sent no response", mute.address)),
         "{message}"
     );
 }
@@ -519,7 +518,7 @@ fn endpoints_that_are_no_addresses_are_invalid() {
 #[tokio::test]
 async fn a_watch_resumes_from_its_position_at_another_endpoint() {
     let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
-    // Both have the same changes, as the nodes of a cluster do.
+    // Both nodes have the same changes, as in a real cluster.
     let write = async || {
         for port in [&first, &second] {
             client(&[port.address.to_string()]).set(set()).await.unwrap();
@@ -546,7 +545,7 @@ async fn a_watch_resumes_from_its_position_at_another_endpoint() {
 
 #[tokio::test]
 async fn pitfall_120_a_watch_with_a_partial_initial_snapshot_restarts_elsewhere() {
-    /// Each fills a response, and all are more than is sent ahead.
+    /// Each value fills a response, and together they exceed the flow-control window.
     const KEYS: usize = 60;
     let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     for port in [&first, &second] {
@@ -583,7 +582,7 @@ async fn a_watch_fails_over_from_a_silent_node() {
     let mut watch = watching.watch(v1::WatchRequest::default()).with_silence(Duration::from_millis(100));
     assert_eq!(watch.next().await.unwrap().complete_revision, 1);
     let next = watch.next().await.unwrap();
-    assert_eq!((next.events.len(), next.complete_revision), (1, 2), "only the second node has it");
+    assert_eq!((next.events.len(), next.complete_revision), (1, 2), "only the second node has the change");
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-/// A port whose connections are accepted, by the kernel, and never answered: as of a process that hangs.
+/// A port on which the kernel accepts connections but nothing responds, like that of a hung process.
 pub(super) struct MutePort {
     pub(super) address: String,
     listener: TcpListener,
@@ -24,7 +24,7 @@ impl MutePort {
     }
 }
 
-/// Whether these bytes, which a client of HTTP/2 sent on a new connection, hold the headers of a request.
+/// Whether the bytes that an HTTP/2 client sent on a new connection contain a request's headers.
 pub(super) fn holds_a_request(bytes: &[u8]) -> bool {
     const PREFACE_BYTES: usize = 24;
     const HEADERS_FRAME: u8 = 1;

@@ -54,7 +54,7 @@ impl Bench {
         self.run(&Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command)))
     }
 
-    /// Root changes the rights.
+    /// Applies an auth change as root.
     fn change(&mut self, change: AccessChange) {
         assert_eq!(self.run_as("root", Command::Access(change)), Effect::Noted);
     }
@@ -162,7 +162,7 @@ fn every_part_of_a_transaction_needs_permission_whether_it_runs_or_not() {
     let inner = |operation| txn(Op::Txn(Txn { failure: vec![operation], ..Txn::default() }));
     let mut bench = Bench::new();
     bench.change(AccessChange::Enable);
-    // Who may do it: app, reader, writer.
+    // The flags say whether the command is allowed for app, reader and writer.
     for (command, may) in [
         (txn(set_op(false)), [true, false, true]),
         (txn(set_op(true)), [true, false, false]),
@@ -199,7 +199,7 @@ fn write_permission_allows_reading_metadata_but_not_the_value() {
     let below = Selection { range: KeyRange::prefix(&bytes("a/")), ..names(&own) };
     let mut bench = Bench::new();
     bench.change(AccessChange::Enable);
-    // Whether writer may do it.
+    // The flag says whether the command is allowed for the user `writer`.
     for (command, may) in [
         (compared(CompareTarget::Key(own.clone()), Operand::ModRevision(Revision::new(0))), true),
         (compared(CompareTarget::Key(own.clone()), Operand::Value(bytes("v"))), false),
@@ -341,7 +341,7 @@ fn pitfall_127_another_users_lease_is_invisible() {
     };
     assert_eq!([read("writer", lease), read("app", lease), read("root", lease)], [false, true, true]);
     assert_eq!(bench.store.attached_keys(lease).collect::<Vec<_>>(), [b"a/1"]);
-    // An operator may do all that, and so may anybody once rights are not checked.
+    // An operator may use another user's lease, and so may any client once auth is disabled.
     assert!(matches!(bench.run_as("root", attach("a/2", lease)), Effect::Txn(_)));
     bench.change(AccessChange::Disable);
     let ended = Effect::Revoked { lease, deleted: 2 };
@@ -395,10 +395,10 @@ fn pitfall_127_a_request_id_belongs_to_its_user() {
     bench.run(&with_request_id("a/1"));
     bench.change(AccessChange::Enable);
     bench.run_as("root", with_request_id("a/1"));
-    assert_eq!(version(&bench, "a/1"), 1, "it came first when ids were nobody's");
+    assert_eq!(version(&bench, "a/1"), 1, "the first attempt was applied while auth was disabled");
     assert!(matches!(bench.run_as("app", with_request_id("a/2")), Effect::Set { .. }));
-    assert_eq!(bench.run_as("app", with_request_id("a/3")), other, "the id is its own now");
-    // It comes again after rights were turned off, and so without a user.
+    assert_eq!(bench.run_as("app", with_request_id("a/3")), other, "the user has already used this id");
+    // The request is retried after auth was disabled, and therefore without a user.
     bench.change(AccessChange::Disable);
     bench.run(&with_request_id("a/2"));
     assert_eq!((version(&bench, "a/1"), version(&bench, "a/2")), (1, 1));
@@ -449,7 +449,7 @@ fn refusals_name_the_missing_item_and_a_token_has_one_owner() {
     assert_eq!(bench.store.access().token("ab"), Some(("app", Token::default())));
     let taken = bench.run_as("root", Command::Access(token("reader")));
     assert_eq!(taken, Effect::Refused(Refusal::OtherToken));
-    // The roles change, and the token stays.
+    // Replacing a user's roles keeps their token.
     bench.user("app", "reader");
     let remove = AccessChange::RemoveToken { user: "app".to_owned(), sha256: "ab".to_owned() };
     bench.change(remove.clone());
@@ -512,11 +512,14 @@ fn users_add_nothing_beyond_the_quota_of_a_role() {
     assert_eq!(bench.run_as("app", set("a/c", "")), over("keys", 2));
     assert_eq!(bench.run_as("app", set("a/a", "22")), over("bytes", 8));
     assert_eq!(bench.store.state_hash(), before);
-    assert!(bench.run_as("root", set("a/c", "333")).is_change(), "the quota binds only who has the role");
+    assert!(
+        bench.run_as("root", set("a/c", "333")).is_change(),
+        "the quota applies only to users with the role"
+    );
     assert_eq!(bench.store.resources_of("app"), Resources { keys: 3, bytes: 14, leases: 0, watches: 0 });
-    assert!(bench.run_as("app", set("a/a", "")).is_change(), "it gets less");
+    assert!(bench.run_as("app", set("a/a", "")).is_change(), "a write that reduces usage is allowed");
     assert!(bench.run_as("app", Command::Delete { key: bytes("a/c"), if_mod_revision: None }).is_change());
-    assert!(bench.run_as("app", set("a/a", "1")).is_change(), "there is room again");
+    assert!(bench.run_as("app", set("a/a", "1")).is_change(), "usage is below the quota again");
     let grant = |lease| Command::Grant { lease: LeaseId::new(lease), ttl_ms: 9, label: None };
     assert_eq!(bench.run_as("app", grant(1)), Effect::Granted { lease: LeaseId::new(1) });
     assert_eq!(bench.run_as("app", grant(2)), over("leases", 1));

@@ -44,7 +44,7 @@ fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
             set(b"k", b"a long text with one \x1f", None),
             r#"{"command":"SET","key":"k","value":"a long text with one \u001f"}"#,
         ),
-        // The escapes of these would be longer than base64.
+        // Escaping these bytes would be longer than base64.
         (set(b"k", b"\0\0\0", None), r#"{"command":"SET","key":"k","value64":"AAAA"}"#),
         (set(b"\\\\\\", b"v", None), r#"{"command":"SET","key64":"XFxc","value":"v"}"#),
         // Not UTF-8.
@@ -224,7 +224,7 @@ fn commands() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A SET as it is usually spelled, with pieces in it that end or break its strings.
+/// Generates SETs in the canonical encoding, with fragments that terminate or corrupt their strings.
 fn almost_plain_sets() -> impl Strategy<Value = Vec<u8>> {
     let pieces: [&[u8]; 9] =
         [b"a", "é".as_bytes(), b"\xc3", b"\"", b"\\", b"\\n", b"\n", b"\"}", b"\",\"value\":\""];
@@ -252,7 +252,7 @@ proptest! {
         prop_assert_eq!(Command::decode(&json), Command::decode_any(&json));
     }
 
-    /// A command survives its encoding, and the encoding is never longer than promised.
+    /// A command round-trips through its encoding, which is never longer than promised.
     #[test]
     fn round_trip(command in commands()) {
         let json = command.encode();
@@ -275,7 +275,7 @@ proptest! {
         prop_assert!(parsed.is_ok(), "other parsers read it as JSON too");
     }
 
-    /// Histories have every kind of command, with users and with ids.
+    /// Generated histories contain every kind of command, with users and request ids.
     #[test]
     fn every_command_of_a_history_survives_its_encoding(history in crate::testing::history()) {
         for command in history {

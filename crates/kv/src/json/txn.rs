@@ -7,8 +7,8 @@
 //!  "failure":[{"command":"GET","key":"a"},{"command":"TXN","compare":[],"success":[],"failure":[]}]}
 //! ```
 //!
-//! It is written without whitespace. Bytes are text or base64, as in other commands: `end64` is an `end` in base64. A SET
-//! in a transaction may have a `lease`; with `keep_lease` or `keep_value` the key keeps what it has.
+//! The JSON is written without whitespace. Bytes are text or base64, as in other commands: `end64` is `end` in base64.
+//! A SET in a transaction may have a `lease`; `keep_lease` and `keep_value` keep the key's current lease or value.
 
 use std::io::Write as _;
 
@@ -138,7 +138,7 @@ fn append_op(op: &Op, json: &mut Vec<u8>) {
     json.push(b'}');
 }
 
-/// Whatever has its default is left out.
+/// Appends the fields of a selection, omitting those with default values.
 fn append_selection(json: &mut Vec<u8>, selection: &Selection) {
     let Selection { range, created, modified, sort, reverse, limit, max_bytes, keys_only, count_only } =
         selection;
@@ -156,7 +156,7 @@ fn append_selection(json: &mut Vec<u8>, selection: &Selection) {
         }
     }
     if *sort != Sort::default() {
-        let (_, sort) = SORTS.iter().find(|(known, _)| known == sort).expect("every order has a name");
+        let (_, sort) = SORTS.iter().find(|(known, _)| known == sort).expect("every sort order has a name");
         append_more(json, format_args!(r#""sort":"{sort}""#));
     }
     append_flag(json, "reverse", *reverse);
@@ -176,7 +176,7 @@ fn append_field(json: &mut Vec<u8>, name: &'static str, bytes: &Bytes) {
     Field::new(name, bytes).append_to(json);
 }
 
-/// A flag that is not set is left out.
+/// Appends a boolean field only if it is true.
 fn append_flag(json: &mut Vec<u8>, name: &str, is_set: bool) {
     if is_set {
         append_more(json, format_args!(r#""{name}":true"#));
@@ -189,7 +189,7 @@ fn append_more(json: &mut Vec<u8>, field: std::fmt::Arguments<'_>) {
 }
 
 fn append(json: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
-    json.write_fmt(text).expect("a vector takes everything");
+    json.write_fmt(text).expect("writing to a Vec cannot fail");
 }
 
 /// The union of the fields of all operations.
@@ -249,18 +249,18 @@ struct RawCompare<'a> {
 /// Decodes a transaction.
 ///
 /// # Errors
-/// As `Command::decode`.
+/// Fails if the JSON is not a valid transaction.
 pub(super) fn decode(json: &[u8]) -> Result<Command, CommandError> {
     let mut raw: RawOp<'_> = serde_json::from_slice(json).map_err(|error| malformed(&error))?;
     let (user, id, issued) = (raw.user.take(), raw.request_id.take(), raw.issued_revision.take());
     match decode_op(raw)? {
         Op::Txn(txn) => with_user(with_request_id(Command::Txn(txn), id, issued)?, user),
-        _ => unreachable!("the caller has read its name"),
+        _ => unreachable!("the caller checked that the command is TXN"),
     }
 }
 
-/// Every field that an operation does not have is an error: a reader that ignored it would do something else than its
-/// writer meant.
+/// Decodes one operation. A field that does not belong to the operation is an error: ignoring it would change the
+/// operation's meaning.
 fn decode_op(raw: RawOp<'_>) -> Result<Op, CommandError> {
     let command =
         [SET, DELETE, DELETE_RANGE, GET, LIST, TXN].into_iter().find(|known| *known == raw.command.0);
@@ -324,7 +324,7 @@ fn decode_op(raw: RawOp<'_>) -> Result<Op, CommandError> {
     })
 }
 
-/// The first field of an operation that its command does not have.
+/// Returns the first field that is present but not valid for `command`.
 fn stray_field(raw: &RawOp<'_>, command: &'static str) -> Option<&'static str> {
     let given = [
         ("key", raw.key.is_some() || raw.key64.is_some(), [SET, DELETE, GET].as_slice()),

@@ -20,7 +20,7 @@ fn run(store: &mut Store, command: &Command) -> Outcome {
     store.apply(store.applied().next(), &command.encode()).expect("an encoded command can be applied")
 }
 
-/// What a command does, if the store may carry it out.
+/// Applies a command and returns its effect. Asserts that a refused command changes nothing.
 fn effect(store: &mut Store, command: &Command) -> Effect {
     let before = store.state_hash();
     let outcome = run(store, command);
@@ -48,7 +48,7 @@ fn plain_set(key: &str) -> Command {
 }
 
 fn stored(store: &Store, key: &str) -> (String, LeaseId) {
-    let stored = store.get(key.as_bytes()).expect("it exists");
+    let stored = store.get(key.as_bytes()).expect("the key exists");
     (String::from_utf8_lossy(&stored.value).into_owned(), stored.lease)
 }
 
@@ -115,7 +115,7 @@ fn a_key_has_the_lease_of_its_last_set() {
     run(&mut store, &set("b", None, Attachment::To(other)));
     assert_eq!(stored(&store, "b"), ("2".to_owned(), other));
     run(&mut store, &revoke(LEASE));
-    assert_eq!(store.len(), 3, "no key was attached to it any more");
+    assert_eq!(store.len(), 3, "the revoked lease had no attached keys left");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn what_cannot_be_kept_or_attached_is_refused() {
     assert_eq!(effect(&mut store, &set("a", Some("2"), Attachment::To(gone))), no_lease);
 }
 
-/// The holder of a lock writes other keys, too. Once the lease has ended, the state machine refuses that.
+/// Once a lock's lease is revoked, the state machine refuses the former holder's fenced writes to other keys.
 #[test]
 fn pitfall_57_a_late_write_is_refused_by_the_state_machine() {
     let mut store = store();
@@ -157,13 +157,13 @@ fn checkpoint(granted: LogIndex) -> Command {
 #[test]
 fn leader_commands_for_a_lease_do_not_affect_a_later_one_with_the_same_id() {
     let mut store = store();
-    let granted = store.lease(LEASE).expect("it exists").granted;
+    let granted = store.lease(LEASE).expect("the lease exists").granted;
     run(&mut store, &revoke(LEASE));
     run(&mut store, &grant(LEASE));
     let late = Command::Revoke { lease: LEASE, granted: Some(granted) };
     assert_eq!(effect(&mut store, &late), Effect::Refused(Refusal::NoLease(LEASE)));
     run(&mut store, &checkpoint(granted));
-    let lease = store.lease(LEASE).expect("it exists").clone();
+    let lease = store.lease(LEASE).expect("the lease exists").clone();
     assert_eq!((lease.ttl_ms, lease.is_checkpointed()), (10_000, false));
     run(&mut store, &checkpoint(lease.granted));
     assert_eq!(store.lease(LEASE), Some(&Lease { left_ms: 5000, measured_at_ms: 2000, ..lease }));
@@ -172,7 +172,7 @@ fn leader_commands_for_a_lease_do_not_affect_a_later_one_with_the_same_id() {
 #[test]
 fn a_renewal_clears_the_deadline_and_leaves_the_clock() {
     let mut store = store();
-    let lease = store.lease(LEASE).expect("it exists").clone();
+    let lease = store.lease(LEASE).expect("the lease exists").clone();
     run(&mut store, &checkpoint(lease.granted));
     run(&mut store, &Command::Checkpoint(Checkpoint::renewal(LEASE, lease.granted, lease.ttl_ms)));
     assert_eq!((store.lease(LEASE), store.lease_clock_ms()), (Some(&lease), 2000));
@@ -233,7 +233,7 @@ fn lease_lines_come_between_tombstones_and_keys() {
 }
 
 proptest! {
-    /// A store with leases survives its lines, and behaves like the original from there on.
+    /// A store with leases round-trips through its snapshot lines, and then behaves like the original.
     #[test]
     fn leases_round_trip_through_snapshot_lines(history in history(), later in history()) {
         let mut store = Store::new();
@@ -243,8 +243,8 @@ proptest! {
         }
         let lines = all_lines(&store);
         prop_assert_eq!(store.size_bytes(), lines.len() as u64);
-        let blocks = lines.split_inclusive('\n').map(|line| StoreBlock::parse(line.as_bytes()).expect("its own"));
-        let mut read = Store::assemble(blocks, store.applied(), store.revision()).expect("its own lines");
+        let blocks = lines.split_inclusive('\n').map(|line| StoreBlock::parse(line.as_bytes()).expect("a store's own snapshot lines are valid"));
+        let mut read = Store::assemble(blocks, store.applied(), store.revision()).expect("a store's own snapshot lines are valid");
         prop_assert_eq!(&read, &store);
         for command in &later {
             prop_assert_eq!(run(&mut read, command), run(&mut store, command));

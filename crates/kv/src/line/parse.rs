@@ -1,4 +1,4 @@
-//! How a line is read.
+//! The parser for snapshot lines.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -16,60 +16,60 @@ use crate::json::{Text, skip, take_text};
 use crate::key::Key;
 use crate::lease::{Label, Lease};
 
-/// Why a block of lines is not a part of a store.
+/// An error in the lines of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LineError {
-    /// A newer version wrote it.
+    /// The line type is unknown: a newer version wrote it.
     #[error("line {line}: unknown type of line {name:?}")]
     UnknownType {
         /// The line's number in its block, counted from 1.
         line: u64,
-        /// The name of its first field.
+        /// The name of the line's first field.
         name: String,
     },
-    /// A newer version wrote it: the type of the line is known, but not all that it says.
+    /// The line type is known, but a field or variant is not: a newer version wrote it.
     #[error("line {line}: {reason}")]
     UnknownField {
         /// The line's number in its block, counted from 1.
         line: u64,
-        /// What is unknown.
+        /// The parser's message, which names the unknown field or variant.
         reason: String,
     },
-    /// Not a line of a store, or not spelled as this program spells it.
+    /// The line is invalid, or not in the canonical encoding.
     #[error("line {line}: {reason}")]
     Malformed {
         /// The line's number in its block, counted from 1.
         line: u64,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
-    /// The lines of a block do not rise strictly.
-    #[error("line {line}: the key is not above the one before it")]
+    /// The lines of a block are not strictly ascending.
+    #[error("line {line}: keys are not in strictly ascending order")]
     OutOfOrder {
         /// The line's number in its block, counted from 1.
         line: u64,
     },
-    /// The first key of a block is not above the last one of the block before it.
-    #[error("a block begins with a key that is not above the last one of the block before it")]
+    /// The first key of a block does not sort after the last key of the previous block.
+    #[error("keys are not in strictly ascending order across blocks")]
     BlocksOutOfOrder,
     /// A key was changed after the store's revision.
     #[error("a key has mod_revision {found}, but the store is at revision {revision}")]
     Revision {
-        /// The key's.
+        /// The key's mod_revision.
         found: Revision,
-        /// The store's.
+        /// The store's revision.
         revision: Revision,
     },
-    /// There are too many deletions, or some that the store has forgotten.
-    #[error("no store remembers these {found} deletions")]
+    /// The tombstones exceed the limits, or some are at or below the compaction revision.
+    #[error("invalid tombstones ({found} found): too many, or older than the compaction revision")]
     Tombstones {
-        /// How many lines there are.
+        /// The number of tombstone lines.
         found: usize,
     },
-    /// Two requests have the same id, or there are too many.
-    #[error("no store remembers these {found} requests")]
+    /// Two request records have the same id, or there are too many records.
+    #[error("invalid request records ({found} read): duplicate request id, or too many records")]
     Requests {
-        /// How many there are up to the first that does not fit.
+        /// The number of records up to and including the first invalid one.
         found: usize,
     },
     /// A key is attached to a lease that does not exist.
@@ -81,7 +81,7 @@ pub enum LineError {
 }
 
 impl LineError {
-    /// Whether the lines are those of a newer version, if a checksum shows that they are as they were written.
+    /// Whether the error points to a newer version rather than to corruption, provided that the checksum is valid.
     pub const fn is_newer(&self) -> bool {
         matches!(self, Self::UnknownType { .. } | Self::UnknownField { .. })
     }
@@ -90,16 +90,16 @@ impl LineError {
 /// A line, and its length in bytes.
 type ParsedLine = (OwnedLine, usize);
 
-/// Parses the first of these lines, which has this number in its block.
+/// Parses the first line of `lines`. `number` is its line number in the block, for error messages.
 ///
 /// # Errors
-/// If it is not exactly as [`Line::append_to`] writes it.
+/// Fails if the line is not exactly as [`Line::append_to`] writes it.
 pub(crate) fn parse_line(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     parse_plain(lines).map_or_else(|| parse_any(lines, number), Ok)
 }
 
-/// Parses the first of these lines if it holds a key and a value in plain text, without escapes or base64: the common
-/// case. Accepts only the spelling of [`Line::append_to`].
+/// Fast path: parses the first line if it holds a key and value in plain text, without escapes or base64. Accepts only
+/// the canonical encoding of [`Line::append_to`].
 fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
     let mut rest = lines;
     skip(&mut rest, b"{\"key\":\"")?;
@@ -125,7 +125,7 @@ fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
     Some((Line::Pair(Key::from(key), versioned), lines.len() - rest.len()))
 }
 
-/// Takes a number as [`Line::append_to`] writes it.
+/// Consumes a decimal number without leading zeros, as [`Line::append_to`] writes it.
 fn take_number(rest: &mut &[u8]) -> Option<u64> {
     let digits = rest.iter().take(20).take_while(|byte| byte.is_ascii_digit()).count();
     let (digits, after) = rest.split_at(digits);
@@ -138,7 +138,7 @@ fn take_number(rest: &mut &[u8]) -> Option<u64> {
         .try_fold(0_u64, |number, digit| number.checked_mul(10)?.checked_add(u64::from(digit - b'0')))
 }
 
-/// Parses the first of these lines, or says what is wrong with it.
+/// Parses the first line of `lines`, of any type, with a detailed error on failure.
 fn parse_any(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     let length = lines.iter().position(|byte| *byte == b'\n').map_or(lines.len(), |end| end + 1);
     let line = &lines[..length];
@@ -158,12 +158,16 @@ fn parse_any(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     parsed
         .and_then(|parsed| {
             parsed.borrowed().append_to(&mut again);
-            if again == line { Ok((parsed, length)) } else { Err("another spelling of a line".to_owned()) }
+            if again == line {
+                Ok((parsed, length))
+            } else {
+                Err("the line is not in the canonical encoding".to_owned())
+            }
         })
         .map_err(|reason| {
-            // So serde begins what it says about names that it does not find.
+            // Serde's messages for unknown names begin with these prefixes.
             if reason.starts_with("unknown field") || reason.starts_with("unknown variant") {
-                // What is known instead would only distract.
+                // Drop serde's list of expected names, which would only distract.
                 let reason = reason.split(", expected").next().unwrap_or_default().to_owned();
                 LineError::UnknownField { line: number, reason }
             } else {
@@ -246,7 +250,7 @@ struct RawCompactedThrough {
     compacted_through: Revision,
 }
 
-/// Whether a key can have these numbers. The first change takes revision 2.
+/// Whether the revisions and version are valid for a key. The first change has revision 2.
 fn is_possible(&VersionedValue { create_revision, mod_revision, version, .. }: &VersionedValue) -> bool {
     create_revision > Revision::EMPTY_STORE && mod_revision >= create_revision && version > 0
 }
@@ -263,7 +267,9 @@ fn decode_key(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> 
 
 fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {
     match parse_json(line)? {
-        RawAccess { access } if access == Access::default() => Err("no roles and no users".to_owned()),
+        RawAccess { access } if access == Access::default() => {
+            Err("the access line has no roles and no users".to_owned())
+        }
         raw => Ok(Line::Access(raw.access)),
     }
 }
@@ -275,7 +281,9 @@ fn parse_compacted_through(line: &[u8]) -> Result<OwnedLine, String> {
 
 fn parse_expired_requests(line: &[u8]) -> Result<OwnedLine, String> {
     match parse_json(line)? {
-        RawExpiredRequests { expired_requests: NEVER, .. } => Err("requests are never forgotten".to_owned()),
+        RawExpiredRequests { expired_requests: NEVER, .. } => {
+            Err("forgotten_requests must not be 0".to_owned())
+        }
         raw => Ok(Line::ExpiredRequests(raw.user, raw.expired_requests)),
     }
 }
@@ -293,7 +301,7 @@ fn parse_lease_clock(line: &[u8]) -> Result<OwnedLine, String> {
 fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
     let RawLease { lease, granted, ttl_ms, left_ms, measured_at_ms, owner, label } = parse_json(line)?;
     if lease == LeaseId::NONE || left_ms > ttl_ms {
-        return Err("a lease that nobody grants".to_owned());
+        return Err("invalid lease: the id is 0, or left_ms exceeds ttl_ms".to_owned());
     }
     Ok(Line::Lease(
         lease,
@@ -308,18 +316,18 @@ fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {
     let RawPair { create_revision, mod_revision, version, lease, .. } = raw;
     let versioned = VersionedValue { value, create_revision, mod_revision, version, lease };
     if !is_possible(&versioned) {
-        return Err("revisions or a version that no key has".to_owned());
+        return Err("invalid create_revision, mod_revision or version".to_owned());
     }
     Ok(Line::Pair(key, versioned))
 }
 
-/// A field's bytes, from whichever form is present.
+/// Decodes a field from its text or base64 form.
 fn decode_bytes(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Vec<u8>, String> {
     match (text, base64) {
         (Some(Text(text)), None) => Ok(text.into_owned().into_bytes()),
         (None, Some(Text(base64))) => {
             STANDARD.decode(&*base64).map_err(|error| format!("\"{field}64\" is not base64: {error}"))
         }
-        (None, None) | (Some(_), Some(_)) => Err(format!("not one {field}")),
+        (None, None) | (Some(_), Some(_)) => Err(format!("expected exactly one of {field} and {field}64")),
     }
 }

@@ -21,11 +21,11 @@ fn check(node: &Node<u64>, lower: Option<&[u8]>, upper: Option<&[u8]>, is_root: 
         Node::Leaf(pairs) => {
             assert!(is_root || pairs.len() >= MIN_SLOTS, "{} pairs", pairs.len());
             for pair in pairs.windows(2) {
-                assert!(pair[0].0 < pair[1].0, "keys rise");
+                assert!(pair[0].0 < pair[1].0, "keys are ascending");
             }
             for (key, _) in pairs {
-                assert!(lower.is_none_or(|lower| lower <= &**key), "below its bound");
-                assert!(upper.is_none_or(|upper| &**key < upper), "above the next bound");
+                assert!(lower.is_none_or(|lower| lower <= &**key), "key is below the lower bound");
+                assert!(upper.is_none_or(|upper| &**key < upper), "key is not below the upper bound");
             }
             (pairs.len(), 1)
         }
@@ -37,7 +37,10 @@ fn check(node: &Node<u64>, lower: Option<&[u8]>, upper: Option<&[u8]>, is_root: 
                     let lower = if at == 0 { lower } else { Some(&*children[at].0) };
                     let upper = children.get(at + 1).map_or(upper, |(bound, _)| Some(&**bound));
                     let branch = &children[at].1;
-                    assert!(branch.node.newest() <= branch.newest, "nothing is newer than its slot says");
+                    assert!(
+                        branch.node.newest() <= branch.newest,
+                        "newest is an upper bound for the subtree"
+                    );
                     assert_eq!(branch.usage, branch.node.usage_of_first(branch.node.slots()));
                     check(&branch.node, lower, upper, false)
                 })
@@ -66,7 +69,7 @@ fn key(number: u16) -> Vec<u8> {
 fn is_deep_enough_to_split_and_join_inner_nodes() {
     let mut map = OrderedMap::default();
     let mut model = BTreeMap::new();
-    // Rising, falling and scattered orders reach every place where a node can be split.
+    // Ascending, descending and scattered insertions exercise every split position.
     for number in (0..3000_u16).chain((9000..12000).rev()).chain((0..9000_u16).map(|n| n.wrapping_mul(40503)))
     {
         assert_eq!(map.insert(&key(number), 1), model.insert(key(number), 1));
@@ -82,7 +85,7 @@ fn is_deep_enough_to_split_and_join_inner_nodes() {
     }
     assert_same(&map, &model);
     assert!(map.len() < 2);
-    assert_eq!(check(&before.root, None, None, true).0, before.len(), "the clone is as it was");
+    assert_eq!(check(&before.root, None, None, true).0, before.len(), "the clone is unchanged");
 }
 
 #[derive(Clone, Debug)]
@@ -149,7 +152,7 @@ fn range_since_skips_most_older_entries() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The map does what a map of the standard library does, and no change reaches an earlier clone.
+    /// The map behaves like a `BTreeMap`, and changes never affect an earlier clone.
     #[test]
     fn agrees_with_a_standard_map_and_keeps_clones_apart(steps in steps()) {
         let mut map = OrderedMap::default();

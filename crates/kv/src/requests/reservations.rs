@@ -1,8 +1,8 @@
-//! How much of the remembered requests each user has.
+//! Per-user reservations in the request deduplication table.
 //!
-//! A quarter of the memory is divided equally among those who have any. What a user has within that share, nobody pushes out.
-//! The rest goes to whoever has written last, so idle users cost a busy one little. All of this follows from the requests: it
-//! has no line in a database file.
+//! A quarter of the table is divided equally among the users who have records. A user within that reservation never has
+//! records evicted. The rest holds the most recent requests, so idle users cost a busy one little. Reservations are
+//! derived from the records and are not stored in snapshots.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,10 +10,10 @@ use std::ops::Bound;
 use super::{MAX_REQUESTS, MAX_REQUESTS_BYTES};
 use crate::ordered_map::OrderedMap;
 
-/// All shares together are the memory divided by this. The same on every node, for ever.
+/// The table's capacity divided by this is reserved. Must never change.
 const RESERVED_PART: usize = 4;
 
-/// See the [module](self). Users are known by the hashes of their names.
+/// Each user's usage of the deduplication table, keyed by the hash of the user's name. See the [module](self).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reservations {
     users: BTreeMap<u64, Usage>,
@@ -29,7 +29,7 @@ struct Usage {
 }
 
 impl Reservations {
-    /// A request with a line of so many bytes is remembered in the newest block.
+    /// Accounts for a new record in the newest block. `bytes` is the length of its snapshot line.
     pub(super) fn add(&mut self, user: u64, block: u64, bytes: u64) {
         let usage = self.users.entry(user).or_default();
         usage.requests += 1;
@@ -39,10 +39,10 @@ impl Reservations {
         }
     }
 
-    /// A request is forgotten, as are all others of its user in this block.
+    /// Accounts for an expired record. All of the user's other records in the block must expire with it.
     pub(super) fn remove(&mut self, user: u64, block: u64, bytes: u64) {
         self.blocks.remove(&block_key(user, block));
-        let usage = self.users.get_mut(&user).expect("it was added");
+        let usage = self.users.get_mut(&user).expect("a user with records has a usage entry");
         usage.requests -= 1;
         usage.bytes -= bytes;
         if usage.requests == 0 {
@@ -50,12 +50,12 @@ impl Reservations {
         }
     }
 
-    /// Whether a user who has requests has no more than a share.
+    /// Whether the user is within their reservation. The user must have at least one record.
     pub(super) fn is_within(&self, user: u64) -> bool {
         self.fits(&self.users[&user])
     }
 
-    /// The oldest block with a request of a user who has more than that.
+    /// Returns the oldest block with a record of a user who exceeds their reservation.
     pub(super) fn oldest_beyond(&self) -> Option<u64> {
         let oldest = |(user, _): (&u64, &Usage)| {
             let (first, ()) = self.blocks.range_from(Bound::Included(&block_key(*user, 0))).next()?;

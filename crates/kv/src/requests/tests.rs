@@ -34,11 +34,11 @@ fn pitfall_52_a_retried_request_gets_the_first_response() {
     assert_eq!(first, Outcome { revision: Revision::new(2), effect: Effect::Set { prev: None } });
     run(&mut store, &set("k", "2"));
     assert_eq!(run(&mut store, &with_request_id("a", set("k", "1"))), first);
-    assert_eq!(store.get(b"k").map(|stored| &stored.value[..]), Some(&b"2"[..]), "it was not applied again");
+    assert_eq!(store.get(b"k").map(|stored| &stored.value[..]), Some(&b"2"[..]), "the retry was not applied");
     let gone = run(&mut store, &with_request_id("b", delete("k")));
     let again = run(&mut store, &with_request_id("b", delete("k")));
     assert_eq!((again.revision, again.effect.is_change()), (gone.revision, true), "one key was deleted");
-    // What a transaction returns is a part of its response.
+    // A retried transaction also returns the values that it read the first time.
     let get = Op::Get { key: bytes("k") };
     let txn = || Txn {
         success: vec![get.clone(), Op::Delete { key: bytes("k"), prev_kv: true }],
@@ -85,14 +85,18 @@ fn pitfall_109_request_records_round_trip_through_snapshot_lines() {
     let (mut lines, mut out) = (store.lines(), Vec::new());
     while lines.next(&mut out) > 0 {}
     assert_eq!(out.len() as u64, store.size_bytes());
-    let block = StoreBlock::parse(&out).expect("its own lines");
-    let mut read = Store::assemble([block], store.applied(), store.revision()).expect("its own lines");
+    let block = StoreBlock::parse(&out).expect("a store's own snapshot lines are valid");
+    let mut read = Store::assemble([block], store.applied(), store.revision())
+        .expect("a store's own snapshot lines are valid");
     assert_eq!(read.state_hash(), store.state_hash());
     let again = with_request_id("b", Command::Txn(txn));
     assert_eq!(run(&mut read, &again), run(&mut store, &again));
     let twice = [&out[..], &String::from_utf8_lossy(&out).replace("\"index\":", "\"index\":1").into_bytes()];
-    let block = StoreBlock::parse(&twice.concat()).expect("they rise");
-    assert!(Store::assemble([block], store.applied(), store.revision()).is_err(), "an id is there once");
+    let block = StoreBlock::parse(&twice.concat()).expect("the lines are ascending");
+    assert!(
+        Store::assemble([block], store.applied(), store.revision()).is_err(),
+        "duplicate request ids are rejected"
+    );
 }
 
 #[test]
@@ -117,7 +121,10 @@ fn pitfall_109_a_request_is_refused_if_its_record_may_have_expired() {
     };
     let expired_through = Revision::new(3);
     assert_eq!(run(&mut store, &issued_at(3)).effect, Effect::Refused(Refusal::TooOld { expired_through }));
-    assert!(run(&mut store, &issued_at(4)).effect.is_change(), "it cannot have been applied before");
+    assert!(
+        run(&mut store, &issued_at(4)).effect.is_change(),
+        "a request issued after the expired revision is applied"
+    );
 }
 
 #[test]
@@ -146,7 +153,7 @@ fn a_retry_that_adds_an_issued_revision_is_the_same_request() {
 #[test]
 fn a_clone_has_the_same_request_records() {
     let mut store = Store::new();
-    // In several blocks.
+    // Enough requests to span several blocks.
     let sets = (0..100).map(|number| with_request_id(&number.to_string(), set("k", "1")));
     let outcomes: Vec<_> = sets.clone().map(|set| run(&mut store, &set)).collect();
     let mut clone = store.clone();
@@ -165,20 +172,20 @@ fn pitfall_127_a_long_response_is_not_remembered() {
     let swap = Command::Txn(Txn { success: vec![keep], ..Txn::default() });
     let before = store.size_bytes();
     let first = run(&mut store, &with_request_id("b", swap.clone()));
-    assert!(first.effect.size_bytes() > 5000, "the first response is whole");
-    // A response without the value would say that there was none.
+    assert!(first.effect.size_bytes() > 5000, "the first response is complete");
+    // The retry is refused: a response without the previous value would imply that there was none.
     let effect = Effect::Refused(Refusal::TooOld { expired_through: first.revision });
     assert_eq!(
         run(&mut store, &with_request_id("b", swap)),
         Outcome { effect, ..first },
-        "it is not applied again"
+        "the retry is not applied"
     );
     assert!(store.size_bytes() < before + 200, "{} bytes after {before}", store.size_bytes());
 }
 
 #[test]
 fn a_request_has_the_same_digest_in_every_version() {
-    // Members of two versions may get the first attempt and the second.
+    // The first attempt and the retry may reach members that run different versions.
     let spelled = br#"{"command":"SET","key":"k","value":"1","request_id":"a""#;
     assert_eq!(
         named("a").digest(None, &with_request_id("a", set("k", "1")).encode()),
@@ -199,7 +206,7 @@ fn a_user_cannot_evict_records_within_another_users_reservation() {
     send(&mut requests, 1..full + 3000);
     assert!(requests.get("ann\x001", 0).is_some() && requests.get("eve\x002000", 0).is_none());
     assert!(requests.len() <= MAX_REQUESTS && requests.expired_through_for("any") >= Revision::new(2000));
-    // A node that begins with a database file forgets the same.
+    // A node restored from a snapshot expires the same records.
     let mut loaded = Requests::default();
     requests.expired_through().for_each(|(user, through)| loaded.set_expired_through(user, through));
     assert!(requests.after(LogIndex::ZERO).all(|done| loaded.add(done.clone())));
@@ -207,7 +214,7 @@ fn a_user_cannot_evict_records_within_another_users_reservation() {
         send(requests, full + 3000..full + 6000);
     }
     assert_eq!(loaded.hash_sum(), requests.hash_sum());
-    // Nor does anybody make the requests of another user look too old.
+    // One user's traffic does not cause another user's requests to be refused as too old.
     assert_eq!(requests.expired_through_for("ann\0new"), NEVER);
     assert!(requests.expired_through_for("eve\0new") >= Revision::new(5000));
     assert_eq!(requests.expired_through_for("without a user"), requests.expired_through_for("eve\0new"));

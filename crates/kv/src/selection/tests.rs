@@ -61,7 +61,7 @@ fn a_count_ignores_the_limits() {
     assert_eq!(page, Page { count: Some(3), ..Page::default() });
 }
 
-/// A caller must know before it reads whether that may take long.
+/// A caller must be able to tell in advance whether a read may be slow.
 #[test]
 fn only_what_must_look_at_every_key_is_a_search() {
     let bound = Revisions { min: Some(Revision::new(1)), max: None };

@@ -28,14 +28,14 @@ use crate::window::Change;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("log entry {index} cannot be applied: {source}")]
 pub struct ApplyError {
-    /// The entry.
+    /// The entry's log index.
     pub index: LogIndex,
-    /// What is wrong with it.
+    /// The decoding error.
     pub source: CommandError,
 }
 
 impl StoredValue {
-    /// What a key holds after a Set at the revision `next`. Without a value, it keeps its own.
+    /// Returns a key's value after a Set at revision `next`. If `value` is `None`, the key keeps its current value.
     fn after(
         before: Option<&Self>,
         key: &[u8],
@@ -65,7 +65,7 @@ impl Store {
     /// Applies an entry that holds a command, as [`Command::encode`] wrote it.
     ///
     /// # Errors
-    /// If the payload is not a known command. Nothing changes then, and the node must stop.
+    /// Fails if the payload is not a known command. The store is then unchanged, and the node must stop.
     ///
     /// # Panics
     /// If `index` is not the one after [`Self::applied`].
@@ -83,7 +83,7 @@ impl Store {
             Command::Idempotent(request_id, command) => (Some(request_id), *command),
             command => (None, command),
         };
-        // First of all: what an earlier request did is nothing for those who have lost the right.
+        // Authorize before deduplicating: a user who has lost permission must not see a recorded response.
         if let Some(refusal) = self.auth_refusal(user_ref, &command) {
             return Ok(Outcome { revision: self.revision, effect: Effect::Refused(refusal) });
         }
@@ -99,7 +99,7 @@ impl Store {
         })
     }
 
-    /// Makes it cheaper to apply these entries next. It pays for a few dozen at a time, and changes nothing.
+    /// Prefetches the keys that these entries will set into the CPU cache. Most effective for a few dozen at a time.
     pub fn prefetch<'p>(&self, payloads: impl Iterator<Item = &'p [u8]>) {
         self.map.prefetch(payloads.filter_map(plain_key_of_set));
     }
@@ -112,7 +112,7 @@ impl Store {
         self.apply(index, &command.encode()).expect("an encoded command can be decoded")
     }
 
-    /// Carries out a command, unless that goes beyond a quota of its user.
+    /// Executes a command, unless it would exceed a quota of its user.
     fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
         let next = self.revision.next();
         let effect = match command {
@@ -139,7 +139,7 @@ impl Store {
             }
             Command::Bump { revision } => {
                 self.revision = self.revision.max(revision);
-                // Whoever asks what has changed since an earlier revision may mean another history.
+                // A watch that resumes from an earlier revision may have seen a different history.
                 self.tombstones.begin(self.revision);
                 self.tombstones.compact(self.revision);
                 Effect::Noted
@@ -171,13 +171,13 @@ impl Store {
                 Err(refusal) => Effect::Refused(refusal),
             },
             Command::Authenticated(..) | Command::Idempotent(..) => {
-                unreachable!("the caller has unwrapped it")
+                unreachable!("the caller unwrapped the user and request id")
             }
         };
         Outcome { revision: self.revision, effect }
     }
 
-    /// Why a user may not add this, if there is a reason.
+    /// Returns the refusal if `growth` would exceed one of the user's quotas.
     fn quota_refusal<'c>(
         &mut self,
         user: Option<&str>,
@@ -188,7 +188,7 @@ impl Store {
         refusal
     }
 
-    /// Carries out a command, unless it was carried out before.
+    /// Executes a command, or returns the recorded outcome if it is a duplicate.
     fn execute_idempotent(
         &mut self,
         index: LogIndex,
@@ -211,11 +211,11 @@ impl Store {
         }
         let outcome = self.execute(index, user, command);
         if let Effect::Refused(Refusal::Forbidden | Refusal::OverQuota { .. }) = outcome.effect {
-            // As if the rights had refused it before: with another right, or with room for it, it may come again.
+            // Not recorded: a retry may succeed once the permission is granted or the quota allows it.
             return outcome;
         }
         let revision = outcome.revision;
-        // A user whose responses are long would push out the requests of all others.
+        // Large responses are not stored, because they would evict other users' records.
         let too_long = outcome.effect.is_too_long().then(|| Outcome {
             revision,
             effect: Effect::Refused(Refusal::TooOld { expired_through: revision }),
@@ -224,7 +224,7 @@ impl Store {
         outcome
     }
 
-    /// What a request did that first came without its user, or with one: rights were turned on or off since then.
+    /// Returns the recorded outcome of a request whose first attempt was applied before auth was enabled or disabled.
     fn outcome_before_auth_toggle(
         &mut self,
         user: Option<&str>,
@@ -241,17 +241,17 @@ impl Store {
         }
     }
 
-    /// Answers a transaction that only reads, for this user. `None`: nobody was named.
+    /// Executes a read-only transaction for a user (`None`: unauthenticated).
     ///
     /// # Panics
     /// If the transaction may change something.
     pub fn read(&self, user: Option<&str>, txn: &Txn) -> Effect {
         assert!(!txn.is_write(), "only entries of the log change the store");
-        // A clone costs nothing, and nothing here changes it.
+        // Cloning is O(1), and a read-only transaction does not modify the clone.
         self.clone().run_txn(user, txn, self.revision)
     }
 
-    /// Carries out a transaction. Its changes get the revision `next`.
+    /// Executes a transaction. Its changes get the revision `next`.
     fn run_txn(&mut self, user: Option<&str>, txn: &Txn, next: Revision) -> Effect {
         let mut plan = Plan::new(user);
         self.plan(txn, &mut plan);
@@ -263,7 +263,7 @@ impl Store {
         Effect::Txn(self.execute_txn(txn, next, &mut plan.decisions.into_iter(), &mut 0))
     }
 
-    /// `listed_bytes`: what the Lists have returned so far.
+    /// Runs the operations of a planned transaction. `listed_bytes` is the total size returned by Lists so far.
     fn execute_txn(
         &mut self,
         txn: &Txn,
@@ -271,7 +271,7 @@ impl Store {
         decisions: &mut impl Iterator<Item = bool>,
         listed_bytes: &mut usize,
     ) -> TxnEffect {
-        let succeeded = decisions.next().expect("every transaction that runs was decided");
+        let succeeded = decisions.next().expect("the plan has a decision for every transaction that runs");
         let operations = if succeeded { &txn.success } else { &txn.failure };
         let mut effects = Vec::with_capacity(operations.len());
         for operation in operations {
@@ -296,7 +296,7 @@ impl Store {
                     let mut page = self.page(selection);
                     *listed_bytes += page.size_bytes();
                     self.touched_keys += page.items.len();
-                    // A page has at least one pair, however long that is. Many of them may be too much.
+                    // Each page has at least one pair of any size, so many Lists together could exceed the limit.
                     if !page.items.is_empty() && *listed_bytes > MAX_RETURNED_BYTES + page.size_bytes() {
                         page = Page { more: true, ..Page::default() };
                     }
@@ -321,14 +321,14 @@ impl Store {
         self.applied = index;
     }
 
-    /// The key's mod_revision (0 if there is no such key), if it is not the one that a command requires.
+    /// Returns the key's mod_revision (0 if the key does not exist) if it differs from `wanted`.
     fn other_revision(&self, key: &[u8], wanted: Option<Revision>) -> Option<Revision> {
         let wanted = wanted?;
         let found = self.get(key).map_or(Revision::new(0), |stored| stored.mod_revision);
         (found != wanted).then_some(found)
     }
 
-    /// Sets a key. The lease must exist. Without a value, the key keeps its own.
+    /// Sets a key. The lease must exist. If `value` is `None`, the key keeps its current value.
     fn set(
         &mut self,
         key: Bytes,
@@ -345,9 +345,9 @@ impl Store {
             versioned = Some(Arc::clone(&stored.versioned));
             stored
         });
-        let versioned = versioned.expect("the map makes the value");
+        let versioned = versioned.expect("update always calls its closure");
         let prev = prev.map(|prev| self.retire(prev));
-        // The hash of a long value takes as long as many small keys.
+        // Hashing a large value costs as much as many small keys.
         self.touched_keys += versioned.value.len() / HASHED_BYTES;
         self.leases.move_key(&key, prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease), versioned.lease);
         if prev.is_none() {
@@ -381,7 +381,7 @@ impl Store {
         let deleted = keys.len() as u64;
         let mut prev = Vec::new();
         for key in keys {
-            let stored = self.delete(&key, next).expect("it was in the range");
+            let stored = self.delete(&key, next).expect("the key was just listed");
             if prev_kv {
                 prev.push(KeyValue { key, stored: Arc::unwrap_or_clone(stored) });
             }
@@ -402,7 +402,7 @@ impl Store {
         Effect::Revoked { lease, deleted: keys.len() as u64 }
     }
 
-    /// Subtracts a pair that left the map from the sums.
+    /// Subtracts a removed or replaced pair from the hash and size totals.
     fn retire(&mut self, stored: StoredValue) -> Arc<VersionedValue> {
         self.size_bytes -= stored.line_bytes;
         self.hash_sum = self.hash_sum.wrapping_sub(stored.hash);

@@ -1,4 +1,4 @@
-//! Checks commands and the use of leases against the rights of their users; see [`crate::access`].
+//! Checks commands and lease access against the user's permissions; see [`crate::access`].
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::selection::{KeyRange, contains};
 use crate::txn::{CompareTarget, Op, Operand, Txn};
 
 impl Store {
-    /// Who may do what, if that is checked.
+    /// Returns the roles and users if auth is enabled.
     pub fn enabled_access(&self) -> Option<&Arc<Access>> {
         Some(self.access()).filter(|access| access.enabled)
     }
@@ -25,15 +25,15 @@ impl Store {
         self.auth.access()
     }
 
-    /// Whether a lease is there for this user: it is nobody's or theirs, they are an operator, or rights are not checked.
-    /// `None`: nobody was named.
+    /// Whether a lease is visible to a user (`None`: unauthenticated). It is if auth is disabled, the lease has no
+    /// owner, or the user is its owner or an operator.
     pub fn may_use(&self, user: Option<&str>, lease: &Lease) -> bool {
         let Some(access) = self.enabled_access() else { return true };
         let is_theirs = |user| lease.owner == owner_id(user) || access.is_operator(user);
         lease.owner == 0 || user.is_some_and(is_theirs)
     }
 
-    /// The leases after an id that are there for this user, in order: see [`Self::may_use`].
+    /// Returns the leases with an id above `after` that are visible to the user, in order; see [`Self::may_use`].
     pub fn leases_for(&self, user: Option<&str>, after: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
         let own = user.map(owner_id);
         let has_all =
@@ -42,13 +42,13 @@ impl Store {
             .filter(move |(_, lease)| has_all || lease.owner == 0 || Some(lease.owner) == own)
     }
 
-    /// A lease, if it exists for this user: see [`Self::may_use`].
+    /// Returns a lease if it exists and is visible to the user; see [`Self::may_use`].
     pub fn lease_for(&self, user: Option<&str>, id: LeaseId) -> Option<&Lease> {
         self.lease(id).filter(|lease| self.may_use(user, lease))
     }
 
-    /// Whether a user may keep a lease alive: they may write all keys that are attached to it. For a lease of nobody, one key
-    /// is enough. Otherwise, anybody could end it by attaching a key of their own.
+    /// Whether a user may keep a lease alive, which requires write permission on all attached keys. For an unowned
+    /// lease one key is enough: otherwise any user could block keep-alives by attaching a key of their own.
     pub fn may_keep_alive(&self, user: &str, lease: LeaseId) -> bool {
         let writable = self.access().granted(user, |keys| keys.write);
         let is_unowned = self.lease(lease).is_some_and(|lease| lease.owner == 0);
@@ -58,14 +58,14 @@ impl Store {
         self.attached_keys(lease).all(|key| contains(&writable, key))
     }
 
-    /// Whether a user may know all keys that are attached to a lease, but not their values.
+    /// Whether a user may read the metadata of all keys attached to a lease.
     pub fn can_list_lease_keys(&self, user: &str, lease: LeaseId) -> bool {
         let known = self.access().granted(user, |keys| keys.read || keys.write);
         self.attached_keys(lease).all(|key| contains(&known, key))
     }
 
-    /// Whether a user may attach keys to a lease that is there for them. One of nobody has holders, too: they must be allowed
-    /// to write its first key.
+    /// Whether a user may attach keys to a lease that is visible to them. For an unowned lease, this requires an
+    /// operator role or write permission on the first attached key, if any.
     pub(super) fn may_attach(&self, user: Option<&str>, lease: &Lease, id: LeaseId) -> bool {
         let (Some(access), Some(user)) = (self.enabled_access().filter(|_| lease.owner == 0), user) else {
             return true;
@@ -74,7 +74,7 @@ impl Store {
         access.is_operator(user) || self.attached_keys(id).next().is_none_or(writes)
     }
 
-    /// Why a command must not be carried out for this user, if there is a reason. `None`: nobody was named.
+    /// Returns the refusal if the user (`None`: unauthenticated) may not run the command.
     pub(super) fn auth_refusal(&self, user_ref: Option<&UserRef>, command: &Command) -> Option<Refusal> {
         let access = self.enabled_access()?;
         if command.is_leader_only() && user_ref.is_none() {
@@ -103,15 +103,16 @@ impl Store {
 }
 
 impl Access {
-    /// The right that a user lacks who may write no key at all, if this is a transaction. To delete an empty range needs no
-    /// other right, and would let everybody fill the log. Entries that are in the log already are not judged by this.
+    /// Returns the missing privilege if the command is a transaction and the user may write no key at all. Deleting an
+    /// empty range needs no other permission, so any user could otherwise fill the log. Not checked when entries are
+    /// applied.
     pub fn missing_any_write(&self, user: &str, command: &Command) -> Option<Privilege> {
         let command = if let Command::Idempotent(_, command) = command { command } else { command };
         let writes = || self.roles_of(user).flat_map(|role| &role.keys).any(|keys| keys.write);
         (matches!(command, Command::Txn(_)) && !writes()).then(|| Privilege::Write(KeyRange::default()))
     }
 
-    /// Whether this is a user, who still has the token that has named them.
+    /// Whether the user exists and, if they authenticated with a token, still has that token.
     fn is_valid_user(&self, user_ref: &UserRef) -> bool {
         let Some(user) = self.users.get(user_ref.user()) else { return false };
         match user_ref {
@@ -123,10 +124,9 @@ impl Access {
         }
     }
 
-    /// The first right that a user lacks for a command, as far as the rights alone tell: a lease may have keys that they may not
-    /// write.
+    /// Returns the first privilege that a user lacks for a command. Does not check the keys attached to a lease.
     ///
-    /// Whether there is one is the same in every version, for ever: nodes that disagreed would diverge.
+    /// Which commands are allowed must never change between versions: nodes that disagreed would diverge.
     pub fn missing_for_command(&self, user: &str, command: &Command) -> Option<Privilege> {
         match command {
             Command::Set { key, .. } | Command::Delete { key, .. } => {
@@ -137,7 +137,7 @@ impl Access {
             Command::Revoke { .. } => None,
             Command::Access(_) => self.missing_privilege(user, Privilege::Operate),
             Command::Idempotent(_, command) => self.missing_for_command(user, command),
-            // Only leaders propose these, and on behalf of nobody.
+            // Only the leader proposes these commands, and without a user.
             Command::CompactTombstones { .. }
             | Command::Bump { .. }
             | Command::Checkpoint(_)
@@ -145,7 +145,7 @@ impl Access {
         }
     }
 
-    /// The same for a transaction, whichever comparisons hold.
+    /// Returns the first privilege that a user lacks for a transaction, checking both branches.
     pub fn missing_for_txn(&self, user: &str, txn: &Txn) -> Option<Privilege> {
         let reads = |range: KeyRange| self.missing_privilege(user, Privilege::Read(range));
         let writes = |range: KeyRange| self.missing_privilege(user, Privilege::Write(range));

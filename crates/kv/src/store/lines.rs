@@ -1,4 +1,4 @@
-//! The store as lines of JSON, as a database file holds it.
+//! The snapshot encoding of the store: one JSON object per line.
 //!
 //! ```text
 //! {"forgotten":3}
@@ -11,13 +11,12 @@
 //! {"key64":"/wA=","value":"","create_revision":4,"mod_revision":4,"version":1,"lease":7}
 //! ```
 //!
-//! - The remembered deletions come first, then the lease clock unless it is 0, then the leases, then the requests that may
-//!   come again, then the keys, each in strictly rising order.
-//!   The first line says up to which revision deletions are forgotten. A store that remembers none
-//!   has neither. Requests are forgotten in the same way. A key without a lease names none, and a lease without an owner
-//!   neither.
-//! - The lines depend only on the state: it has the same lines on every node, whatever entries led to it. So the reader
-//!   accepts exactly one spelling; see `line/parse.rs`.
+//! - Tombstones come first, then the lease clock unless it is 0, then leases, request records and keys, each strictly
+//!   ascending. The `forgotten` line holds the tombstone compaction revision, and is absent until tombstones are
+//!   enabled. `forgotten_requests` holds the revision up to which request records have expired. A key's `lease` and a
+//!   lease's `owner` are omitted if there is none.
+//! - The lines depend only on the state, so they are identical on every node, whatever entries produced the state. The
+//!   parser accepts only this canonical encoding; see `line/parse.rs`.
 //! - A line's first field is its type. An unknown type is an error: it holds state of a newer version, and a node
 //!   that dropped it would differ from the others.
 //!
@@ -42,27 +41,27 @@ use crate::requests::MAX_REQUESTS;
 /// [`StoreLines::next`] stops after the line that brings its output to this many bytes.
 const FILL_BYTES: usize = 64 << 10;
 
-/// The values of so many lines are fetched from memory together.
+/// The number of lines whose values are prefetched together.
 const PREFETCHED_LINES: usize = 32;
 
-/// The lines of a store as it was when [`Store::lines`] was called, a chunk at a time.
+/// The snapshot lines of a store as of the call to [`Store::lines`], produced in chunks.
 #[derive(Clone, Debug)]
 pub struct StoreLines {
     store: Store,
-    /// The last line given.
+    /// The sort key of the last line produced.
     last: Option<SortKey<Key>>,
 }
 
 impl StoreLines {
-    /// Appends about 64 KiB of lines and returns how many they are; 0 if there are no more.
+    /// Appends about 64 KiB of lines and returns their count; 0 at the end.
     pub fn next(&mut self, out: &mut Vec<u8>) -> u64 {
         self.next_chunk(FILL_BYTES, out)
     }
 
-    /// Appends lines up to the one that brings them to this many bytes.
+    /// Appends lines until at least `bytes` bytes were added, and returns their count.
     fn next_chunk(&mut self, bytes: usize, out: &mut Vec<u8>) -> u64 {
         let full = out.len() + bytes;
-        // Room for the last line, too, if it is a usual one.
+        // Reserve extra capacity for the last line, which overshoots the target.
         out.reserve(bytes + bytes / 8);
         let (mut count, mut last) = (0, None);
         for line in prefetched(self.rest()) {
@@ -77,11 +76,11 @@ impl StoreLines {
         count
     }
 
-    /// The lines that were not given yet.
+    /// Returns the lines not yet produced.
     fn rest(&self) -> impl Iterator<Item = BorrowedLine<'_>> {
         let Store { map, tombstones, leases, requests, auth, .. } = &self.store;
         let last = self.last.as_ref();
-        // Where each kind begins; `None`: all of that kind were given.
+        // The resume point for each line type; `None`: that type is finished.
         let (tombstone, lease, request, pair) = match last {
             None | Some(SortKey::Access | SortKey::CompactedThrough) => {
                 (Some(Bound::Unbounded), Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded)
@@ -123,7 +122,7 @@ impl StoreLines {
     }
 }
 
-/// The same lines, whose values are fetched a group ahead.
+/// Wraps an iterator of lines so that values are prefetched one group at a time.
 fn prefetched<'a>(
     mut lines: impl Iterator<Item = BorrowedLine<'a>>,
 ) -> impl Iterator<Item = BorrowedLine<'a>> {
@@ -136,7 +135,7 @@ fn prefetched<'a>(
     std::iter::from_fn(next_group).flatten()
 }
 
-/// Brings the beginnings of their values into the processor's cache, all at once: see [`OrderedMap::prefetch`].
+/// Loads the start of each line's value into the CPU cache; see [`OrderedMap::prefetch`].
 fn prefetch(lines: &[BorrowedLine<'_>]) {
     let values = lines
         .iter()
@@ -146,7 +145,7 @@ fn prefetch(lines: &[BorrowedLine<'_>]) {
     black_box(values.flat_map(|value| value.iter().step_by(64).take(8)).fold(0, |all, byte| all | byte));
 }
 
-/// What one block of lines holds, in order.
+/// The parsed contents of one block of snapshot lines, in order.
 #[derive(Debug, Default)]
 pub struct StoreBlock {
     pairs: Vec<Pair>,
@@ -154,16 +153,16 @@ pub struct StoreBlock {
 }
 
 impl Store {
-    /// The lines of the store as it is now. O(1): they come from a clone.
+    /// Returns the snapshot lines of the current state. O(1): they are read from a clone.
     pub fn lines(&self) -> StoreLines {
         StoreLines { store: self.clone(), last: None }
     }
 
-    /// Puts a store together from its blocks. The caller must check that [`Self::state_hash`] and [`Self::len`] are as
-    /// expected.
+    /// Builds a store from its snapshot blocks. The caller must check that [`Self::state_hash`] and [`Self::len`] are
+    /// as expected.
     ///
     /// # Errors
-    /// If the lines do not rise from block to block, or if a key was changed after `revision`.
+    /// Fails if the blocks are out of order or inconsistent, or if a key was changed after `revision`.
     pub fn assemble(
         blocks: impl IntoIterator<Item = StoreBlock>,
         applied: LogIndex,
@@ -185,33 +184,33 @@ impl StoreBlock {
     /// Parses lines, each of which ends with a newline.
     ///
     /// # Errors
-    /// If one is not exactly as [`StoreLines`] writes it, or it is not above the one before it.
+    /// Fails if a line is not exactly as [`StoreLines`] writes it, or if the lines are not strictly ascending.
     pub fn parse(lines: &[u8]) -> Result<Self, LineError> {
         let mut pairs = Vec::new();
         let check = BlockCheck::parse_with(lines, |pair| pairs.push(pair))?;
         Ok(Self { pairs, check })
     }
 
-    /// How many keys it has.
+    /// Returns the number of keys in the block.
     pub const fn keys(&self) -> u64 {
         self.check.keys
     }
 }
 
-/// What a [`StoreCheck`] needs of a block: everything but its pairs.
+/// The summary of a block that a [`StoreCheck`] needs: everything but the key-value pairs.
 #[derive(Debug, Default)]
 pub struct BlockCheck {
     first: Option<SortKey<Key>>,
     last: Option<SortKey<Key>>,
-    /// The highest revision in it.
+    /// The highest revision in the block.
     newest: Option<Revision>,
-    /// Everything but the pairs.
+    /// All lines other than key-value pairs.
     others: Vec<OwnedLine>,
     /// The keys that are attached to a lease.
     attached: Vec<(LeaseId, Key)>,
-    /// Of the pairs.
+    /// The sum of the pairs' hashes.
     hash_sum: u128,
-    /// Of the pairs.
+    /// The total length of the pairs' lines.
     size_bytes: u64,
     keys: u64,
 }
@@ -220,7 +219,7 @@ impl BlockCheck {
     /// Parses lines as [`StoreBlock::parse`] does, and keeps no pair in memory.
     ///
     /// # Errors
-    /// As there.
+    /// Fails if a line is not exactly as [`StoreLines`] writes it, or if the lines are not strictly ascending.
     pub fn parse(lines: &[u8]) -> Result<Self, LineError> {
         Self::parse_with(lines, drop)
     }
@@ -268,11 +267,12 @@ impl BlockCheck {
 pub struct StoreCheck {
     last: Option<SortKey<Key>>,
     newest: Option<Revision>,
-    /// What the lines so far add up to, without the pairs.
+    /// The state built from the lines so far, without the key-value pairs.
     store: Store,
-    /// Whether `store` is to be used. A check can do without the requests, which may be as large as the keys.
+    /// Whether to keep request records in `store`. Verification does not need them, and they may be as large as the
+    /// keys.
     keeps_requests: bool,
-    /// How many deletions there were.
+    /// The number of tombstone lines so far.
     tombstones: usize,
     keys: u64,
 }
@@ -281,7 +281,7 @@ impl StoreCheck {
     /// Adds the block that comes next.
     ///
     /// # Errors
-    /// If its lines are not above those so far, or if no store has them.
+    /// Fails if the block does not sort after the previous one, or has invalid request records or an unknown lease.
     pub fn add(&mut self, next: BlockCheck) -> Result<(), LineError> {
         if let (Some(last), Some(first)) = (&self.last, &next.first)
             && last >= first
@@ -324,7 +324,7 @@ impl StoreCheck {
                     return Err(LineError::Requests { found });
                 }
             }
-            Line::Pair(..) => unreachable!("a block keeps its pairs apart"),
+            Line::Pair(..) => unreachable!("key-value pairs are not in BlockCheck::others"),
         }
         Ok(())
     }
@@ -334,15 +334,15 @@ impl StoreCheck {
         self.keys
     }
 
-    /// The hash of the state with these lines, at this revision.
+    /// Returns the state hash of the lines added so far, at this revision.
     ///
     /// # Errors
-    /// If a key was changed after that revision, or if no store has these lines beside its keys.
+    /// Fails if a key was changed after `revision`, or if the tombstones are invalid.
     pub fn state_hash(self, revision: Revision) -> Result<u128, LineError> {
         Ok(self.finish(revision)?.state_hash())
     }
 
-    /// The store at this revision, without its pairs.
+    /// Validates the lines, and returns the store at this revision without its key-value pairs.
     fn finish(self, revision: Revision) -> Result<Store, LineError> {
         if let Some(found) = self.newest.filter(|found| *found > revision) {
             return Err(LineError::Revision { found, revision });

@@ -19,7 +19,7 @@ use crate::state_hash::{compacted_through_hash, lease_hash, pair_hash, state_has
 use crate::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
 
 impl Store {
-    /// The hash, computed anew from what the store lists.
+    /// Recomputes the state hash from the store's contents.
     pub(crate) fn recompute_hash(&self) -> u128 {
         let pairs = self.range(&KeyRange::default()).map(|(key, stored)| pair_hash(key, stored));
         let tombstones = self.tombstones.range_from(Bound::Unbounded);
@@ -58,12 +58,12 @@ pub(crate) struct Model {
     map: BTreeMap<Bytes, VersionedValue>,
     leases: BTreeMap<LeaseId, Lease>,
     lease_clock_ms: u64,
-    /// Each with its user and id.
+    /// The applied requests, keyed by user and request id.
     requests: BTreeMap<(Option<String>, String), (Command, Outcome)>,
     auth: AuthState,
     commands: u64,
     changes: u64,
-    /// The present command has changed something.
+    /// Whether the current command has changed a key.
     is_changed: bool,
 }
 
@@ -82,7 +82,7 @@ impl Model {
         let Some(request_id) = request_id else { return self.run_within_quota(user, plain) };
         let owner = user.map(str::to_owned);
         let key = (owner, request_id.id.clone());
-        // Whoever had a user has none while rights are not checked, and the other way round.
+        // A retry gains or loses its user if auth was enabled or disabled in between.
         let users = &self.auth.access().users;
         let is_same = |(known, id): &(Option<String>, String)| {
             let is_other = match known {
@@ -219,13 +219,15 @@ impl Model {
                 }
                 Err(refusal) => Effect::Refused(refusal),
             },
-            Command::Authenticated(..) | Command::Idempotent(..) => unreachable!("it was unwrapped"),
+            Command::Authenticated(..) | Command::Idempotent(..) => {
+                unreachable!("the caller unwrapped the user and request id")
+            }
         };
         self.changes += u64::from(std::mem::take(&mut self.is_changed));
         Outcome { revision: Revision::new(1 + self.changes), effect }
     }
 
-    /// Why a user may not run a command, if there is a reason.
+    /// Returns the refusal if the user may not run the command.
     fn auth_refusal(&self, user_ref: Option<&UserRef>, command: &Command) -> Option<Refusal> {
         let access = self.auth.access();
         let is_own = matches!(
@@ -247,7 +249,7 @@ impl Model {
         }
         let roles: Vec<_> = user.roles.iter().filter_map(|role| access.roles.get(role)).collect();
         let keys: Vec<_> = roles.iter().flat_map(|role| &role.keys).collect();
-        // A range that is not covered begins to be so at its start, or where a right ends.
+        // A gap in coverage can begin only at the start of the range or at the end of a permission.
         let may = |range: &KeyRange, is_write: bool| {
             let granted =
                 || keys.iter().filter(|permission| if is_write { permission.write } else { permission.read });
@@ -287,7 +289,7 @@ impl Model {
         (!is_allowed).then_some(Refusal::Forbidden)
     }
 
-    /// Whether there is no such lease, as far as this user may know.
+    /// Whether the lease does not exist or is invisible to the user.
     fn is_gone(&self, user: Option<&str>, lease: LeaseId) -> bool {
         let access = self.auth.access();
         let is_operator = |user: &str| {
@@ -299,7 +301,7 @@ impl Model {
         owner.is_none_or(|owner| access.enabled && owner != 0 && !is_theirs(owner))
     }
 
-    /// Whether a user may attach keys to a lease that is there for them.
+    /// Whether a user may attach keys to a lease that is visible to them.
     fn may_attach(&self, user: Option<&str>, lease: LeaseId) -> bool {
         let access = self.auth.access();
         let first = self.map.iter().find(|(_, stored)| stored.lease == lease);
@@ -316,7 +318,7 @@ impl Model {
         !access.enabled || self.leases[&lease].owner != 0 || roles.any(may)
     }
 
-    /// Why a transaction is refused, if there is a reason.
+    /// Returns the refusal if the transaction cannot run.
     fn refusal(&self, user: Option<&str>, txn: &Txn) -> Option<Refusal> {
         let is_gone = |lease: &LeaseId| self.is_gone(user, *lease);
         if let Some(lease) = txn.if_lease.filter(is_gone) {
@@ -466,7 +468,7 @@ impl Model {
         )
     }
 
-    /// A page of these keys; the range and the bounds of the selection are ignored.
+    /// Returns a page of the keys that match `is_listed`, ignoring the selection's range and revision bounds.
     fn page_of(&self, is_listed: impl Fn(&Bytes, &VersionedValue) -> bool, selection: &Selection) -> Page {
         let listed = self.map.iter().filter(|(key, stored)| is_listed(key, stored));
         let mut listed: Vec<KeyValue> =
@@ -506,12 +508,12 @@ fn is_in(key: &Bytes, range: &KeyRange) -> bool {
     *key >= range.start && range.end.as_ref().is_none_or(|end| key < end)
 }
 
-/// What a transaction does with a range.
+/// The kind of access that a transaction needs to a range.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
     Read,
     Write,
-    /// It looks at everything but the value of a key.
+    /// Reads everything about a key except its value.
     Metadata,
 }
 

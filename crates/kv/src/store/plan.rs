@@ -11,34 +11,34 @@ use crate::txn::{Compare, CompareTarget, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, O
 /// What a transaction will do, as decided before its first operation.
 #[derive(Debug, Default)]
 pub(super) struct Plan<'t> {
-    /// On whose behalf it is.
+    /// The user on whose behalf the transaction runs.
     user: Option<&'t str>,
-    /// Whether the transaction succeeds, and each one inside it that will run, in the order in which they run.
+    /// Whether the comparisons hold, for the transaction and each nested one that will run, in execution order.
     pub(super) decisions: Vec<bool>,
-    /// How many keys it removes by ranges, compares by prefixes and searches; at most one more than [`MAX_TOUCHED_KEYS`].
+    /// The number of keys in range deletes, prefix comparisons and scans; capped at [`MAX_TOUCHED_KEYS`] + 1.
     pub(super) touched_keys: usize,
-    /// The keys that it sets or removes so far, with the lengths of their new values.
+    /// The keys set or deleted so far, with the lengths of their new values.
     written: Vec<(&'t Bytes, usize)>,
-    /// How many pairs it returns, without those of Lists, and their bytes.
+    /// The count and total bytes of the returned pairs, excluding those of Lists.
     returned: (usize, usize),
-    /// The first reason against it.
+    /// The first reason found to refuse the transaction.
     refusal: Option<Refusal>,
 }
 
 impl<'t> Plan<'t> {
-    /// Nothing yet, for this user.
+    /// Creates an empty plan for a user.
     pub(super) fn new(user: Option<&'t str>) -> Self {
         Self { user, ..Self::default() }
     }
 
-    /// Why the transaction cannot be carried out, if there is a reason.
+    /// Returns the refusal if the transaction cannot be executed.
     pub(super) fn refusal(&self) -> Option<Refusal> {
         let (pairs, bytes) = self.returned;
         let is_too_large = self.touched_keys > MAX_TOUCHED_KEYS || (pairs > 1 && bytes > MAX_RETURNED_BYTES);
         if is_too_large { Some(Refusal::TooLarge) } else { self.refusal.clone() }
     }
 
-    /// Adds a pair to those that are returned.
+    /// Counts a pair towards the response size.
     fn add_returned(&mut self, key: &[u8], value_bytes: usize) {
         self.returned.0 += 1;
         self.returned.1 += key.len() + value_bytes;
@@ -90,7 +90,7 @@ impl Store {
         }
     }
 
-    /// Why this cannot be set, if there is a reason.
+    /// Returns the refusal if a Set operation cannot be executed.
     fn set_refusal(
         &self,
         user: Option<&str>,

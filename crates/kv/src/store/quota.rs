@@ -1,7 +1,7 @@
 //! Quotas of roles: how much their users may add to the store.
 //!
-//! A command is judged by what it would add, before it changes anything. So a refusal costs as much as a look at the roles of
-//! its user, whatever the command would have done.
+//! A command is checked by what it would add, before it changes anything. A refusal therefore costs only a pass over
+//! the user's roles, however much the command would have changed.
 
 use std::collections::BTreeMap;
 
@@ -18,9 +18,9 @@ use crate::txn::{Op, Txn};
 /// What a command would set and remove.
 #[derive(Debug, Default)]
 pub(super) struct Growth<'c> {
-    /// The length of each value after it; `None`: the key is removed.
+    /// The new value length of each written key; `None`: the key is deleted.
     keys: BTreeMap<&'c Bytes, Option<usize>>,
-    /// Everything else that it removes.
+    /// The ranges that the command deletes.
     removed: Vec<KeyRange>,
     leases: u64,
 }
@@ -34,7 +34,7 @@ impl Quota {
         self.owners.iter().map(|owner| store.leases.count_of(*owner)).sum()
     }
 
-    /// What would be exceeded, with its quota. Adds to `work` what it has looked at.
+    /// Returns the resource that `growth` would exceed, with its limit. Adds the cost of the check to `work`.
     fn exceeded(&self, store: &Store, growth: &Growth<'_>, work: &mut usize) -> Option<(&'static str, u64)> {
         let Self { limit, writable, owners } = self;
         if growth.leases > 0 {
@@ -64,17 +64,17 @@ impl Quota {
 }
 
 impl<'c> Growth<'c> {
-    /// A new lease.
+    /// Returns the growth from granting one lease.
     pub(super) fn for_lease() -> Self {
         Self { leases: 1, ..Self::default() }
     }
 
-    /// A key that gets a value of so many bytes.
+    /// Returns the growth from setting a key to a value of `value_bytes` bytes.
     pub(super) fn for_set(key: &'c Bytes, value_bytes: usize) -> Self {
         Self { keys: BTreeMap::from([(key, Some(value_bytes))]), ..Self::default() }
     }
 
-    /// A transaction. `decisions`: whether it succeeds, and each one inside it that runs, in their order.
+    /// Returns the growth from a transaction. `decisions` holds the branch taken by it and each nested one, in order.
     pub(super) fn for_txn(txn: &'c Txn, decisions: &[bool], store: &Store) -> Self {
         let mut growth = Self::default();
         growth.add(txn, &mut decisions.iter().copied(), store);
@@ -83,7 +83,7 @@ impl<'c> Growth<'c> {
     }
 
     fn add(&mut self, txn: &'c Txn, decisions: &mut impl Iterator<Item = bool>, store: &Store) {
-        let succeeds = decisions.next().expect("every transaction that runs was decided");
+        let succeeds = decisions.next().expect("the plan has a decision for every transaction that runs");
         for operation in if succeeds { &txn.success } else { &txn.failure } {
             match operation {
                 Op::Set { key, value, .. } => {
@@ -107,7 +107,7 @@ impl<'c> Growth<'c> {
         }
     }
 
-    /// What it adds to these ranges, and what it removes from them.
+    /// Returns the usage that the command adds to these ranges, and the usage that it removes.
     fn within(&self, ranges: &[KeyRange], store: &Store, work: &mut usize) -> (Usage, Usage) {
         let (mut added, mut removed) = (Usage::default(), Usage::default());
         for (key, value_bytes) in self.keys.iter().filter(|(key, _)| contains(ranges, key)) {
@@ -133,14 +133,14 @@ impl<'c> Growth<'c> {
 }
 
 impl Store {
-    /// What there is of what a role has a quota of, but for watches. All 0 if it has none.
+    /// Returns a role's current usage of its quota, excluding watches. All 0 if the role has no quota.
     pub fn resources_of(&self, role: &str) -> Resources {
         let Some(quota) = self.auth.quota(role) else { return Resources::default() };
         let Usage { keys, bytes } = quota.usage(self);
         Resources { keys, bytes, leases: quota.leases(self), watches: 0 }
     }
 
-    /// Why a user may not add this, if there is a reason, and how much work it was to find out.
+    /// Returns the refusal if `growth` would exceed one of the user's quotas, and the cost of the check.
     pub(super) fn over_quota<'c>(
         &self,
         user: Option<&str>,

@@ -1,7 +1,6 @@
 //! Reads ranges of keys from the store.
 //!
-//! Caveat: a page in the order of revisions or versions, and one with bounds on them, look at every key of the range; see
-//! [`Selection::is_search`].
+//! Caveat: sorting or filtering by revision or version scans every key of the range; see [`Selection::is_search`].
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,7 +20,7 @@ impl Store {
 
     /// How many keys are in a range. O(log n).
     pub(crate) fn count_in(&self, range: &KeyRange) -> usize {
-        usize::try_from(self.usage(range).keys).expect("they are in memory")
+        usize::try_from(self.usage(range).keys).expect("the key count fits in usize")
     }
 
     /// The keys of a range with their values, in bytewise order.
@@ -35,8 +34,8 @@ impl Store {
         in_range.map(|(key, stored)| (key, stored.versioned()))
     }
 
-    /// The keys of a range that were set after a revision, in bytewise order. Passes over most of the others without
-    /// looking at them.
+    /// Returns the keys of a range that were set after a revision, in bytewise order. Skips most older keys without
+    /// visiting them.
     pub(crate) fn changed_after<'a>(
         &'a self,
         known: Revision,
@@ -60,7 +59,7 @@ impl Store {
         in_range.map(|(key, stored)| (key, stored.versioned()))
     }
 
-    /// The first keys of a selection, or their count. Without values, only the keys count towards the limit on bytes.
+    /// Returns the first page of a selection, or its count. With `keys_only`, values do not count towards `max_bytes`.
     pub fn page(&self, selection: &Selection) -> Page {
         let is_selected = |(_, stored): &(&[u8], &VersionedValue)| selection.has(stored);
         let found = || self.range(&selection.range).filter(is_selected);
@@ -80,7 +79,7 @@ impl Store {
             Sort::ModRevision => |stored| stored.mod_revision.get(),
         };
         let mut found: Vec<_> = found().collect();
-        // Stable: equal ones stay in the order of their keys.
+        // The sort is stable, so ties stay in key order.
         found.sort_by_key(|(_, stored)| sort_key(stored));
         if selection.reverse {
             found.reverse();

@@ -110,7 +110,7 @@ fn a_failed_condition_changes_nothing_and_returns_the_revision_found() {
     assert_eq!(store.run(&only_if(delete("a"), 3)), failed(2));
     assert_eq!(store.run(&only_if(delete("b"), 2)), failed(0));
     assert_eq!(store.state_hash(), before);
-    assert_eq!(store.applied(), LogIndex::new(7), "the entries are applied all the same");
+    assert_eq!(store.applied(), LogIndex::new(7), "failed conditions still advance the applied index");
 }
 
 #[test]
@@ -335,10 +335,10 @@ fn a_raised_revision_leaves_a_gap_that_no_condition_and_no_watch_fits() {
     assert_eq!(
         store.get(b"k").map(|stored| stored.mod_revision),
         Some(Revision::new(2)),
-        "it is the old value"
+        "the key is unchanged"
     );
     let outcome = store.apply_command(LogIndex::new(3), &set(Some(Revision::new(3))));
     assert_eq!(outcome.effect, Effect::ConditionFailed { found: Revision::new(2) });
     store.apply_command(LogIndex::new(4), &Command::Bump { revision: Revision::new(7) });
-    assert_eq!(store.revision(), Revision::new(1000), "it never falls");
+    assert_eq!(store.revision(), Revision::new(1000), "the revision never decreases");
 }

@@ -1,6 +1,6 @@
-//! How much work a command is, in keys that are passed over, before anybody does it.
+//! Estimates the cost of a command before it is applied, in units of one scanned key.
 //!
-//! Nothing that the state machine decides depends on it: a node only plans by it.
+//! The estimates affect only a node's scheduling, never the result of a command.
 
 use bytes::Bytes;
 
@@ -10,19 +10,19 @@ use crate::json::{DELETE_START, SET_START};
 use crate::selection::KeyRange;
 use crate::txn::{Compare, CompareTarget, MAX_TOUCHED_KEYS, Op, Txn};
 
-/// To compare so many bytes of a value takes as long as to pass over a key.
+/// Comparing this many bytes of a value costs as much as scanning one key.
 const COMPARED_BYTES: usize = 4096;
 
-/// To hash so many bytes of a value, or to send them, takes as long as to pass over a key.
+/// Hashing or sending this many bytes of a value costs as much as scanning one key.
 pub(super) const HASHED_BYTES: usize = 1024;
 
-/// To keep a value, or to return it, takes as long as to pass over so many keys, if it is a long one.
+/// The cost of keeping or returning a large value, in scanned keys.
 ///
 /// 1024: for 1 MiB.
 const LONG_VALUE_WORK: usize = 1024;
 
 impl Txn {
-    /// Whether it may delete a key.
+    /// Whether the transaction may delete a key.
     fn may_delete(&self) -> bool {
         self.operations().any(|operation| match operation {
             Op::Delete { .. } | Op::DeleteRange { .. } => true,
@@ -31,7 +31,7 @@ impl Txn {
         })
     }
 
-    /// How much work it may be, in keys, without a look at the store.
+    /// Returns an upper bound on the transaction's cost, in keys, without consulting the store.
     pub fn max_work(&self) -> usize {
         let compared = |compare: &Compare| match compare.keys {
             CompareTarget::Key(_) => 1,
@@ -41,7 +41,7 @@ impl Txn {
             Op::DeleteRange { .. } => MAX_TOUCHED_KEYS,
             Op::List(selection) if selection.is_search() => MAX_TOUCHED_KEYS,
             Op::List(selection) => selection.limit as usize,
-            // It may be the longest one.
+            // Assume the largest possible value.
             Op::Set { value: None, .. } | Op::Get { .. } => LONG_VALUE_WORK,
             Op::Set { prev_kv: true, .. } | Op::Delete { prev_kv: true, .. } => LONG_VALUE_WORK,
             Op::Set { .. } | Op::Delete { .. } => 1,
@@ -52,10 +52,9 @@ impl Txn {
 }
 
 impl Store {
-    /// Whether a command, encoded, changes or compares more than this many keys, or makes the store forget as many
-    /// deletions.
+    /// Whether an encoded command changes or compares more than `keys` keys, or evicts more than `keys` tombstones.
     pub fn is_long(&self, payload: &[u8], keys: usize) -> bool {
-        // Most commands change one key: they are not decoded twice.
+        // Most commands change one key, so avoid decoding them twice.
         if payload.starts_with(SET_START) {
             return false;
         }
@@ -72,13 +71,13 @@ impl Store {
         touched > keys || self.tombstones.count_due(touched, keys + 1) > keys
     }
 
-    /// How many keys a command may concern: at least `max_keys`, if it is more.
+    /// Returns how many keys a command may touch. Counting may stop once `max_keys` is reached.
     fn count_command_keys(&self, command: &Command, max_keys: usize) -> usize {
         match command {
             Command::CompactTombstones { through } => self.tombstones.count_until(*through, max_keys),
             Command::Revoke { lease, .. } => self.leases.count_keys(*lease),
             Command::Txn(txn) => self.count_txn_keys(txn, max_keys),
-            // Any command on a single key but SET and DELETE, which are not decoded: it may hash the value again.
+            // Any other single-key command may rehash the stored value. Bare SETs and DELETEs do not get here.
             command => {
                 let stored = command.single_key().and_then(|key| self.get(key));
                 stored.map_or(0, |stored| stored.value.len() / HASHED_BYTES)
@@ -86,12 +85,13 @@ impl Store {
         }
     }
 
-    /// The same for a transaction, whichever comparisons hold: to find that out may be the longest part of it.
+    /// Returns how many keys a transaction may touch; counting may stop at `max_keys`. Counts both branches, because
+    /// evaluating the comparisons may be the most expensive part.
     pub fn count_txn_keys(&self, txn: &Txn, max_keys: usize) -> usize {
         let count = |range: &KeyRange, max_keys: usize| self.count_in(range).min(max_keys);
         let mut touched = 0;
         for compare in &txn.compare {
-            // To compare long values costs more than to pass over a key.
+            // Comparing large values costs more than scanning a key.
             let weight = 1 + compare.size_bytes() / COMPARED_BYTES;
             let keys = match &compare.keys {
                 CompareTarget::Key(_) => 1,

@@ -1,4 +1,4 @@
-//! Which deletions are remembered, and until when.
+//! Tests of when tombstones are recorded and compacted.
 
 use bytes::Bytes;
 use lograft_types::LogIndex;
@@ -31,7 +31,11 @@ fn a_tombstone_is_kept_until_the_key_exists_again() {
         set(&mut store, key);
     }
     delete(&mut store, "a");
-    assert_eq!((tombstones(&store), store.compacted_through()), (vec![], None), "not before all nodes can");
+    assert_eq!(
+        (tombstones(&store), store.compacted_through()),
+        (vec![], None),
+        "no tombstones are recorded until enabled"
+    );
     store.enable_tombstones();
     delete(&mut store, "c");
     delete(&mut store, "c");
@@ -40,7 +44,7 @@ fn a_tombstone_is_kept_until_the_key_exists_again() {
     set(&mut store, "c");
     assert_eq!((tombstones(&store), store.compacted_through()), (vec![("b", 7)], Some(Revision::new(5))));
     store.enable_tombstones();
-    assert_eq!(store.compacted_through(), Some(Revision::new(5)), "it begins once");
+    assert_eq!(store.compacted_through(), Some(Revision::new(5)), "enabling tombstones again has no effect");
 }
 
 #[test]
@@ -55,7 +59,7 @@ fn a_delete_that_evicts_many_tombstones_is_long_work() {
     apply(&mut store, &Command::Txn(Txn { success, ..Txn::default() }));
     assert!(store.is_long(&delete, 5000));
     set(&mut store, "000000");
-    assert!(!store.is_long(&delete, 5000), "there is room for one");
+    assert!(!store.is_long(&delete, 5000), "one more tombstone fits");
     let two = |operation: fn(Bytes) -> Op| vec![operation("x".into()), operation("y".into())];
     let success = two(|key| Op::Delete { key, prev_kv: false });
     assert!(store.is_long(&Command::Txn(Txn { success, ..Txn::default() }).encode(), 5000));
@@ -76,12 +80,12 @@ fn an_entry_compacts_old_tombstones() {
     let compact = |store: &mut Store, through| {
         let before = store.revision();
         apply(store, &Command::CompactTombstones { through: Revision::new(through) });
-        assert_eq!(store.revision(), before, "it takes no revision");
+        assert_eq!(store.revision(), before, "compaction does not change the revision");
         (tombstones(store).len(), store.compacted_through().unwrap().get())
     };
     assert_eq!(compact(&mut store, 5), (2, 5));
-    assert_eq!(compact(&mut store, 3), (2, 5), "nothing comes back");
-    assert_eq!(compact(&mut store, 99), (0, 7), "the future is not forgotten");
+    assert_eq!(compact(&mut store, 3), (2, 5), "the compaction revision never decreases");
+    assert_eq!(compact(&mut store, 99), (0, 7), "compaction stops at the current revision");
 }
 
 #[test]
@@ -93,7 +97,7 @@ fn the_oldest_tombstones_are_evicted_when_there_are_too_many() {
     let first = store.revision().next();
     delete(&mut store, &keys[0]);
     delete(&mut store, &keys[1]);
-    // All others at once, but for one.
+    // Delete all remaining keys but one in a single revision.
     let range = KeyRange { start: keys[2].clone().into(), end: Some(keys[MAX_TOMBSTONES].clone().into()) };
     let success = vec![Op::DeleteRange { range, prev_kv: false }];
     apply(&mut store, &Command::Txn(Txn { success, ..Txn::default() }));

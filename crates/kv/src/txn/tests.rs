@@ -86,7 +86,7 @@ fn a_transaction_that_changes_nothing_takes_no_revision() {
     assert_eq!((outcome.revision, store.state_hash()), (Revision::new(2), before));
 }
 
-/// As in etcd: what an operation changes does not decide what a later transaction inside the same one does.
+/// As in etcd, an operation's changes do not affect the comparisons of a later nested transaction.
 #[test]
 fn pitfall_110_everything_is_compared_before_anything_is_done() {
     let mut store = store();
@@ -145,7 +145,7 @@ fn pitfall_110_a_key_that_may_change_twice_is_found_in_either_branch() {
         txn(vec![nested(vec![set("a", "")], vec![]), nested(vec![], vec![delete("a")])], vec![]),
     ];
     for txn in refused {
-        let twice = txn.check().expect_err("it is changed twice");
+        let twice = txn.check().expect_err("a key is changed twice");
         assert!(twice.0.is_empty() || twice.0 == "a", "{txn:?}: {twice}");
     }
 }

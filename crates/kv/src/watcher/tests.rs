@@ -1,4 +1,4 @@
-//! What someone hears who watches keys, however far they are behind.
+//! Tests of the events that a watcher receives, however far behind it is.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use super::*;
 use crate::testing::history;
 use crate::{Attachment, Command, Op, Txn};
 
-/// A store, the window on its changes, and all changes that it ever had.
+/// A store, its change window, and the full history of its changes.
 struct Bench {
     store: Store,
     window: Window,
     all: Vec<Change>,
 }
 
-/// Someone who keeps a copy of the keys that they watch.
+/// A client that mirrors the keys that it watches.
 struct Client {
     watcher: Watcher,
     copy: BTreeMap<Bytes, VersionedValue>,
@@ -49,7 +49,7 @@ impl Bench {
         self.apply(&Command::CompactTombstones { through: Revision::new(through) });
     }
 
-    /// The next news of a watcher, from the window if that reaches back far enough.
+    /// Returns a watcher's next batch: from the window if possible, otherwise as a diff.
     fn next_batch(&self, watcher: &mut Watcher, max_bytes: usize) -> Option<ChangeBatch> {
         match watcher.read(&self.window, max_bytes) {
             WindowRead::ChangeBatch(batch) => Some(batch),
@@ -79,7 +79,7 @@ fn every_change_is_delivered_once_and_in_order() {
     let mut bench = Bench::new(10_000);
     bench.set("a", "1");
     let mut watcher = watcher("a", 2);
-    assert_eq!(bench.next_batch(&mut watcher, 1000), None, "a=2 is known");
+    assert_eq!(bench.next_batch(&mut watcher, 1000), None, "a=2 was already delivered");
     bench.set("a", "2");
     bench.set("b", "not watched");
     bench.delete("a");
@@ -137,7 +137,10 @@ fn a_watcher_behind_the_window_receives_a_diff() {
     assert_eq!(summary(&batch), ["b=8", "c-9", "e-11", "x=12"]);
     assert_eq!((batch.is_diff, batch.starts_over, batch.position.complete), (true, false, Revision::new(12)));
     bench.set("a", "1");
-    assert!(!bench.next_batch(&mut watcher, 1000).unwrap().is_diff, "from here on it hears every change");
+    assert!(
+        !bench.next_batch(&mut watcher, 1000).unwrap().is_diff,
+        "after the diff, the watcher receives every change"
+    );
 }
 
 #[test]
@@ -148,7 +151,7 @@ fn a_new_watcher_receives_the_current_keys_and_then_changes() {
     assert_eq!(
         (summary(&batch), batch.starts_over, batch.position.complete),
         (vec![], true, Revision::new(1)),
-        "nothing is there"
+        "the range is empty"
     );
     for key in ["a1", "a2", "a3"] {
         bench.set(key, "0123456789");
@@ -160,10 +163,10 @@ fn a_new_watcher_receives_the_current_keys_and_then_changes() {
         (summary(&first), first.starts_over, first.position.complete),
         (vec!["a1=2".into()], true, Revision::new(0))
     );
-    bench.set("a1", "changed since it was told");
+    bench.set("a1", "changed after delivery");
     let second = bench.next_batch(&mut late, 1).unwrap();
     assert_eq!((summary(&second), second.starts_over), (vec!["a3=4".into()], false));
-    assert_eq!(second.position.complete, Revision::new(5), "as of this revision, everything was told");
+    assert_eq!(second.position.complete, Revision::new(5), "all keys were delivered as of this revision");
     assert_eq!(summary(&bench.next_batch(&mut late, 1000).unwrap()), ["a1=6"]);
 }
 
@@ -205,7 +208,7 @@ fn an_interrupted_diff_resumes_without_older_changes() {
     }
     let first = ahead.next_batch(&mut watcher("", 1), 1).unwrap();
     assert_eq!((summary(&first), first.position.to_string()), (vec!["a=4".into()], "1-5".into()));
-    // Its window reaches back to revision 1, and would tell of a=2.
+    // The lagging node's window reaches back to revision 1, and would deliver the stale change a=2.
     let mut moved = Watcher::new(KeyRange::default(), Position::parse("1-5").unwrap());
     for value in histories {
         assert_eq!(moved.read(&behind.window, 1000), WindowRead::Early(Revision::new(5)));
@@ -240,7 +243,7 @@ fn a_diff_completes_while_the_store_keeps_changing() {
         delivered.extend(summary(&bench.next_batch(&mut watcher, 100).unwrap()));
         bench.set("a", "0123456789");
     }
-    assert_eq!(delivered, ["a=2", "b=3", "c=4", "a=5"], "what is known is not told again");
+    assert_eq!(delivered, ["a=2", "b=3", "c=4", "a=5"], "delivered changes are not repeated");
 }
 
 #[test]
@@ -291,7 +294,7 @@ fn pitfall_121_a_heavy_writer_does_not_evict_the_history_of_other_ranges() {
     }
     bench.apply(&delete_range("large"));
     let batch = bench.next_batch(&mut watcher("large", since + 23), KIB).unwrap();
-    assert!(!batch.is_diff, "the latest ones are told as they are");
+    assert!(!batch.is_diff, "recent large revisions are delivered as changes, not as a diff");
 }
 
 #[test]
@@ -354,12 +357,12 @@ fn a_long_window_scan_is_done_in_steps() {
 }
 
 impl Client {
-    /// Hears news, and checks them against everything that has ever changed.
+    /// Applies a batch to the copy, and checks it against the full history.
     fn receive(&mut self, batch: ChangeBatch, before: Revision, bench: &Bench) {
         if batch.starts_over {
             self.copy.clear();
         } else {
-            assert!(batch.position.complete >= before, "it never goes back");
+            assert!(batch.position.complete >= before, "the position never decreases");
         }
         if !batch.is_diff {
             let is_due = |change: &&Change| {
@@ -382,12 +385,12 @@ impl Client {
     fn check(&self, store: &Store) {
         let there = store.range(self.watcher.range());
         let copy = self.copy.iter().map(|(key, stored)| (&key[..], stored));
-        assert!(there.eq(copy), "the copy is not what the store holds");
+        assert!(there.eq(copy), "the copy differs from the store");
     }
 }
 
 proptest! {
-    /// However small the window is, and however seldom they listen, everybody's copy ends up as the store.
+    /// Every client's copy converges to the store, however small the window and however rarely the client polls.
     #[test]
     fn a_copy_kept_by_watching_equals_the_store(
         history in history(),

@@ -1,4 +1,4 @@
-//! Feeds committed entries and installed database files to the applier, and passes on what they did.
+//! Feeds committed entries and installed snapshots to the applier, and dispatches the results.
 
 use lograft_kv::Store;
 use lograft_storage::snapshot::SnapshotId;
@@ -11,22 +11,20 @@ use crate::cache;
 use crate::event::Effects;
 use crate::halt::HaltReason;
 
-/// A turn answers no more reads once it has listed this many keys, and applies no more entries once they have changed or
-/// compared so many.
+/// The most keys that one turn lists for reads, and the most that it changes or compares when applying entries.
 ///
-/// 100,000: some ten milliseconds to list or compare, and some hundred to delete, so that heartbeats do not wait for clients
-/// that ask for much.
+/// 100,000: tens of milliseconds to list or compare, and hundreds to delete. This bounds how long large requests delay
+/// heartbeats.
 const MAX_TURN_KEYS: usize = 100_000;
 
 impl Node {
-    /// Applies the committed entries that are in memory, as many as fit into a turn. Asks the log for those that are
-    /// not.
+    /// Applies as many committed in-memory entries as fit into a turn. Requests a log read for entries not in memory.
     pub(super) fn apply_committed(&mut self, effects: &mut Effects) {
         let (mut left_bytes, mut left_keys) = (self.config.limits.max_turn_bytes, MAX_TURN_KEYS);
         if self.applier.is_replacing() {
             return;
         }
-        // Growing step by step, these two would be copied several times.
+        // Reserve capacity up front to avoid repeated reallocation.
         let due = self.applier.due().min(self.config.limits.max_append_entries);
         effects.changes.reserve(due);
         effects.client_responses.reserve(due.min(self.pending.len()));
@@ -56,7 +54,7 @@ impl Node {
         self.answer_reads(effects);
     }
 
-    /// Answers the reads for which the map is fresh enough, as many as fit into a turn.
+    /// Answers the reads whose read index is applied, as many as fit into a turn.
     fn answer_reads(&mut self, effects: &mut Effects) {
         let mut left_keys = MAX_TURN_KEYS;
         while left_keys > 0 {
@@ -67,7 +65,7 @@ impl Node {
         effects.unfinished = true;
     }
 
-    /// Entries have come back from the log.
+    /// Applies entries that were read back from the log.
     pub(super) fn on_loaded(&mut self, entries: Result<Vec<Entry>, String>, effects: &mut Effects) {
         if let Err(halt) =
             self.applier.loaded(entries).and_then(|entries| self.apply_loaded(&entries, effects))
@@ -79,7 +77,7 @@ impl Node {
     fn apply_loaded(&mut self, entries: &[Entry], effects: &mut Effects) -> Result<(), HaltReason> {
         let mut left_keys = MAX_TURN_KEYS;
         for entry in entries {
-            // What follows a long entry, or many of some length, is read again.
+            // Stop after a long entry or when the key budget is spent. The remaining entries are read again later.
             if self.applier.has_long_entry() || left_keys == 0 {
                 break;
             }
@@ -107,11 +105,11 @@ impl Node {
         Ok(0)
     }
 
-    /// Passes what a command did on to the watches, the leases, and the request that proposed it.
+    /// Passes a command's result to the watches, the lease timers, and the request that proposed it.
     fn command_applied(&mut self, entry: &Entry, command: &AppliedCommand, effects: &mut Effects) {
         self.applier.move_changes(&mut effects.changes);
         if command.has_jumped {
-            // Nothing that a watch knows of fits what follows.
+            // The revision jumped, so watches must resync.
             effects.changes.clear();
             effects.replaced = Some(self.store().revision());
         }
@@ -120,7 +118,7 @@ impl Node {
         self.snapshots.count_applied(entry, view!(self), &self.applier);
     }
 
-    /// A long entry was applied on another thread.
+    /// Handles the result of a long entry that was applied on another thread.
     pub(super) fn on_applied(&mut self, applied: AppliedEntry, effects: &mut Effects) {
         let Some(entry) = self.applier.take_long_entry(&applied) else {
             effects.discarded = applied.into_store();
@@ -135,7 +133,7 @@ impl Node {
         }
     }
 
-    /// The core has installed a file, which replaces this node's state.
+    /// Starts replacing the node's state with a snapshot that the core has installed.
     pub(super) fn on_installed(&mut self, last: EntryId, carried: &StepPayloads, effects: &mut Effects) {
         let StepPayloads::Install { file, membership } = carried else {
             unreachable!("the core installs only what the step carried")
@@ -146,7 +144,7 @@ impl Node {
 
         let is_alone = self.raft.last() == last;
         if is_alone {
-            // The log was dropped, or ends there.
+            // The log was discarded, or ends at the snapshot's last entry.
             self.cache.clear();
         }
         self.memberships.install(last.index, membership.clone(), is_alone);
@@ -156,7 +154,7 @@ impl Node {
         self.snapshots.installed(*file, view!(self), &self.credit);
     }
 
-    /// The map of an installed file was loaded, or could not be.
+    /// Handles the result of loading an installed snapshot.
     pub(super) fn on_snapshot_loaded(
         &mut self,
         id: SnapshotId,
@@ -164,7 +162,7 @@ impl Node {
         effects: &mut Effects,
     ) {
         if !self.applier.awaits(id) {
-            // A newer file was installed meanwhile.
+            // A newer snapshot was installed meanwhile.
             mark!(LoadSuperseded);
             effects.discarded = store.ok().map(|store| *store);
             return;

@@ -1,5 +1,5 @@
-//! Carries out what [`Snapshots`](crate::snapshots::Snapshots) decides: writes database files, compacts the log, and sends
-//! files to peers.
+//! Carries out the decisions of [`Snapshots`](crate::snapshots::Snapshots): writes snapshots, compacts the log, and
+//! sends snapshots to peers.
 
 use lograft_raft::Input;
 use lograft_types::{LogIndex, NodeId, Term};
@@ -12,7 +12,7 @@ use crate::snapshot_file::SnapshotInfo;
 use crate::snapshots::snapshot_header;
 
 impl Node {
-    /// At the end of a turn: starts to write the clone whose turn has come, and drops what nobody needs.
+    /// At the end of a turn: starts writing a snapshot that is due, compacts the log, and prunes old snapshots.
     pub(super) fn advance_snapshots(&mut self, effects: &mut Effects) {
         self.snapshots.take_if_due(view!(self), &self.applier);
         effects.snapshot = self.snapshots.start_writing(self.raft.persisted_index());
@@ -35,7 +35,7 @@ impl Node {
         effects.compact = Some(through);
     }
 
-    /// A database file was written, or could not be.
+    /// Handles the result of writing a snapshot.
     pub(super) fn on_snapshot_written(
         &mut self,
         result: Result<SnapshotInfo, String>,
@@ -53,9 +53,9 @@ impl Node {
         }
     }
 
-    /// A client wants a database file that covers everything applied so far.
+    /// Handles a client's request for a snapshot that covers everything applied so far.
     pub(super) fn on_snapshot_request(&mut self, token: ClientToken, effects: &mut Effects) {
-        // While an installed file is being loaded, that file is the answer.
+        // While an installed snapshot is being loaded, that snapshot satisfies the request.
         let covered = self.applier.covered();
         if covered == LogIndex::ZERO {
             effects.client_responses.push((token, Err(RequestError::NothingApplied)));
@@ -65,7 +65,7 @@ impl Node {
         self.answer_snapshot_requests(effects);
     }
 
-    /// Responds to clients whose file is written.
+    /// Responds to the clients whose requested snapshot has been written.
     pub(super) fn answer_snapshot_requests(&mut self, effects: &mut Effects) {
         for (token, file) in self.snapshots.serve_requests(view!(self), &self.applier) {
             let response = self.response(self.store().revision(), ResponseBody::Snapshot(file));
@@ -80,10 +80,12 @@ impl Node {
         }
     }
 
-    /// A client wants the contents of a file that covers everything applied so far, because none can be written.
+    /// Responds with a snapshot header and a clone of the store, for backups when no snapshot can be written to disk.
     pub(super) fn on_export_request(&self, token: ClientToken, effects: &mut Effects) {
         let result = if self.applier.is_replacing() {
-            Err(RequestError::SnapshotFailed { reason: "the node loads an installed map".to_owned() })
+            Err(RequestError::SnapshotFailed {
+                reason: "the node is loading a snapshot from the leader".to_owned(),
+            })
         } else if self.applied() == LogIndex::ZERO {
             Err(RequestError::NothingApplied)
         } else {
@@ -94,31 +96,31 @@ impl Node {
         effects.client_responses.push((token, result));
     }
 
-    /// Starts a transfer to each of these peers, which need a database file.
+    /// Starts a snapshot transfer to each of `peers`.
     pub(super) fn send_snapshots(&mut self, peers: Vec<NodeId>, effects: &mut Effects) {
         for to in peers {
             match self.snapshots.snapshot_to_send(&self.raft) {
                 Some(file) => effects.transfers.push(self.snapshots.start_transfer(to, file, view!(self))),
-                // The core asks again.
+                // No snapshot is available yet. The core will request the transfer again.
                 None => self.on_transfer_failed(to, self.raft.term(), effects),
             }
         }
     }
 
-    /// A transfer ended without a response.
+    /// Handles a snapshot transfer that ended without a response.
     pub(super) fn on_transfer_failed(&mut self, to: NodeId, term: Term, effects: &mut Effects) {
         self.snapshots.transfer_failed(to, term);
         self.step(Input::SnapshotFailed { to, term }, StepPayloads::Nothing, effects);
     }
 
-    /// An entry that a peer needs cannot be read from the log.
+    /// Handles an entry that a peer needs but that cannot be read from the log.
     pub(super) fn on_entry_corrupt(&mut self, index: LogIndex, reason: String, effects: &mut Effects) {
         if let Err(halt) = self.snapshots.entry_corrupt(index, reason, view!(self), &self.applier) {
             effects.halt = Some(halt);
         }
     }
 
-    /// The free space on the disk was measured.
+    /// Handles a measurement of the free disk space.
     pub(super) fn on_space(&mut self, unfinished_bytes: u64, free_bytes: u64) {
         let state_bytes = self.store().size_bytes();
         self.snapshots.space_measured(

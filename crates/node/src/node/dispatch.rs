@@ -1,8 +1,8 @@
-//! Where requests go: into the log, to the leader, or straight to the map.
+//! Routes requests: into the log, to the leader, or directly to the store.
 //!
-//! Every request except a serializable read is parked first. At the end of each turn all parked requests move on
-//! together. On the leader, writes become one batch and reads share one confirmation. Elsewhere they go to the leader,
-//! one hop. Without a leader they stay parked until there is one, or until they time out.
+//! Every request except a serializable read is parked first, and all parked requests are dispatched together at the end
+//! of the turn. On the leader, writes form one batch and reads share one leadership confirmation. Other nodes forward
+//! requests to the leader, one hop. Without a leader, requests stay parked until one is elected or they time out.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +21,8 @@ use crate::pending::{Kind, Operation, Origin, Read};
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
 use crate::write_blocker::WriteBlocker;
 
-/// How many confirmations may be under way at a time. A round that nobody waits for any more still counts: before a
-/// leader's first entry is committed, no round ends.
+/// The most leadership confirmation rounds in flight. Rounds whose reads have timed out still count, because no round
+/// completes until the leader's first entry is committed.
 ///
 /// 1024: enough for one round per turn during several network round trips.
 const MAX_READ_ROUNDS: usize = 1024;
@@ -94,8 +94,8 @@ impl Node {
     ) {
         match consistency {
             Consistency::Linearizable => self.pending.park(Operation::Read { read, token }, timeout_ms),
-            // A List may take a while, so one turn does not serve all of them. While the map is being replaced, no read
-            // is served.
+            // Lists can be slow, so they are spread over several turns. No read is served while a snapshot is being
+            // loaded.
             Consistency::Serializable
                 if matches!(read, Read::List(_))
                     || self.applier.is_replacing()
@@ -125,7 +125,7 @@ impl Node {
         timeout_ms: u64,
         effects: &mut Effects,
     ) {
-        // One hop: a node that does not lead says so, and the sender finds out who does.
+        // Requests are forwarded only one hop: a non-leader rejects them, and the sender retries with the new leader.
         if !self.raft.is_leader() {
             effects.forward_responses.push((token, Err(self.not_leader())));
             return;
@@ -142,7 +142,7 @@ impl Node {
         self.pending.park(operation, timeout_ms);
     }
 
-    /// Moves all parked requests on.
+    /// Proposes, confirms or forwards all parked requests.
     pub(super) fn dispatch(&mut self, effects: &mut Effects) {
         self.end_handovers(effects);
         self.take_back_forwards(effects);
@@ -165,8 +165,8 @@ impl Node {
         }
     }
 
-    /// Stops waiting for a leader that failed and was replaced: its link breaks only after two election timeouts. A leader
-    /// that has handed over still answers.
+    /// Gives up on requests forwarded to a leader that failed and was replaced, because its link would break only after
+    /// two election timeouts. A leader that handed over still responds, so its requests keep waiting.
     fn take_back_forwards(&mut self, effects: &mut Effects) {
         let Some(leader) = self.raft.leader() else { return };
         self.forwarding.led_by(leader);
@@ -181,8 +181,8 @@ impl Node {
         }
     }
 
-    /// Every reason within this node why it rejects writes or cannot store them, by the predicates that [`Self::dispatch`],
-    /// the credit's admission and the handover use.
+    /// Every local reason why this node rejects writes or cannot store them. Uses the same predicates as
+    /// [`Self::dispatch`], credit admission and the handover.
     pub(super) fn write_blockers(&self) -> Vec<WriteBlocker> {
         let blockers = [
             self.space_blocker().filter(|blocker| *blocker != WriteBlocker::DiskFull),
@@ -208,7 +208,7 @@ impl Node {
             .then(|| WriteBlocker::QuorumDiskFull { nodes: names(self.memberships.latest(), &full) })
     }
 
-    /// The writes of this turn become one batch, as far as the credit goes.
+    /// Proposes the parked writes as one batch, as far as the log credit allows.
     fn propose_parked(&mut self, effects: &mut Effects) {
         let mut left_bytes = self.credit.available_bytes();
         let blocker = self.space_blocker();
@@ -255,7 +255,7 @@ impl Node {
         self.step(Input::Propose { sizes_bytes }, StepPayloads::Proposals(payloads), effects);
     }
 
-    /// Proposes commands of the node itself, as many as the log has room for now. Returns how many.
+    /// Proposes the node's own commands, as many as the log credit allows. Returns the number proposed.
     pub(super) fn propose_own(
         &mut self,
         commands: impl IntoIterator<Item = Command>,
@@ -270,8 +270,9 @@ impl Node {
         for command in commands {
             let payload = command.encode();
             let cost = credit::cost(EntryKind::Normal, &payload);
-            // The end of a lease makes room. Without its new revision, a restored cluster does not begin. A renewal
-            // takes the place of the revocation that would follow without it, and a full disk logs no new deadline.
+            // These commands are allowed on a full disk. A lease revocation frees space. A restored cluster cannot
+            // start without its revision bump. A renewal replaces the revocation that would otherwise follow, and no
+            // new deadline is logged while the disk is full.
             let is_free = takes_commands
                 || command.only_deletes()
                 || matches!(command, Command::Bump { .. })
@@ -290,8 +291,8 @@ impl Node {
         count
     }
 
-    /// The linearizable reads and the keep-alives of this turn share one confirmation of this node's leadership. While too many
-    /// confirmations are under way, the reads stay parked and share a later one.
+    /// The linearizable reads and the keep-alives of this turn share one confirmation of this node's leadership. While
+    /// too many confirmations are under way, the reads stay parked and share a later one.
     fn confirm_parked(&mut self, effects: &mut Effects) {
         if self.raft.pending_reads() >= MAX_READ_ROUNDS {
             return;
@@ -306,5 +307,5 @@ impl Node {
 }
 
 fn size_of_payload(payload: &bytes::Bytes) -> u32 {
-    u32::try_from(payload.len()).expect("payloads are checked where they enter")
+    u32::try_from(payload.len()).expect("payload sizes are validated on receipt")
 }

@@ -1,5 +1,5 @@
-//! Proposes the entries that time makes due: lease revocations, lease checkpoints, and the expiry of old
-//! tombstones. Answers requests for leases.
+//! Proposes time-driven entries: lease revocations, lease checkpoints and tombstone expiry. Also answers keep-alives
+//! and TTL queries.
 
 use std::collections::BTreeSet;
 
@@ -49,13 +49,13 @@ impl Node {
         Some(index)
     }
 
-    /// Answers a request for a lease. This node was the leader after the request had arrived, and has applied everything
-    /// that was committed by then.
+    /// Answers a keep-alive or TTL query. Leadership must have been confirmed after the request arrived, and everything
+    /// committed by then must be applied.
     pub(super) fn answer_lease(&mut self, waiter: WaiterId, effects: &mut Effects) {
         let Some(Operation::Lease { lease: id, keeps_alive, origin }) =
             self.pending.get(waiter).map(|waiter| waiter.operation.clone())
         else {
-            unreachable!("the caller has looked")
+            unreachable!("the caller checked that this is a lease request")
         };
         if !self.runs_lease_timers() {
             match origin {
@@ -74,7 +74,7 @@ impl Node {
         }
     }
 
-    /// A tick has passed: proposes to forget the deletions that are old enough.
+    /// Called every tick: proposes to compact the tombstones that are past their retention period.
     pub(super) fn expire_tombstones(&mut self, effects: &mut Effects) {
         let (now_ms, age_ms) = (self.pending.now_ms(), self.config.limits.tombstone_retention_ms);
         if let Some(command) = self.tombstone_expiry.tick(now_ms, age_ms, self.applier.store()) {

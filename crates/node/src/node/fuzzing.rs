@@ -1,9 +1,9 @@
-//! For `testing/fuzz`: plays any bytes as the history of a node whose peers may be dishonest.
+//! Fuzz target for `testing/fuzz`: interprets arbitrary bytes as the events of a node whose peers may be Byzantine.
 //!
-//! Every message from a peer is checked where it enters; after that check, none may make the node panic. A message that
-//! contradicts Raft makes it halt. Whatever peers say, the node keeps its own promises: what it acknowledges is
-//! durable, it votes once per term, an entry that it considered committed stays, every request is answered once, and
-//! neither a compaction nor a removal of files drops anything that a restart would need.
+//! Every peer message is validated on entry, and no valid message may make the node panic. A message that contradicts
+//! Raft makes it halt. Whatever peers send, the node keeps its guarantees: acknowledged entries are durable, it votes
+//! once per term, committed entries are never replaced, every request is answered once, and neither log compaction nor
+//! snapshot pruning drops anything that a restart would need.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,12 +28,12 @@ mod checks;
 
 const SELF: NodeId = NodeId::new(1);
 const CLUSTER: ClusterId = ClusterId::new(77);
-/// The most steps in one life.
+/// The most steps in one run.
 const MAX_STEPS: u32 = 200;
 /// Short, so that few bytes elect a leader.
 const ELECTION_TIMEOUT_TICKS: u32 = 8;
 
-/// Plays one life of a node. Returns how it ended, or the rarest thing that happened in it.
+/// Runs a node on one fuzz input. Returns how the run ended, or the rarest event in it.
 pub fn node(bytes: &[u8]) -> &'static str {
     let mut choices = Unstructured::new(bytes);
     let mut harness = Harness::begin(&mut choices);
@@ -49,7 +49,7 @@ pub fn node(bytes: &[u8]) -> &'static str {
     harness.end()
 }
 
-/// A node and its surroundings.
+/// A node and its simulated environment.
 struct Harness {
     node: Node,
     report: LogReport,
@@ -63,14 +63,14 @@ struct Harness {
     /// Including what was not flushed.
     hard_state: HardState,
     log: BTreeMap<LogIndex, Entry>,
-    /// The last term whose leader replaced its own entries, or those that it had named as its own.
+    /// The last term whose leader replaced its own entries, or entries that it had claimed to have.
     contradicted: Option<Term>,
-    /// What a leader has named as its own: a term, and an index.
+    /// The latest leader's term, and the last index that it claimed to have in its log.
     vouched: (Term, LogIndex),
     load: Option<Load>,
-    /// The file that is being written.
+    /// The snapshot that is being written.
     writing: Option<SnapshotInfo>,
-    /// The installed files whose maps were requested, oldest first.
+    /// The installed snapshots that the node asked to load, oldest first.
     loads: Vec<SnapshotId>,
     has_loaded: bool,
     compacted: LogIndex,
@@ -78,9 +78,9 @@ struct Harness {
     open: BTreeSet<u64>,
     forwarded: VecDeque<ForwardId>,
     asked: u64,
-    /// By `reply_to`: who asked.
+    /// The sender of each unanswered peer request, by reply handle.
     peers_asked: BTreeMap<ReplyTo, NodeId>,
-    /// The last request and round that each peer was sent.
+    /// The last request ID and read round sent to each peer.
     sent: BTreeMap<NodeId, (u64, u64)>,
 }
 
@@ -203,7 +203,7 @@ impl Harness {
         }
     }
 
-    /// The free space on the disk, or damage.
+    /// Generates a free-space measurement, or a corrupt snapshot or entry.
     fn disk(&mut self, choices: &mut Unstructured<'_>) -> Event {
         let reason = "a bad sector".to_owned();
         match (choices.byte(), self.node.snapshots.newest()) {
@@ -277,8 +277,8 @@ impl Harness {
         self.peer_request(from, PeerRequest::Append(append))
     }
 
-    /// A configuration for an entry, mostly a valid one: its members are some of the first few, and each is a voter, an
-    /// outgoing voter or a learner.
+    /// Generates a configuration payload that is usually valid. Each member is one of the first five nodes, as a voter,
+    /// an outgoing voter or a learner.
     fn configuration(&self, choices: &mut Unstructured<'_>, index: LogIndex) -> Bytes {
         let mut membership = Membership::first(&(1..=5).map(member).collect::<Vec<_>>());
         membership.index = LogIndex::new(choices.near(index.get()));
@@ -300,8 +300,7 @@ impl Harness {
         membership.encode().map_or_else(|_| payload(choices), Bytes::from)
     }
 
-    /// Any node introduces itself. Some introductions lack the URL that a link would need. What the node has heard of
-    /// this one's disk is mostly true.
+    /// Generates a handshake from any node. Some handshakes lack a peer URL. The disk watermark is usually accurate.
     fn handshake(&self, choices: &mut Unstructured<'_>) -> Event {
         let (from, shape) = (peer(choices), choices.byte());
         let url = "http://127.0.0.1:1".to_owned();
@@ -325,7 +324,7 @@ impl Harness {
         Event::Handshake { from, handshake_info, watermark }
     }
 
-    /// A database file, which may be stale, and may have arrived.
+    /// Generates an InstallSnapshot request whose snapshot may be stale, and may or may not have been received.
     fn install(&mut self, choices: &mut Unstructured<'_>) -> Event {
         let from = peer(choices);
         let term = Term::new(choices.near(self.node.raft.term().get().max(1)));
@@ -352,7 +351,7 @@ impl Harness {
         Event::SnapshotWritten(if is_written { Ok(info) } else { Err(failure) })
     }
 
-    /// The map of an installed file: of the newest one, or of one that a later install has replaced.
+    /// Completes the load of an installed snapshot: the newest, or one that a later install has superseded.
     fn snapshot_loaded(&mut self, choices: &mut Unstructured<'_>) -> Event {
         let (is_stale, is_broken) = (choices.byte() >= 200, choices.byte() >= 200);
         let Some(id) = (if is_stale { self.loads.first().copied() } else { self.loads.pop() }) else {
@@ -469,7 +468,7 @@ impl Harness {
         Event::ForwardDone { id, result }
     }
 
-    /// The entries that the node has asked for, from the log.
+    /// Completes the log read that the node has requested.
     fn loaded(&mut self, choices: &mut Unstructured<'_>) -> Event {
         let Some(load) = self.load.take() else { return Event::Ticks(1) };
         if choices.byte() == 255 {
@@ -522,7 +521,7 @@ impl Harness {
         true
     }
 
-    /// The node shuts down. Returns the rarest thing that happened.
+    /// Shuts the node down. Returns the rarest event of the run.
     fn end(mut self) -> &'static str {
         let effects = self.node.shut_down();
         self.check_responses(&effects);
@@ -563,7 +562,7 @@ fn envelope(from: NodeId) -> Envelope {
     Envelope { cluster: CLUSTER, from, to: SELF, incarnation: 0 }
 }
 
-/// Mostly a command.
+/// Generates an entry payload, which is usually a valid command.
 fn payload(choices: &mut Unstructured<'_>) -> Bytes {
     match choices.byte() {
         255 => Bytes::copy_from_slice(choices.take(8)),

@@ -1,4 +1,4 @@
-//! Carries out changes of the members and of the leader, and stops a node that is no member any more.
+//! Carries out membership changes and leadership handovers, and stops a node that was removed.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +26,8 @@ impl Node {
         }
     }
 
-    /// On a leader, before it proposes anything else: raises the revision if this restored cluster has just begun. Returns
-    /// whether other commands may follow.
+    /// On the leader of a newly restored cluster: proposes the revision bump, which must precede all other commands.
+    /// Returns whether other commands may be proposed.
     pub(super) fn raise_revision(&mut self, effects: &mut Effects) -> bool {
         let revision = self.store().revision();
         let Some(bump) = self.reconfiguration.revision_bump(view!(self), revision) else { return true };
@@ -38,7 +38,7 @@ impl Node {
         is_proposed
     }
 
-    /// A tick has passed: gives the learners that have caught up their votes.
+    /// Called every tick: promotes the learners that have caught up.
     pub(super) fn promote_learners(&mut self, effects: &mut Effects) {
         let has_credit_for = |next: &Membership| self.credit.admit_configuration(next) == Admission::Now;
         if let Some(membership) = self.reconfiguration.promotion(view!(self), has_credit_for)
@@ -49,7 +49,7 @@ impl Node {
         }
     }
 
-    /// A tick has passed: if every member understands more than the cluster uses, the feature level rises.
+    /// Called every tick: raises the cluster's feature level once every member supports a higher one.
     pub(super) fn raise_feature_level(&mut self, effects: &mut Effects) {
         if let Some(next) = reconfiguration::higher_level(view!(self))
             && self.credit.admit_configuration(&next) == Admission::Now
@@ -60,22 +60,22 @@ impl Node {
     }
 
     fn configure(&mut self, membership: Membership, effects: &mut Effects) {
-        let payload = membership.encode().expect("it was checked, or is a part of one that was");
+        let payload = membership.encode().expect("the membership, or a superset of it, was validated");
         let size_bytes = u32::try_from(payload.len()).expect("memberships are bounded");
         operator_log::configuration_appended(view!(self), &membership);
         let configuration = configuration(&membership);
         let carried = StepPayloads::Configuration(payload.into());
         self.step(Input::Configure { configuration, size_bytes }, carried, effects);
         if !membership.voters.contains(&self.config.identity.node) {
-            // Once this is committed, another node leads.
+            // This leader steps down once the configuration is committed.
             self.checkpoint_before_handover(effects);
         }
     }
 
-    /// Begins the requested changes.
+    /// Starts the parked membership changes.
     pub(super) fn change_parked(&mut self, effects: &mut Effects) {
         if !self.raft.takes_changes() {
-            // The next leader takes them, or this one once an entry of its own term is committed.
+            // The changes wait for the next leader, or until this leader has committed an entry of its own term.
             return;
         }
         let parked: Vec<_> = self.pending.parked(Kind::Change).map(|(id, _)| id).collect();
@@ -107,14 +107,14 @@ impl Node {
             }
         }
         if !unchanged.is_empty() {
-            // A leader that has been replaced does not know the latest members.
+            // Confirm leadership first: a deposed leader may have a stale membership.
             let id = self.pending.confirm(unchanged);
             self.step(Input::Read { id }, StepPayloads::Nothing, effects);
         }
     }
 
-    /// Appends the joint configuration that a request asks for, once the disks are known to work that it needs. Until then, the
-    /// request stays parked.
+    /// Appends the joint configuration for a requested change once the disk probe has passed. Until then, the request
+    /// stays parked.
     fn begin_change(&mut self, waiter: WaiterId, membership: Membership, effects: &mut Effects) {
         match self.probe_disks(ChangeCause::Request(waiter), &membership, effects) {
             ProbeResult::Passed => {
@@ -139,8 +139,8 @@ impl Node {
         result
     }
 
-    /// There was nothing to change, and this node has led since then. Answers the request, unless something else has changed
-    /// meanwhile: then the request is looked at again.
+    /// Answers a no-op membership change after leadership was confirmed. If the membership has changed meanwhile, the
+    /// request is planned again.
     pub(super) fn answer_unchanged(&mut self, waiter: WaiterId, effects: &mut Effects) {
         let Some(Operation::Change { changes, .. }) =
             self.pending.get(waiter).map(|waiter| waiter.operation.clone())
@@ -155,11 +155,11 @@ impl Node {
         }
     }
 
-    /// Answers the requests whose change has ended.
+    /// Answers the requests whose membership change is complete.
     pub(super) fn end_changes(&mut self, effects: &mut Effects) {
         let changing = self.pending.changing();
         if changing.is_empty() || self.applier.is_replacing() {
-            // The old map has applied less than the installed file, whose membership is the first one known.
+            // While a snapshot is loading, the applied index is below that of the oldest known membership.
             return;
         }
         let now = self.memberships.at(self.applied());
@@ -195,7 +195,7 @@ impl Node {
                     self.checkpoint_before_handover(effects);
                     self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
                 }
-                // Whoever asks again has what they want.
+                // The target is already the leader, so a retried handover succeeds.
                 Err(HandoverRefusal::AlreadyLeader) => {
                     let (leader, term) = (self.config.identity.node, self.raft.term());
                     self.respond(waiter, Ok(ForwardResponse::HandedOver { leader, term }), effects);
@@ -209,7 +209,7 @@ impl Node {
         }
     }
 
-    /// The node is about to stop.
+    /// Checkpoints the leases and starts a leadership handover before shutdown.
     pub(super) fn leave(&mut self, effects: &mut Effects) {
         self.checkpoint_before_handover(effects);
         self.step(Input::Leave, StepPayloads::Nothing, effects);
@@ -231,7 +231,7 @@ impl Node {
         }
     }
 
-    /// Tells the core whether the disk has space and the state is there.
+    /// Reports to the core whether the disk is full and whether a snapshot is being loaded.
     pub(super) fn update_eligibility(&mut self, effects: &mut Effects) {
         let is_disk_full = self.credit.disk_full();
         for input in self.eligibility.update(self.applier.is_replacing(), is_disk_full) {
@@ -240,8 +240,8 @@ impl Node {
         self.operator_log.check_eligibility(view!(self), is_disk_full);
     }
 
-    /// At the end of a turn: says whether this node was removed. If so, clients can ask another node for everything but
-    /// the writes that have left this one.
+    /// At the end of a turn: detects whether this node was removed. If so, rejects all requests except in-flight
+    /// writes, so that clients can retry on another node.
     pub(super) fn check_removal(&mut self, effects: &mut Effects) {
         if !self.raft.is_leader() {
             let known =
@@ -253,8 +253,8 @@ impl Node {
         }
     }
 
-    /// This node has taken the place of another cluster's member. Only a node that founded a cluster by itself can have done
-    /// so by mistake.
+    /// Handles a report that this node uses the address of another cluster's member. Halts only a node that
+    /// bootstrapped a single-node cluster, because only that can happen by accident.
     pub(super) fn on_displaced(&self, why: String, effects: &mut Effects) {
         let is_initial_member = self.config.added_index == LogIndex::ZERO && !self.config.is_restored;
         if is_initial_member && self.memberships.members().len() == 1 {

@@ -1,5 +1,5 @@
-//! Responds to pending requests: when their entry is applied, when the leader has responded, when the map is fresh enough
-//! to be read, or when they fail.
+//! Responds to pending requests: when their entry is applied, when the leader responds, when their read index is
+//! applied, or when they fail.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ use crate::pending::{Kind, Operation, Origin, Read, WaiterId};
 use crate::request::{ClientResponse, Header, RequestError, ResponseBody};
 
 impl Node {
-    /// The request that proposed this entry gets its outcome; any that proposed another one at its index
-    /// learns that it was replaced.
+    /// Responds to the request that proposed entry `id`. A request that proposed a different entry at that index fails
+    /// as replaced.
     pub(super) fn answer_waiters(&mut self, id: EntryId, outcome: Option<&Outcome>, effects: &mut Effects) {
         while let Some((waiter, proposed)) = self.pending.take_proposed_through(id.index) {
             let is_change =
@@ -38,7 +38,7 @@ impl Node {
         }
     }
 
-    /// Responds to a write: this entry was applied, with this outcome.
+    /// Responds to a write that was applied as entry `id`.
     fn respond_applied(&self, origin: Origin, id: EntryId, outcome: Outcome, effects: &mut Effects) {
         match origin {
             Origin::Client(token) => {
@@ -51,7 +51,7 @@ impl Node {
         }
     }
 
-    /// The leader has responded to a forwarded request, or will not.
+    /// Handles the leader's response to a forwarded request, or the failure of the forward.
     pub(super) fn on_forward_done(
         &mut self,
         id: ForwardId,
@@ -68,8 +68,8 @@ impl Node {
         }
     }
 
-    /// A node whose disk is full or stuck soon gets no more entries. So the writes that the leader has applied stop waiting
-    /// until they can be read here.
+    /// If this node's disk is full or stuck, answers the writes that the leader has applied without waiting for the
+    /// local apply, because the node will soon receive no more entries.
     pub(super) fn release_answered_writes(&mut self, effects: &mut Effects) {
         if !self.raft.can_write() {
             for waiter in self.pending.answered_writes() {
@@ -78,7 +78,7 @@ impl Node {
         }
     }
 
-    /// Passes the leader's response to a control request on to whoever asked: a client, or a peer.
+    /// Returns the result of a lease, handover or membership request to the client or peer that sent it.
     pub(super) fn respond(
         &mut self,
         waiter: WaiterId,
@@ -97,7 +97,7 @@ impl Node {
                         ForwardResponse::Changed(membership) => ResponseBody::Members(membership),
                         ForwardResponse::Lease(time) => ResponseBody::Lease(time),
                         ForwardResponse::Applied { .. } | ForwardResponse::ReadAt(_) => {
-                            let reason = "the leader's response does not fit the request".to_owned();
+                            let reason = "unexpected response type from the leader".to_owned();
                             return Err(unknown_outcome(Some(waiter.operation.kind()), reason));
                         }
                     };
@@ -141,8 +141,8 @@ impl Node {
         }
     }
 
-    /// Answers a read for which the map is fresh enough, or a forwarded write that the map now holds. Returns how
-    /// many keys the read has listed.
+    /// Answers a read whose read index is applied, or a forwarded write that is now applied locally. Returns the number
+    /// of keys listed.
     pub(super) fn answer_read(&mut self, waiter: WaiterId, effects: &mut Effects) -> usize {
         if self.pending.get(waiter).is_some_and(|waiter| waiter.operation.kind() == Kind::Lease) {
             self.answer_lease(waiter, effects);
@@ -156,7 +156,7 @@ impl Node {
                 effects.client_responses.push((token, Ok(ClientResponse { auth_state, ..*response })));
                 return 0;
             }
-            _ => unreachable!("nothing else waits for an index to be applied"),
+            _ => unreachable!("only reads, lease requests and answered writes wait for an applied index"),
         };
         let response = self.read(&read);
         let keys = match &response.body {
@@ -190,18 +190,18 @@ impl Node {
         }
     }
 
-    /// Fails the writes that wait for entries up to `covered`. A database file covers these entries, so this node does
-    /// not apply them and cannot know what became of the writes.
+    /// Fails the writes waiting for entries up to `covered`. An installed snapshot covers those entries, so this node
+    /// never applies them and their outcome is unknown.
     pub(super) fn cover_waiters(&mut self, covered: LogIndex, effects: &mut Effects) {
         while let Some((waiter, _)) = self.pending.take_proposed_through(covered) {
             mark!(WaiterCovered);
             let reason =
-                format!("this node has taken over a database file up to entry {covered} instead of its log");
+                format!("this node installed a snapshot at index {covered} before it applied the entry");
             self.fail(waiter, RequestError::UnknownOutcome { reason }, effects);
         }
     }
 
-    /// This node answers nothing more by itself: fails all requests but the writes that have left it.
+    /// Rejects all pending requests except the writes and membership changes already proposed or forwarded.
     pub(super) fn reject_pending(&mut self, effects: &mut Effects) {
         for waiter in self.pending.finish_all(|waiter| !may_have_an_effect(waiter)) {
             refuse(&waiter, RequestError::ShuttingDown, effects);
@@ -218,7 +218,7 @@ impl Node {
         RequestError::NotLeader { node: self.config.identity.node, leader: self.raft.leader() }
     }
 
-    /// A response from the present state.
+    /// Builds a client response with the current header and auth state.
     pub(super) fn response(&self, revision: Revision, body: ResponseBody) -> ClientResponse {
         ClientResponse {
             header: self.header(revision),

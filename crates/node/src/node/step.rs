@@ -1,4 +1,4 @@
-//! Steps of the core: what goes in from the log and from the peers, and what the node makes of the results.
+//! Steps the Raft core with inputs from the log and the peers, and carries out its outputs.
 
 use lograft_raft as raft;
 use lograft_raft::{Input, NewEntries, Outgoing, ReplyTo};
@@ -24,7 +24,7 @@ pub(super) enum StepPayloads {
     Proposals(Vec<bytes::Bytes>),
     /// A configuration, encoded.
     Configuration(bytes::Bytes),
-    /// A leader's database file.
+    /// A snapshot received from the leader.
     Install {
         file: SnapshotInfo,
         membership: Membership,
@@ -32,13 +32,13 @@ pub(super) enum StepPayloads {
 }
 
 impl Node {
-    /// Steps the core and carries out what concerns the node itself.
+    /// Steps the core with `input`, and turns its outputs into state changes and effects.
     pub(super) fn step(&mut self, input: Input, carried: StepPayloads, effects: &mut Effects) {
         let stepped = self.raft.step(input);
         if let Some(last) = stepped.installed {
             self.on_installed(last, &carried, effects);
         }
-        // The write first: messages of the same step carry its entries.
+        // Handle the log write first: messages from the same step carry its entries.
         if let Some(write) = stepped.write {
             self.write(write, carried, effects);
         }
@@ -111,7 +111,9 @@ impl Node {
                 effects.messages.push((to, PeerMessage::TimeoutNow(request)));
             }
             Outgoing::Request { request: raft::Request::InstallSnapshot(_), .. } => {
-                unreachable!("the core names the peers that need a file, and their edge speaks to them")
+                unreachable!(
+                    "InstallSnapshot is sent by the snapshot sender, never as a message from the core"
+                )
             }
             Outgoing::Request { to, request: raft::Request::AppendEntries(request) } => {
                 let message = if request.entries.is_empty() && !request.trails_entries {
@@ -142,7 +144,7 @@ impl Node {
         self.cache.evict(self.raft.persisted_index());
     }
 
-    /// Takes in what a member says about its log, and notes whether that has completed a majority.
+    /// Passes a member's acknowledgement to the core, and records the member if it completed a quorum.
     fn acknowledged(&mut self, by: NodeId, input: Input, effects: &mut Effects) {
         let commit = self.raft.commit();
         self.step(input, StepPayloads::Nothing, effects);
@@ -206,7 +208,7 @@ impl Node {
         }
     }
 
-    /// A leader's database file has arrived, or is about to.
+    /// Handles an InstallSnapshot request, before or after the snapshot itself has been received.
     fn on_install_request(
         &mut self,
         from: NodeId,
@@ -218,7 +220,7 @@ impl Node {
         let is_stale = file.last.index <= self.raft.commit() || term < self.raft.term();
         let membership = match received {
             Some(membership) => membership,
-            // The core will not install a stale file, so any configuration will do.
+            // The core will not install a stale snapshot, so any configuration will do.
             None if is_stale => self.memberships.latest().clone(),
             None => {
                 let result = Err(Refusal::SnapshotNeeded(file.last.index));
@@ -253,8 +255,8 @@ impl Node {
         };
         if fits.is_err() {
             self.peers.count_refused();
-            // The transfer ends here: the peer may have been removed. Otherwise, the log would keep the transfer's
-            // entries for ever.
+            // End the transfer even though its response is rejected, for example from a removed peer. Otherwise the log
+            // would retain the transfer's entries forever.
             if let Some((term, _)) = transfer_result {
                 self.snapshots.transfer_answered(from, term, false);
                 let term = self.raft.term();
@@ -263,7 +265,7 @@ impl Node {
             return;
         }
         self.peers.received(&envelope, stale_directory::durable_term(&response), self.pending.now_ms());
-        // Before the step, in which the core may ask for the next transfer to this peer.
+        // End the transfer before stepping the core, which may request the next transfer to this peer.
         if let Some((term, installed)) = transfer_result {
             self.snapshots.transfer_answered(from, term, installed);
         }
@@ -271,7 +273,7 @@ impl Node {
         self.peers.acknowledged(&envelope, &self.raft, self.applier.commit());
     }
 
-    /// A node introduces itself. It need not be a member here: a later configuration may have added it.
+    /// Handles a peer's handshake. The peer need not be a known member: a later configuration may have added it.
     pub(super) fn on_handshake(
         &mut self,
         from: NodeId,
@@ -292,13 +294,13 @@ impl Node {
         self.peers.record_handshake(from, handshake_info, &self.memberships);
     }
 
-    /// Bytes have arrived from a peer.
+    /// Reports to the failure detector that bytes have arrived from `peer`.
     pub(super) fn on_peer_activity(&mut self, peer: NodeId, effects: &mut Effects) {
         self.detector.record_activity(peer);
         self.detect_failure(effects);
     }
 
-    /// Tells the core if the failure detector has changed its verdict on the leader.
+    /// Notifies the core if the failure detector has changed its verdict on the leader.
     pub(super) fn detect_failure(&mut self, effects: &mut Effects) {
         if let Some(input) = self.detector.update(&self.raft, &self.config) {
             if input == (Input::Suspect { is_suspected: true }) {

@@ -1,4 +1,4 @@
-//! The synchronous node, driven by hand: n1 of three, or alone.
+//! A test harness that drives a node by hand, as n1 of three nodes or as a single node.
 
 use bytes::Bytes;
 use lograft_kv::{Change, Command};
@@ -45,9 +45,9 @@ pub(super) struct Bench {
     pub(super) peers: Option<Vec<Member>>,
     pub(super) removed: Option<LogIndex>,
     pub(super) halt: Option<HaltReason>,
-    /// These say in their responses that their disks are full.
+    /// The peers whose responses report a full disk.
     pub(super) full_peers: Vec<NodeId>,
-    /// These say that they cannot lead, as one whose disk is stuck does.
+    /// The peers whose responses report that they cannot lead, as with a stuck disk.
     pub(super) ineligible_peers: Vec<NodeId>,
 }
 
@@ -60,7 +60,7 @@ impl Bench {
         Self::started(StartState::empty(&configured(members)), recovered, limits)
     }
 
-    /// A node with what its disk held, in the cluster of the database file.
+    /// Starts a node from a snapshot state and a recovered log.
     pub(super) fn started(state: StartState, recovered: RecoveredLog, limits: Limits) -> Self {
         let config = NodeConfig {
             has_peer_tls: false,
@@ -177,7 +177,7 @@ impl Bench {
     }
 
     pub(super) fn error(&self, token: ClientToken) -> Option<&RequestError> {
-        Some(self.response_to(token)?.as_ref().expect_err("it failed"))
+        Some(self.response_to(token)?.as_ref().expect_err("the request failed"))
     }
 
     /// A peer sends a request. Returns the refusal, if it was refused.
@@ -251,7 +251,7 @@ impl Bench {
         self.respond_matched(from, &request, match_index);
     }
 
-    /// A peer has everything that n1 has, and says so in response to the last request.
+    /// A peer responds to the last request by acknowledging n1's entire log.
     pub(super) fn acknowledge_everything(&mut self, from: NodeId) {
         let request = self.last_request(from, |_| true);
         self.respond_matched(from, &request, self.node.raft().last().index);
@@ -269,15 +269,15 @@ impl Bench {
         self.respond_to(from, &request, AppendResult::Conflict { conflict });
     }
 
-    /// The database file that was ordered is written. Returns its order.
+    /// Completes the pending snapshot write. Returns its order.
     pub(super) fn written(&mut self) -> SnapshotOrder {
-        let order = self.snapshot.take().expect("a file was ordered");
+        let order = self.snapshot.take().expect("a snapshot was ordered");
         let info = SnapshotInfo { keys: order.header.keys, ..info(order.header.last) };
         self.turn([Event::SnapshotWritten(Ok(info))]);
         order
     }
 
-    /// The database file that was ordered cannot be written.
+    /// Fails the pending snapshot write.
     pub(super) fn unwritten(&mut self) {
         self.snapshot = None;
         let reason = "the disk is full".to_owned();
@@ -337,7 +337,7 @@ pub(super) fn recovered(term: u64, entries: &[Entry]) -> RecoveredLog {
     }
 }
 
-/// A file up to this entry.
+/// A snapshot through entry `last`.
 pub(super) fn info(last: EntryId) -> SnapshotInfo {
     let crc32c = u32::try_from(last.index.get()).expect("a low index");
     SnapshotInfo { id: SnapshotId { index: last.index, crc32c }, last, keys: 1, size_bytes: 100 }
@@ -353,7 +353,7 @@ pub(super) fn nth(index: u64) -> Entry {
     entry(1, index, payload("k", &index.to_string()))
 }
 
-/// A map that has applied the entries of [`nth`] up to this index.
+/// A store that has applied the entries of [`nth`] up to `index`.
 pub(super) fn store_at(index: u64) -> Store {
     let mut store = Store::new();
     for index in 1..=index {
@@ -362,8 +362,8 @@ pub(super) fn store_at(index: u64) -> Store {
     store
 }
 
-/// A node whose disk held files up to these indexes, newest first, and the entries from `log_start` to `last`, of which
-/// those up to `committed` were known to be committed.
+/// Starts a node with snapshots at the indexes in `files`, newest first, and with the entries after `log.0` through
+/// `log.1`, of which those up to `committed` are known to be committed.
 pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), committed: u64) -> Bench {
     let newest = files.first().copied().unwrap_or(0);
     let state = StartState {
@@ -392,7 +392,7 @@ pub(super) fn alone_within(limits: Limits) -> Bench {
     bench.ticks(160);
     bench.persist();
     bench.persist();
-    // The first configuration.
+    // Persist the first configuration.
     bench.persist();
     assert!(bench.node.raft().is_leader());
     assert_eq!(bench.node.applied(), LogIndex::new(2));
@@ -442,7 +442,7 @@ pub(super) fn append(
     })
 }
 
-/// A leader's file up to this entry. `received`: it has arrived, with this configuration in it.
+/// An InstallSnapshot request through entry `last`. `received` is the snapshot's membership, if it has arrived.
 pub(super) fn install(leader: NodeId, term: u64, last: EntryId, received: Option<Membership>) -> PeerRequest {
     PeerRequest::Install(InstallRequest { term: Term::new(term), leader, file: info(last), received })
 }

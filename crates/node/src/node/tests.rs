@@ -1,4 +1,4 @@
-//! How a node handles the events that come in.
+//! Tests of the node's event handling.
 
 mod apply;
 mod handover;
@@ -27,7 +27,7 @@ use crate::*;
 fn pitfall_14_a_node_alone_acknowledges_only_what_is_durable() {
     let mut bench = alone();
     let token = bench.ask(set("a", "1"));
-    assert_eq!(bench.applied(token), None, "it was handed to the log, but is not durable yet");
+    assert_eq!(bench.applied(token), None, "the entry was handed to the log, but is not durable yet");
     bench.persist();
     assert_eq!(bench.applied(token), Some(Revision::new(2)));
 }
@@ -97,7 +97,7 @@ fn pitfall_76_a_node_that_was_busy_or_asleep_starts_no_election() {
         bench.turn([Event::Ticks(1_000_000)]);
     }
     assert_eq!(bench.node.raft().leader(), Some(N2));
-    // Without the leader, it campaigns in the end.
+    // Without heartbeats from the leader, the node eventually campaigns.
     bench.ask_for_votes();
 }
 
@@ -125,7 +125,7 @@ fn a_follower_forwards_and_answers_with_the_leaders_outcome_once_it_has_applied_
     let id = EntryId::new(Term::new(1), LogIndex::new(1));
     let outcome = lograft_kv::Outcome { revision: Revision::new(2), effect: Effect::Set { prev: None } };
     bench.turn([Event::ForwardDone { id: forward.id, result: Ok(ForwardResponse::Applied { id, outcome }) }]);
-    assert_eq!(bench.response_to(token), None, "who asked could not read it here yet");
+    assert_eq!(bench.response_to(token), None, "the client could not read its write on this node yet");
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry(1, 1, payload("a", "1"))], 1));
     bench.persist();
     assert_eq!(bench.applied(token), Some(Revision::new(2)));
@@ -164,7 +164,7 @@ fn a_leader_that_has_handed_over_still_answers_forwarded_requests() {
     assert_eq!(bench.forwards.pop().map(|forward| forward.to), Some(N3));
 }
 
-/// A write goes through this follower of n2, which has applied it as entry 9.
+/// Sends a write through this follower. The leader n2 responds that it has applied the write as entry 9.
 fn applied_by_the_leader_only(bench: &mut Bench, timeout_ms: u64) -> ClientToken {
     let token = bench.token();
     bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms }]);
@@ -190,7 +190,7 @@ fn a_write_that_the_leader_has_applied_does_not_wait_for_a_follower_whose_flush_
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let early = applied_by_the_leader_only(&mut bench, 5000);
     while !bench.node.raft().is_stuck() {
-        assert_eq!(bench.response_to(early), None, "the flush may end, and then it can be read here");
+        assert_eq!(bench.response_to(early), None, "the response waits while the flush may still finish");
         bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
         bench.ticks(1);
     }
@@ -230,14 +230,18 @@ fn a_write_that_the_leader_did_not_take_is_sent_again_at_the_next_tick() {
     bench.turn([Event::ForwardDone { id: first.id, result: Err(ForwardFailure::NotTaken) }]);
     assert!(bench.forwards.is_empty(), "not before the next tick");
     bench.ticks(1);
-    let second = bench.forwards.pop().expect("it is sent again");
+    let second = bench.forwards.pop().expect("the write is retried");
     assert_ne!(first.id, second.id, "an id is never used twice");
     let reason = "the connection broke".to_owned();
     bench.turn([Event::ForwardDone {
         id: second.id,
         result: Err(ForwardFailure::Lost { reason: reason.clone() }),
     }]);
-    assert_eq!(bench.error(token), Some(&RequestError::UnknownOutcome { reason }), "it is never sent again");
+    assert_eq!(
+        bench.error(token),
+        Some(&RequestError::UnknownOutcome { reason }),
+        "a lost write is never retried"
+    );
     bench.ticks(2);
     assert!(bench.forwards.is_empty());
 }
@@ -248,7 +252,7 @@ fn pitfall_50_a_follower_reads_at_the_leaders_index_only_when_it_has_applied_it(
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry(1, 1, payload("a", "1"))], 0));
     bench.persist();
     let token = bench.ask(get("a", Consistency::Linearizable));
-    let forward = bench.forwards.pop().expect("the leader is asked");
+    let forward = bench.forwards.pop().expect("the request is forwarded to the leader");
     assert_eq!(forward.request, ForwardRequest::ReadIndex);
     bench
         .turn([Event::ForwardDone { id: forward.id, result: Ok(ForwardResponse::ReadAt(LogIndex::new(1))) }]);
@@ -269,7 +273,7 @@ fn a_confirmed_read_that_times_out_reports_that_this_node_is_behind() {
     let token = bench.token();
     let request = get("a", Consistency::Linearizable);
     bench.turn([Event::Client { token, request, timeout_ms: 200 }]);
-    let forward = bench.forwards.pop().expect("the leader is asked");
+    let forward = bench.forwards.pop().expect("the request is forwarded to the leader");
     bench
         .turn([Event::ForwardDone { id: forward.id, result: Ok(ForwardResponse::ReadAt(LogIndex::new(1))) }]);
     bench.ticks(20);
@@ -290,31 +294,31 @@ fn pitfall_25_whatever_a_request_waits_for_it_leaves_no_trace_when_it_times_out(
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry(1, 1, payload("a", "1"))], 0));
     bench.persist();
 
-    // It waits for an index that is never committed here.
+    // A read waits for an index that is never committed on this node.
     ask(&mut bench, read());
-    let forward = bench.forwards.pop().expect("the leader is asked");
+    let forward = bench.forwards.pop().expect("the request is forwarded to the leader");
     bench
         .turn([Event::ForwardDone { id: forward.id, result: Ok(ForwardResponse::ReadAt(LogIndex::new(9))) }]);
     assert!(bench.node.unfinished().is_some());
     bench.ticks(5);
     assert!(bench.node.unfinished().is_none(), "a read that waits for an index");
 
-    // They wait for a response that never comes.
+    // Forwarded requests wait for a response that never arrives.
     ask(&mut bench, read());
     ask(&mut bench, set("a", "1"));
     bench.ticks(5);
     assert!(bench.node.unfinished().is_none(), "forwarded requests");
     assert_eq!(bench.client_responses.len(), 3);
 
-    // It waits for the next tick, which is also its last.
+    // A delayed write times out at the tick at which it would be retried.
     ask(&mut bench, set("a", "1"));
     bench.ticks(4);
-    let id = bench.forwards.pop().expect("the leader is asked").id;
+    let id = bench.forwards.pop().expect("the request is forwarded to the leader").id;
     bench.turn([Event::ForwardDone { id, result: Err(ForwardFailure::NotTaken) }]);
     bench.ticks(1);
     assert!(bench.node.unfinished().is_none(), "a delayed request");
 
-    // They wait for the first entry of this leader, which nobody stores. A majority answers its heartbeats.
+    // Reads wait for this leader's first entry, which no follower stores, although a majority answers heartbeats.
     bench.elect_without_commit();
     for _ in 0..5 {
         ask(&mut bench, read());
@@ -336,7 +340,7 @@ fn a_leader_that_commits_nothing_bounds_its_confirmation_rounds() {
         bench.ask(get("a", Consistency::Linearizable));
     }
     assert_eq!(bench.node.raft().pending_reads(), 1024);
-    // Its first entry is committed, and every read is answered.
+    // Once the leader's first entry is committed, every read is answered.
     bench.acknowledge_everything(N2);
     bench.acknowledge_heartbeat(N2);
     assert_eq!(bench.client_responses.iter().filter(|(_, response)| response.is_ok()).count(), 1100);
@@ -393,7 +397,7 @@ fn pitfall_97_a_member_that_lost_what_it_had_acknowledged_is_counted_in_the_stat
     let losses =
         |bench: &Bench| bench.node.status().members.iter().map(|member| member.losses).collect::<Vec<_>>();
     assert_eq!(losses(&bench), [0, 0, 0]);
-    // n2 comes back with an empty log.
+    // n2 reconnects with an empty log.
     bench.turn([Event::LinkLost { to: N2 }]);
     bench.ticks(20);
     bench.conflict(N2, EntryId::ORIGIN);
@@ -402,7 +406,7 @@ fn pitfall_97_a_member_that_lost_what_it_had_acknowledged_is_counted_in_the_stat
     let write = bench.ask(set("a", "1"));
     bench.persist();
     bench.acknowledge_everything(N2);
-    assert_eq!(bench.applied(write), Some(Revision::new(2)), "it takes part again");
+    assert_eq!(bench.applied(write), Some(Revision::new(2)), "n2 counts towards the quorum again");
 }
 
 #[test]
@@ -410,7 +414,7 @@ fn a_leader_that_rejects_forwards_is_probed_with_one_write_per_tick() {
     let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let tokens: Vec<_> = (0..20).map(|number| bench.ask(set("a", &number.to_string()))).collect();
-    assert_eq!(bench.forwards.len(), 20, "a leader is asked at once");
+    assert_eq!(bench.forwards.len(), 20, "writes are forwarded immediately");
     let hand_back = |bench: &mut Bench| {
         let handed_back = bench.forwards.drain(..).map(|forward| forward.id);
         let done = handed_back.map(|id| Event::ForwardDone { id, result: Err(ForwardFailure::NotTaken) });
@@ -424,7 +428,7 @@ fn a_leader_that_rejects_forwards_is_probed_with_one_write_per_tick() {
         assert_eq!(bench.forwards.len(), 1);
         hand_back(&mut bench);
     }
-    // The leader takes one write, so the others follow at once.
+    // The leader accepts one write, so the others are forwarded immediately.
     bench.ticks(1);
     let id = bench.forwards.pop().expect("one write is sent").id;
     let applied = EntryId::new(Term::new(1), LogIndex::new(1));
@@ -435,7 +439,7 @@ fn a_leader_that_rejects_forwards_is_probed_with_one_write_per_tick() {
     hand_back(&mut bench);
     bench.ticks(1);
     assert_eq!(bench.forwards.len(), 1);
-    // A new leader is asked at once, too.
+    // Writes are also forwarded to a new leader immediately.
     bench.peer(N3, append(N3, 2, (0, 0), Vec::new(), 0));
     assert_eq!(bench.forwards.len(), 1 + 18);
     assert_eq!(tokens.iter().filter(|token| bench.response_to(**token).is_some()).count(), 1);
@@ -453,7 +457,7 @@ fn pitfall_35_messages_that_are_not_for_this_node_change_nothing_and_are_counted
     assert_eq!(refusal, Some(Refusal::OtherRecipient { ours: N1, theirs: N3 }));
     let refusal = bench.peer_in(Envelope { from: N1, ..ours }, request);
     assert_eq!(refusal, Some(Refusal::ImpossibleSender(N1)));
-    assert_eq!(bench.node.raft().term(), Term::ZERO, "no term was looked at");
+    assert_eq!(bench.node.raft().term(), Term::ZERO, "the term of a rejected message is ignored");
     assert_eq!(bench.node.status().refused_messages, 3);
     assert!(bench.writes.is_empty());
 }
@@ -509,7 +513,7 @@ fn pitfall_66_an_answer_with_a_term_that_no_cluster_reaches_is_refused() {
     };
     bench.respond(N2, Response::RequestVote(vote));
     bench.respond(N2, Response::AppendEntries(append));
-    assert!(bench.node.raft().is_leader(), "no term was looked at");
+    assert!(bench.node.raft().is_leader(), "the term of a rejected message is ignored");
     assert_eq!(bench.node.status().refused_messages, 2);
 }
 

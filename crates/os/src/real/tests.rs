@@ -19,7 +19,7 @@ fn a_file_grows_and_replaces_the_one_that_had_its_name() {
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     let mut bytes = [0; 8];
     older.read_at(0, &mut bytes).unwrap();
-    assert_eq!(&bytes, b"an older", "whoever reads the replaced file reads on");
+    assert_eq!(&bytes, b"an older", "an open reader still sees the replaced file");
     RealOs.create(&dir.path().join("missing/f")).unwrap_err();
 }
 
@@ -30,7 +30,7 @@ fn the_free_space_is_that_of_the_file_system() {
     RealOs.free_bytes(&dir.path().join("missing")).unwrap_err();
 }
 
-/// Writes a file of four pieces, and returns its bytes.
+/// Writes a file of four times [`FREE_BURST_BYTES`], and returns its contents.
 fn large(path: &Path) -> Vec<u8> {
     let bytes: Vec<u8> = (0..4 * FREE_BURST_BYTES).map(|at| (at % 251) as u8).collect();
     fs::write(path, &bytes).unwrap();
@@ -42,12 +42,12 @@ fn a_removed_file_gives_its_space_back_piece_by_piece() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");
     large(&path);
-    // It can be asked for its size, but not be read.
+    // An O_PATH descriptor can report the file's size but does not count as a reader.
     let flags = i32::try_from(rustix::fs::OFlags::PATH.bits()).unwrap();
     let watcher = OpenOptions::new().read(true).custom_flags(flags).open(&path).unwrap();
     RealOs.remove(&path).unwrap();
     assert!(!path.exists());
-    assert_eq!(watcher.metadata().unwrap().len(), FREE_BURST_BYTES, "the last piece goes when it is closed");
+    assert_eq!(watcher.metadata().unwrap().len(), FREE_BURST_BYTES, "the last piece is freed on close");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn removal_does_not_truncate_a_file_that_another_process_is_copying() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");
     let bytes = large(&path);
-    // `cp` knows nothing of our locks.
+    // Like `cp`, this reader takes no lock.
     let mut copier = File::open(&path).unwrap();
     let mut copied = vec![0; 1000];
     copier.read_exact(&mut copied).unwrap();
@@ -129,7 +129,7 @@ fn pitfall_61_each_new_level_of_the_path_is_durable_before_the_next_one() {
     let expected =
         [(above, 0), (root.clone(), 0), (root.clone(), 1), (root.join("b"), 2), (root.join("b/c"), 3)];
     assert_eq!(synced(), expected);
-    // The start may have been cut short before the last sync.
+    // The previous startup may have been interrupted before its last sync.
     assert_eq!(synced(), [(root.join("b/c"), 3)]);
 }
 
@@ -141,7 +141,7 @@ fn nodes_that_start_together_may_share_a_new_parent() {
     std::thread::scope(|threads| {
         for name in ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8"] {
             let (path, ready, is_first) = (path(name), &ready, std::sync::Once::new());
-            // All have found the parent missing before any makes it.
+            // All threads find the parent missing before any of them creates it.
             let sync = move |_: &Path| {
                 is_first.call_once(|| _ = ready.wait());
                 Ok(())
@@ -168,12 +168,12 @@ fn a_flush_fails_if_the_next_start_would_not_find_it() {
     RealOs.prepare(&dir.join("segment"), b"", 4096).unwrap();
     let mut segment = RealOs.map(&dir.join("segment")).unwrap();
     fs::rename(&dir, &moved).unwrap();
-    segment.flush().expect("it can be put back");
+    segment.flush().expect("a directory that was only moved still flushes");
     let mut failure = || segment.flush().unwrap_err().to_string();
     fs::create_dir(&dir).unwrap();
-    assert!(failure().starts_with("a directory without it has taken the place"));
+    assert!(failure().starts_with("the data directory was replaced"));
     fs::copy(moved.join("segment"), dir.join("segment")).unwrap();
-    assert!(failure().starts_with("another file has taken its place"));
+    assert!(failure().starts_with("the segment file was replaced by another file"));
     [&dir, &moved].into_iter().for_each(|dir| fs::remove_dir_all(dir).unwrap());
-    assert!(failure().starts_with("it was removed"));
+    assert!(failure().starts_with("the segment file was removed"));
 }

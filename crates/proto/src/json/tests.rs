@@ -1,4 +1,4 @@
-//! Clients rely on these documents. A field may be added to them, and nothing else may change.
+//! Clients rely on these JSON formats. Adding a field is the only compatible change.
 
 use serde::de::DeserializeOwned;
 
@@ -274,13 +274,13 @@ fn what_a_client_cannot_have_meant_is_refused() {
         (r#"{"get":{"key_bytes":"YQ=="}}"#, "unknown field `key_bytes`"),
         (r#"{"get":{"key64":"?"}}"#, "not base64"),
         (r#"{"get":{"key":null}}"#, "invalid type: null"),
-        (r#"{"set":{"key":"a"}}"#, "a set has no value"),
-        (r#"{"set":{"key":"a","value":null}}"#, "a set has no value"),
-        (r#"{"set":{"value":"","lease":"x"}}"#, "\"x\" is no id"),
+        (r#"{"set":{"key":"a"}}"#, "set requires a value"),
+        (r#"{"set":{"key":"a","value":null}}"#, "set requires a value"),
+        (r#"{"set":{"value":"","lease":"x"}}"#, "\"x\" is not a valid id"),
         (r#"{"delete":{"if_mod_revision":1}}"#, "unknown field `if_mod_revision`"),
-        (r#"{"delete_range":{"start":""}}"#, "a start or an end is empty"),
-        (r#"{"list":{"end64":""}}"#, "a start or an end is empty"),
-        (r#"{"list":{"sort":"SIZE"}}"#, "\"SIZE\" is unknown"),
+        (r#"{"delete_range":{"start":""}}"#, "range start or end is empty"),
+        (r#"{"list":{"end64":""}}"#, "range start or end is empty"),
+        (r#"{"list":{"sort":"SIZE"}}"#, "unknown enum value \"SIZE\""),
         (r#"{"txn":{"if_lease":null}}"#, "an id: a number"),
         (r#"{"txn":{"compare":[{"value":"","version":1}]}}"#, "more than one operand"),
     ] {

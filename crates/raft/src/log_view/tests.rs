@@ -17,7 +17,7 @@ fn voter(node: u64) -> Configuration {
     Configuration::new([NodeId::new(node)])
 }
 
-/// Entries after the log start 5@2, which a configuration of node 1 precedes.
+/// Builds a log whose entries follow the log start 5@2, with node 1 as the only voter.
 fn log(terms: &[u64]) -> LogView {
     LogView::new(
         id(2, 5),
@@ -45,7 +45,7 @@ fn the_last_entry_of_a_term_at_most_is_found_by_runs() {
     }
     assert_eq!(log.last_at_most(Term::new(2), LogIndex::new(5)), Some(log.log_start()));
     assert_eq!(log.last_at_most(Term::new(1), LogIndex::new(9)), None, "even the log start has a later term");
-    assert_eq!(log.last_at_most(Term::new(9), LogIndex::new(4)), None, "the entry is gone");
+    assert_eq!(log.last_at_most(Term::new(9), LogIndex::new(4)), None, "the entry is compacted");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn pitfall_22_a_dropped_prefix_leaves_the_log_start_and_no_other_term() {
     assert_eq!(log.term_at(LogIndex::new(6)), Err(NoTerm::Compacted));
     assert_eq!(log.entries(LogIndex::new(8), 9, 99), [entry(3, 8), entry(4, 9), entry(4, 10)]);
     log.compact(LogIndex::new(6));
-    assert_eq!(log.log_start(), id(3, 7), "a log start does not go back");
+    assert_eq!(log.log_start(), id(3, 7), "the log start never decreases");
     log.compact(LogIndex::new(10));
     assert_eq!((log.log_start(), log.last(), log.persisted()), (id(4, 10), id(4, 10), LogIndex::new(10)));
     log.append(entry(4, 11), WriteSeq::new(1));
@@ -96,7 +96,7 @@ fn pitfall_22_a_dropped_prefix_leaves_the_log_start_and_no_other_term() {
 }
 
 #[test]
-#[should_panic(expected = "entry 6 is dropped before it is durable")]
+#[should_panic(expected = "entry 6 is compacted before it is durable")]
 fn what_is_not_durable_is_not_dropped() {
     let mut log = log(&[]);
     log.append(entry(2, 6), WriteSeq::new(1));
@@ -111,7 +111,7 @@ fn pitfall_40_nothing_is_durable_until_the_write_of_a_new_log_start_is() {
     log.append(entry(5, 21), WriteSeq::new(3));
     assert_eq!((log.log_start(), log.last(), log.persisted()), (id(4, 20), id(5, 21), LogIndex::ZERO));
     let depends_on = [3, 20, 21].map(|index| log.durable_with(LogIndex::new(index)).get());
-    assert_eq!(depends_on, [2, 2, 3], "an entry that the file covers rests on the log start");
+    assert_eq!(depends_on, [2, 2, 3], "entries in the snapshot depend on the log reset");
     log.persist(WriteSeq::new(1));
     assert_eq!(log.persisted(), LogIndex::ZERO, "the older flush was of the older log");
     log.persist(WriteSeq::new(2));
@@ -127,7 +127,7 @@ fn pitfall_37_a_configuration_counts_from_its_entry_on_and_goes_with_it() {
         log.append(entry(3, index), WriteSeq::new(1));
         log.append_configuration(LogIndex::new(index), voter(node));
     }
-    assert_eq!(log.configuration(), &voter(3), "it counts before it is durable or committed");
+    assert_eq!(log.configuration(), &voter(3), "a configuration takes effect when appended");
     let at =
         |log: &LogView, index| log.configuration_at(LogIndex::new(index)).map(|(_, known)| known.clone());
     let known = [2, 3, 7, 8, 9, 10].map(|index| at(&log, index));
@@ -139,7 +139,7 @@ fn pitfall_37_a_configuration_counts_from_its_entry_on_and_goes_with_it() {
     log.compact(LogIndex::new(8));
     assert_eq!([7, 8].map(|index| at(&log, index)), [None, two]);
     log.install_configuration(LogIndex::new(8), (LogIndex::new(7), voter(4)));
-    assert_eq!(log.configuration(), &voter(4), "what a file says replaces what the log knew up to there");
+    assert_eq!(log.configuration(), &voter(4), "the snapshot's configuration replaces earlier ones");
     log.append(entry(3, 9), WriteSeq::new(2));
     log.append_configuration(LogIndex::new(9), voter(5));
     log.install_configuration(LogIndex::new(8), (LogIndex::new(8), voter(6)));
@@ -149,13 +149,13 @@ fn pitfall_37_a_configuration_counts_from_its_entry_on_and_goes_with_it() {
 }
 
 #[test]
-#[should_panic(expected = "the first configuration is committed and stays")]
+#[should_panic(expected = "cannot truncate the first, committed configuration")]
 fn the_first_configuration_is_not_dropped() {
     let entries = [entry(2, 6), entry(2, 7)];
     LogView::new(id(2, 5), [(LogIndex::new(6), voter(1))], entries).truncate(LogIndex::new(6));
 }
 
-/// A step of a log or its disk.
+/// An operation on the log or its disk.
 #[derive(Clone, Debug)]
 enum Operation {
     Append(u64),
@@ -175,19 +175,19 @@ fn operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// The configuration that an entry holds, if any: every third entry holds one.
+/// Returns the configuration that an entry holds, if any. Every third entry holds one.
 fn held_by(entry: EntryId) -> Option<Configuration> {
     entry.index.get().is_multiple_of(3).then(|| voter(1000 * entry.term.get() + entry.index.get()))
 }
 
-/// The log as a list: the terms of all entries since the first, and the writes that brought them.
+/// A reference model of the log: the term of every entry, and the write that appended it.
 struct Model {
     entries: Vec<(u64, u64)>,
-    /// How many entries were dropped from the beginning.
+    /// The number of entries compacted from the front.
     start: usize,
-    /// The write that brought the log start.
+    /// The write that set the log start.
     start_write: u64,
-    /// What was in force at the log start.
+    /// The configuration in force at the log start.
     configuration: Configuration,
     write: u64,
     flushed: u64,
@@ -271,7 +271,7 @@ impl Default for Model {
 }
 
 proptest! {
-    /// Compares the log with a model that remembers which write brought each entry.
+    /// Compares the log with a reference model that records which write appended each entry.
     #[test]
     fn the_log_agrees_with_a_list(operations in prop::collection::vec(operation(), 0..40)) {
         let mut log = LogView::new(EntryId::ORIGIN, [(LogIndex::ZERO, voter(1))], []);

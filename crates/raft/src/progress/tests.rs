@@ -61,7 +61,7 @@ fn a_replicating_peer_is_sent_entries_ahead_of_its_answers_within_bounds() {
     let second = progress.next_append(&log, &config(), HEADER).expect("a second message is allowed");
     assert_eq!(progress.next_append(&log, &config(), HEADER), None, "two messages are in flight");
     assert_eq!(progress.in_flight(), (2, 40));
-    // The response to the second covers the first.
+    // The response to the second message also acknowledges the first.
     progress.matched(second.request_id, index(5), &log);
     assert_eq!(progress.in_flight(), (0, 0));
 
@@ -90,7 +90,7 @@ fn a_heartbeat_response_frees_no_capacity_and_ends_no_probe() {
 #[test]
 fn a_conflict_jumps_over_whole_terms() {
     let log = log(&[1, 1, 4, 4, 6, 6]);
-    // The peer's entry, and where to look next: after our last entry whose term is at most the peer's.
+    // Each case: the peer's conflict hint, and the next probe (after the leader's last entry of at most that term).
     let cases = [(id(6, 5), 6), (id(5, 5), 5), (id(2, 4), 3), (id(1, 1), 2), (EntryId::ORIGIN, 1)];
     for (conflict, next) in cases {
         let mut progress = Progress::new(index(7), 0);
@@ -158,7 +158,7 @@ fn a_busy_peer_gets_no_entries_until_the_next_heartbeat() {
     let log = log(&[1; 9]);
     let mut progress = replicating(1, &log);
     let sent = progress.next_append(&log, &config(), HEADER).expect("entries");
-    assert!(progress.busy(sent.request_id, index(2), &log), "it took one of two");
+    assert!(progress.busy(sent.request_id, index(2), &log), "the peer accepted one of two entries");
     assert_eq!(progress.next_append(&log, &config(), HEADER), None);
     let heartbeat = progress.heartbeat(HEADER);
     progress.matched(heartbeat.request_id, index(2), &log);
@@ -189,7 +189,7 @@ fn a_probe_for_large_entries_is_empty_unless_it_asks_a_busy_peer_for_credit() {
     let mut progress = Progress::new(index(2), 0);
     let probe = progress.next_append(&log, &config(), HEADER).expect("a probe");
     assert!(probe.entries.is_empty());
-    assert!(probe.trails_entries, "a later heartbeat must not replace it");
+    assert!(probe.trails_entries, "a heartbeat must not supersede the probe");
     progress.matched(probe.request_id, index(1), &log);
     let request = progress.next_append(&log, &config(), HEADER).expect("entries");
     progress.busy(request.request_id, index(1), &log);
@@ -205,7 +205,7 @@ fn a_commit_notice_is_sent_once_and_capped_at_the_match_index() {
     assert_eq!((notice.prev, notice.commit), (id(1, 3), index(3)));
     assert_eq!(progress.commit_notice(header), None);
     let carries = progress.next_append(&log, &config(), header).expect("entries");
-    assert_eq!(carries.commit, index(5), "entries carry it themselves");
+    assert_eq!(carries.commit, index(5), "appends carry the commit index");
 }
 
 #[test]
@@ -216,8 +216,8 @@ fn pitfall_97_a_peer_whose_log_ends_before_what_it_acknowledged_is_found_out_and
     let probe = progress.heartbeat_due(&log, &config(), HEADER);
     assert_eq!(probe.prev, id(1, 3));
     assert_eq!(progress.conflicted(probe.request_id, id(1, 1), &log), Some(index(3)));
-    assert_eq!(progress.match_index(), LogIndex::ZERO, "what it has lost no longer counts for a majority");
-    let again = progress.next_append(&log, &config(), HEADER).expect("it is sent the entries at once");
+    assert_eq!(progress.match_index(), LogIndex::ZERO, "lost entries must not count for a quorum");
+    let again = progress.next_append(&log, &config(), HEADER).expect("the lost entries are resent at once");
     assert_eq!((again.prev, indexes(Some(again.clone()))), (id(1, 1), vec![2, 3]));
     assert!(progress.matched(again.request_id, index(3), &log));
 }
@@ -232,13 +232,13 @@ fn pitfall_97_a_conflict_that_left_before_the_acknowledgement_arrived_proves_no_
     assert!(progress.matched(first.request_id, index(3), &log));
     assert_eq!(progress.conflicted(second.request_id, id(1, 1), &log), None);
     assert_eq!(progress.match_index(), index(3));
-    // Nor does a conflict at or past the match.
+    // A conflict hint at or past the match index is not reported as a loss either.
     let third = progress.heartbeat_due(&log, &config(), HEADER);
     assert_eq!(progress.conflicted(third.request_id, id(1, 3), &log), None);
     assert_eq!(progress.match_index(), index(3));
 }
 
-/// A log of nine entries that no longer holds those up to this one.
+/// Builds a log of nine entries, compacted up to the given index.
 fn compacted(through: u64) -> LogView {
     let mut log = log(&[1; 9]);
     log.compact(index(through));
@@ -253,7 +253,7 @@ fn pitfall_23_every_path_leads_to_a_snapshot_when_the_next_entry_is_gone() {
         let request = progress.next_append(&whole, &config(), HEADER).expect("entries");
         progress.next_append(&whole, &config(), HEADER).expect("entries");
         progress.compacted(&short);
-        assert_eq!(progress.state_name(), "replicate", "what is in flight needs nothing that is gone");
+        assert_eq!(progress.state_name(), "replicate", "the next entry is not compacted");
         (progress, request.request_id)
     };
     let (mut lost, _) = sent();
@@ -278,7 +278,7 @@ fn pitfall_23_every_path_leads_to_a_snapshot_when_the_next_entry_is_gone() {
 fn a_conflict_before_the_log_start_needs_a_snapshot_and_one_after_it_does_not() {
     let mut log = log(&[1, 1, 3, 3, 3, 5, 5]);
     log.compact(index(4));
-    // The peer's entry, and where the leader looks next; entries up to 4 are gone.
+    // Each case: the peer's conflict hint, and the leader's next probe. Entries up to 4 are compacted.
     let cases =
         [(id(3, 5), Some(6)), (id(4, 6), Some(6)), (id(3, 4), Some(5)), (id(2, 6), None), (id(3, 3), None)];
     for (conflict, next) in cases {
@@ -300,7 +300,7 @@ fn a_snapshot_is_asked_for_once_and_again_at_the_heartbeat_after_a_failure() {
     let mut progress = Progress::new(index(2), 0);
     progress.compacted(&log);
     assert!(progress.needs_snapshot(&config()));
-    assert!(!progress.needs_snapshot(&config()), "one is being sent");
+    assert!(!progress.needs_snapshot(&config()), "a snapshot is already being sent");
     progress.snapshot_failed();
     assert!(!progress.needs_snapshot(&config()), "not before the next heartbeat");
     progress.heartbeat_due(&log, &config(), HEADER);
@@ -331,8 +331,8 @@ fn pitfall_18_heartbeats_to_a_peer_that_needs_a_snapshot_follow_and_commit_only_
         assert!(!progress.matched(heartbeat.request_id, index(3), &short));
     }
     assert_eq!((progress.state_name(), progress.match_index()), ("snapshot", index(3)));
-    assert_eq!(progress.commit_notice(header), None, "a heartbeat could not carry it");
-    // It acknowledges an entry whose term this log no longer knows.
+    assert_eq!(progress.commit_notice(header), None, "a heartbeat cannot carry the commit index");
+    // The peer acknowledges an entry that the leader has compacted, so its term is unknown.
     let heartbeat = progress.heartbeat(header);
     assert!(progress.matched(heartbeat.request_id, index(4), &short));
     let heartbeat = progress.heartbeat(header);
@@ -360,10 +360,10 @@ fn an_acknowledgement_of_what_was_in_flight_may_make_a_snapshot_unnecessary() {
     progress.compacted(&short);
     assert!(progress.needs_snapshot(&config()));
     progress.matched(probe.request_id, index(4), &short);
-    assert_eq!((progress.state_name(), progress.next_index), ("snapshot", index(5)), "entry 5 is gone");
+    assert_eq!((progress.state_name(), progress.next_index), ("snapshot", index(5)), "entry 5 is compacted");
     progress.matched(probe.request_id, index(9), &short);
     assert_eq!((progress.state_name(), progress.next_index), ("probe", index(10)));
-    // The transfer ends later, and that changes nothing.
+    // The late end of the snapshot transfer does not change the peer's progress.
     progress.snapshot_failed();
     assert!(!progress.installed(index(7), &short));
     assert_eq!((progress.match_index(), progress.next_index), (index(9), index(10)));
@@ -379,7 +379,7 @@ fn pitfall_43_a_snapshot_behind_the_log_start_is_followed_by_a_newer_one() {
     progress.compacted(&log);
     assert!(progress.installed(index(4), &log));
     assert_eq!((progress.state_name(), progress.match_index()), ("snapshot", index(4)));
-    assert!(progress.needs_snapshot(&config()), "it is asked for at once");
+    assert!(progress.needs_snapshot(&config()), "a snapshot is requested at once");
     assert!(progress.installed(index(7), &log));
     let probe = progress.next_append(&log, &config(), HEADER).expect("the rest of the log");
     assert_eq!((probe.prev, indexes(Some(probe))), (id(1, 7), vec![8, 9]));

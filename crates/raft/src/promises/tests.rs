@@ -98,7 +98,7 @@ fn pitfall_41_a_withheld_snapshot_ack_becomes_a_refusal_in_a_new_term() {
 }
 
 #[test]
-#[should_panic(expected = "a vote does not change within its term")]
+#[should_panic(expected = "a vote must not change within its term")]
 fn a_vote_is_never_changed() {
     let mut promises = Promises::new(hard_state(3, Some(1)));
     promises.set_hard_state(hard_state(3, Some(2)), &mut Effects::default());

@@ -1,10 +1,10 @@
-//! A deterministic cluster of cores: messages, flushes and ticks happen when a test says so.
+//! A deterministic cluster of Raft cores, in which the test controls every message, flush and tick.
 //!
-//! Each node has a disk that keeps exactly what was flushed, a state that it applies entries to, and a database file
-//! of that state. After every step the cluster checks its invariants: a term has at most one leader (Raft §5.2),
-//! committed entries never change (§5.4), all nodes have the same state at the same index, a node has the configuration
-//! of its log, each request is answered at most once, and no promise is made before the state that it rests on is
-//! durable. Checks that need the logs of all nodes run on demand.
+//! Each node has a disk that keeps exactly what was flushed, a state machine, and a snapshot of that state machine.
+//! After every step the cluster checks its invariants: a term has at most one leader (Raft §5.2), committed entries
+//! never change (§5.4), all nodes have the same state at the same index, a node uses the configuration in its log, each
+//! request is answered at most once, and no message is sent before the state that it depends on is durable. Checks
+//! that need the logs of all nodes run on demand.
 
 mod checks;
 mod disk;
@@ -35,13 +35,13 @@ pub(crate) struct Cluster {
     config: Box<dyn Fn(NodeId) -> Config>,
     leaders: BTreeMap<Term, NodeId>,
     committed: BTreeMap<LogIndex, Committed>,
-    /// The configurations that entries hold: the cores see no payloads.
+    /// The contents of configuration entries, kept here because the cores see no payloads.
     pub(crate) configurations: BTreeMap<EntryId, Configuration>,
     /// The hashes of the states at each index.
     states: BTreeMap<LogIndex, u64>,
-    /// The database files that were written, by the last entry that they cover.
+    /// The snapshots written so far, by the last entry that they cover.
     files: BTreeMap<EntryId, SnapshotFile>,
-    /// Running transfers by sender and receiver, with the sender's term when each began.
+    /// Running snapshot transfers by sender and receiver, with the sender's term when each began.
     transfers: BTreeMap<(NodeId, NodeId), Term>,
     lost_transfers: BTreeSet<(NodeId, NodeId)>,
     journal: Option<Journal>,
@@ -59,7 +59,7 @@ pub(crate) struct Node {
     pub(crate) halted: Option<Halt>,
     crashed: bool,
     state: State,
-    /// The configuration of the first start.
+    /// The bootstrap configuration.
     first_configuration: Configuration,
     disk: Disk,
     unflushed: VecDeque<(Write, Vec<EntryMeta>)>,
@@ -69,7 +69,7 @@ pub(crate) struct Node {
 #[derive(Clone, Copy)]
 struct Committed {
     entry_term: Term,
-    /// It was committed in this term or before.
+    /// An upper bound on the term in which the entry was committed.
     seen_in: Term,
 }
 
@@ -114,7 +114,7 @@ impl Cluster {
         Self::with_logs(&(1..=count).map(|_| (0, &[][..])).collect::<Vec<_>>())
     }
 
-    /// Nodes 1.. with these terms and the terms of their logs' entries.
+    /// Creates nodes numbered from 1, each with a given current term and given entry terms in its log.
     pub(crate) fn with_logs(nodes: &[(u64, &[u64])]) -> Self {
         Self::with_config(nodes, test_config)
     }
@@ -149,7 +149,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node that knows that entries up to `commit` are committed.
+    /// Starts a node with the commit index `commit`.
     fn start(&mut self, node: NodeId, first_configuration: Configuration, mut disk: Disk, commit: LogIndex) {
         self.restarts += 1;
         disk.recover();
@@ -172,7 +172,7 @@ impl Cluster {
         self.start(id(node), configuration, disk, LogIndex::ZERO);
     }
 
-    /// A new node starts with an empty disk. `members` is what it was told about the cluster.
+    /// Starts a new node with an empty disk and `members` as its initial configuration.
     pub(crate) fn join(&mut self, node: u64, members: Configuration) {
         let disk = Disk::new(HardState::default(), Vec::new(), members.clone());
         self.start(id(node), members, disk, LogIndex::ZERO);
@@ -188,9 +188,9 @@ impl Cluster {
         let members = configuration.members();
         let effects = self.step(node, Input::Configure { configuration, size_bytes: 100 });
         let Some(NewEntries::Configuration { id: entry }) = effects.write.map(|write| write.entries) else {
-            panic!("the core appends what it allows")
+            panic!("the core did not append an allowed configuration")
         };
-        // Transfers to removed members end.
+        // Abort snapshot transfers to removed members.
         self.transfers.retain(|(from, to), _| *from != id(node) || members.contains(to));
         Ok(entry)
     }
@@ -261,7 +261,7 @@ impl Cluster {
         let term_before = state.raft.term();
         let log_before = if self.journal.is_some() { state.entries() } else { Vec::new() };
         let effects = state.raft.step(input);
-        assert!(state.raft.term() >= term_before, "terms do not go back");
+        assert!(state.raft.term() >= term_before, "terms must not decrease");
         if let Some(halt) = &effects.halt {
             state.halted = Some(halt.clone());
             self.record(Event::Halted { node: id(node), halt: halt.clone() });
@@ -273,11 +273,11 @@ impl Cluster {
         }
         if let Some(installed) = effects.installed {
             self.record(Event::Installed { node: id(node), last: installed });
-            self.install(id(node), installed, file.expect("only a file is installed"));
+            self.install(id(node), installed, file.expect("an install comes with a snapshot"));
         }
         if let Some(write) = effects.write {
             if let NewEntries::Configuration { id } = write.entries {
-                self.configurations.insert(id, proposed.expect("only a configuration is appended as one"));
+                self.configurations.insert(id, proposed.expect("the step proposed a configuration"));
             }
             let entries = written_entries(&write, request_entries, &sizes);
             self.record_write(id(node), &write, &entries, log_before);
@@ -312,7 +312,7 @@ impl Cluster {
         self.post(Packet { from, to, message });
     }
 
-    /// A message leaves a node.
+    /// Sends a node's outgoing message into the network.
     fn post(&mut self, packet: Packet) {
         let lost = self.cut.contains(&(packet.from, packet.to));
         if self.journal.is_some() {
@@ -325,7 +325,7 @@ impl Cluster {
         }
     }
 
-    /// Time passes for one node.
+    /// Advances one node's clock.
     pub(crate) fn tick(&mut self, node: u64, ticks: u32) {
         for _ in 0..ticks {
             self.report_lost_transfers(node);
@@ -347,7 +347,7 @@ impl Cluster {
         flushed
     }
 
-    /// Flushes what a node has written, up to and including this write, without telling the node.
+    /// Flushes a node's writes up to and including the given one, without notifying its core.
     pub(crate) fn flush_through(&mut self, node: u64, last: WriteSeq) -> bool {
         let state = self.nodes.get_mut(&id(node)).expect("a node");
         let mut flushed = false;
@@ -397,7 +397,7 @@ impl Cluster {
         reply_to
     }
 
-    /// Delivers a request from a node, which may be made up. Returns the immediate responses.
+    /// Delivers a request, possibly fabricated by the test. Returns the immediate responses.
     pub(crate) fn request(&mut self, from: u64, to: u64, request: Request) -> Vec<Response> {
         let reply_to = self.next_reply(id(to));
         let effects = self.step(to, Input::Request { from: id(from), reply_to, request });
@@ -433,15 +433,15 @@ impl Cluster {
                 return;
             }
         }
-        panic!("the messages do not end");
+        panic!("message delivery does not terminate");
     }
 
-    /// Time passes for all nodes; everything settles after each tick.
+    /// Advances all nodes' clocks, settling the cluster after each tick.
     pub(crate) fn run(&mut self, ticks: u32) {
         self.run_only(&self.ids(), ticks);
     }
 
-    /// Time passes for these nodes only; everything settles after each tick.
+    /// Advances only the given nodes' clocks, settling the cluster after each tick.
     pub(crate) fn run_only(&mut self, nodes: &[u64], ticks: u32) {
         for _ in 0..ticks {
             for &node in nodes {
@@ -461,15 +461,15 @@ impl Cluster {
         }
     }
 
-    /// All nodes lose contact, then this one is the first to campaign and is elected. Everything settles.
+    /// Elects the given node: all nodes lose contact, that node campaigns first, and the cluster settles.
     pub(crate) fn elect(&mut self, node: u64) {
         self.win(node);
         self.settle();
     }
 
-    /// All nodes lose contact, then this one is the first to ask for pre-votes.
+    /// Makes all nodes lose contact, then lets the given node be the first to request pre-votes.
     pub(crate) fn start_campaign(&mut self, node: u64) {
-        // The polls that are lost meanwhile would drown out the election in the output of scripts.
+        // The pre-vote requests lost meanwhile would clutter the scripts' output.
         let journal = self.journal.take();
         self.lose_contact();
         self.journal = journal;
@@ -482,12 +482,12 @@ impl Cluster {
         assert_eq!(self.ids().len(), 1, "node {node} did not campaign");
     }
 
-    /// Proposes this many commands.
+    /// Proposes the given number of commands on a node.
     pub(crate) fn propose(&mut self, node: u64, count: usize) -> Effects {
         self.step(node, Input::Propose { sizes_bytes: vec![10; count] })
     }
 
-    /// A read comes in.
+    /// Submits a linearizable read to a node.
     pub(crate) fn read(&mut self, node: u64) -> ReadId {
         self.last_read += 1;
         let read = ReadId(self.last_read);
@@ -495,12 +495,12 @@ impl Cluster {
         read
     }
 
-    /// Messages from one node to another are lost from here on.
+    /// Cuts the link from one node to another: later messages on it are lost.
     pub(crate) fn cut_one_way(&mut self, from: u64, to: u64) {
         self.cut.insert((id(from), id(to)));
     }
 
-    /// Nothing goes to or from a node.
+    /// Cuts all links to and from a node.
     pub(crate) fn isolate(&mut self, node: u64) {
         for other in self.ids() {
             self.cut_one_way(node, other);
@@ -508,12 +508,12 @@ impl Cluster {
         }
     }
 
-    /// Messages from one node to another arrive again.
+    /// Restores the link from one node to another.
     pub(crate) fn reconnect_one_way(&mut self, from: u64, to: u64) {
         self.cut.remove(&(id(from), id(to)));
     }
 
-    /// All links work.
+    /// Restores all links.
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }
@@ -541,8 +541,7 @@ impl Cluster {
         self.restart_knowing(node, LogIndex::ZERO);
     }
 
-    /// A node restarts with what it had flushed. It knows that entries up to `commit` are committed, as far as it had
-    /// flushed them.
+    /// Restarts a node from its flushed state, with `commit` (capped at its last durable entry) as the commit index.
     pub(crate) fn restart_knowing(&mut self, node: u64, commit: LogIndex) {
         let Node { first_configuration, disk, .. } = self.nodes.remove(&id(node)).expect("a node");
         let durable =
@@ -551,14 +550,14 @@ impl Cluster {
         self.start(id(node), first_configuration, disk, known);
     }
 
-    /// A node campaigns and wins. What it sends and writes as a leader is still in flight and not flushed.
+    /// Makes a node win an election. Its first messages as leader stay in flight, and its first write unflushed.
     pub(crate) fn win(&mut self, node: u64) {
         self.start_campaign(node);
         for _ in 0..1000 {
             if self.raft(node).is_leader() {
                 return;
             }
-            // Voters with longer logs respond with polls of their own.
+            // Voters with longer logs respond by requesting pre-votes themselves.
             self.network.retain(|packet| {
                 packet.from == id(node)
                     || !matches!(packet.message, Message::Request(Request::RequestVote(_)))
@@ -578,7 +577,7 @@ impl Cluster {
         panic!("node {node} was not elected");
     }
 
-    /// A request comes in, and the node flushes if it must. Returns the response.
+    /// Delivers a request, flushes the receiver's writes if necessary, and returns the response.
     pub(crate) fn ask(&mut self, from: u64, to: u64, request: Request) -> Response {
         let at_once = self.request(from, to, request);
         if let [answer] = at_once[..] {
@@ -592,7 +591,7 @@ impl Cluster {
         }
     }
 
-    /// Asserts that nothing waits: no unanswered request, no withheld message, nothing in flight.
+    /// Asserts that the cluster is idle: no unanswered request, no withheld message, nothing in flight.
     pub(crate) fn assert_idle(&self) {
         assert_eq!(self.unanswered, BTreeMap::new());
         for (node, state) in &self.nodes {

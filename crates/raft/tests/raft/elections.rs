@@ -12,7 +12,7 @@ use crate::paper::{at, granted};
 const SUSPECT: Input = Input::Suspect { is_suspected: true };
 const TRUST: Input = Input::Suspect { is_suspected: false };
 
-/// The first step of the backoff.
+/// The first step of the election backoff.
 fn step_ticks() -> u32 {
     test_config(id(1)).heartbeat_ticks
 }
@@ -23,7 +23,7 @@ fn led_by_node_1(size: u64) -> Cluster {
     cluster
 }
 
-/// A request of a candidate with the log that [`led_by_node_1`] leaves.
+/// Builds a vote request from a candidate whose log is as [`led_by_node_1`] leaves it.
 fn vote_request(in_term: u64, pre_vote: bool) -> Request {
     Request::RequestVote(RequestVote {
         term: term(in_term),
@@ -86,7 +86,7 @@ fn a_better_candidate_that_cannot_win_does_not_block_the_one_that_can() {
     }
     for _ in 0..LONG {
         cluster.tick(2, 1);
-        // Node 1 is close to node 2: its own poll, which node 2 has provoked, arrives before any other response.
+        // Node 1 has a fast link to node 2, so the pre-vote request that node 2 triggered arrives before other responses.
         while let Some(at) =
             cluster.network.iter().position(|packet| [packet.from, packet.to].contains(&id(1)))
         {
@@ -136,7 +136,7 @@ fn a_node_that_has_voted_refuses_pre_votes_for_one_step_after_its_flush() {
     cluster.network.clear();
     assert_eq!(cluster.request(3, 2, vote_request(2, false)), []);
     cluster.tick(2, LONG);
-    assert!(cluster.network.is_empty(), "its vote has not left yet, so it does not poll");
+    assert!(cluster.network.is_empty(), "no pre-votes while a vote is unflushed");
     cluster.persist(2);
     for _ in 0..step_ticks() {
         assert!(!granted(cluster.ask(4, 2, vote_request(3, true))));
@@ -148,7 +148,7 @@ fn a_node_that_has_voted_refuses_pre_votes_for_one_step_after_its_flush() {
 #[test]
 fn a_leader_that_is_deposed_by_a_candidate_without_votes_is_replaced_soon() {
     let mut cluster = led_by_node_1(3);
-    // Node 3 grants a pre-vote, and hears the leader again before the vote request arrives.
+    // Node 3 grants a pre-vote, and hears from the leader again before the vote request arrives.
     cluster.step(3, SUSPECT);
     cluster.network.clear();
     cluster.step(2, SUSPECT);
@@ -193,7 +193,7 @@ fn a_minority_that_suspects_the_leader_cannot_replace_it() {
             cluster.step(node, SUSPECT);
             cluster.settle();
             cluster.step(node, TRUST);
-            assert_eq!(cluster.raft(node).leader(), Some(id(1)), "it forwards requests again at once");
+            assert_eq!(cluster.raft(node).leader(), Some(id(1)), "the leader is trusted again at once");
         }
         cluster.cut_one_way(1, size);
         cluster.run(4 * LONG);
@@ -318,7 +318,7 @@ impl Wan {
         self.rng.next_u32() % bound
     }
 
-    /// One tick passes. The `paused` node does nothing, and its messages wait.
+    /// Advances time by one tick. The `paused` node does nothing, and messages to it are queued.
     fn tick(&mut self, paused: Option<u64>) {
         self.now += 1;
         for packet in self.in_transit.remove(&self.now).unwrap_or_default() {

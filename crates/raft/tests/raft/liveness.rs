@@ -67,7 +67,7 @@ fn an_append_that_brings_nothing_new_waits_for_the_flush_of_what_it_matched() {
 #[test]
 fn one_node_leads_and_commits_alone() {
     let mut cluster = Cluster::new(1);
-    // No other node could lead, so it does not wait.
+    // A sole voter campaigns without waiting for a timeout.
     cluster.tick(1, 1);
     assert!(cluster.network.is_empty());
     cluster.settle();

@@ -60,7 +60,7 @@ fn pitfall_09_every_pattern_of_one_way_links_among_three_nodes() {
 fn pitfall_09_a_sample_of_one_way_links_among_five_nodes() {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(9);
     for _ in 0..150 {
-        // Half of the links on average, then a quarter.
+        // Cut half of the links on average, then a quarter.
         let pattern = rng.next_u64() & ((1 << 20) - 1);
         let sparse = pattern & rng.next_u64();
         survives(5, pattern, 1 + rng.next_u64() % 5);

@@ -1,5 +1,5 @@
-//! Bugs that similar systems have had, as far as a core can have them. Numbers in test names refer to the project's
-//! list of pitfalls.
+//! Regression tests for bugs of other Raft implementations that could also occur in this core. Numbers in test names
+//! group the tests and mutants that cover the same failure.
 
 use lograft_raft::{
     AppendEntries, AppendEntriesResponse, AppendResult, Config, Configuration, Halt, Input, LogView, NoTerm,
@@ -56,7 +56,7 @@ fn pitfall_96_an_answer_to_a_request_of_an_earlier_leadership_does_not_count() {
     // A refusal that was withheld carries the follower's term, not that of the request.
     answer_append(&mut cluster, 2, old, AppendResult::Conflict { conflict: EntryId::ORIGIN });
     let (_, state) = cluster.raft(1).progress(id(2)).expect("node 1 leads");
-    assert_eq!(state, "replicate", "it says nothing about the requests of this term");
+    assert_eq!(state, "replicate", "a stale response must not affect this term");
     cluster.settle();
     cluster.assert_idle();
 }
@@ -143,7 +143,7 @@ fn pitfall_06_a_granted_pre_vote_repeats_the_term_that_was_asked() {
 fn pitfall_07_a_node_with_a_higher_term_is_not_stuck() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
-    // Node 3 comes back in a later term, from a campaign that nobody else saw.
+    // Node 3 rejoins in a later term, after a campaign that no other node saw.
     cluster.ask(9, 3, vote(6, at(1, 9)));
     cluster.tick(3, TIMEOUT);
     cluster.ask(9, 3, vote(6, at(1, 9)));
@@ -444,7 +444,7 @@ fn collect(into: &mut Vec<Packet>, from: lograft_types::NodeId, messages: Vec<lo
 }
 
 #[test]
-#[should_panic(expected = "entries have no gap")]
+#[should_panic(expected = "entries must be contiguous")]
 fn pitfall_24_entries_with_a_gap_do_not_enter_the_log() {
     let mut entries = log_of(&[1, 1, 1]);
     entries.remove(1);
@@ -495,7 +495,7 @@ fn pitfall_26_the_smallest_batches_commit_in_order() {
             for node in 1..=3_u64 {
                 let now = cluster.raft(node).commit().get();
                 let before = &mut commit[node as usize - 1];
-                assert!(now >= *before, "the commit index goes back");
+                assert!(now >= *before, "the commit index decreased");
                 *before = now;
             }
         }
@@ -526,7 +526,7 @@ fn pitfall_32_a_learner_votes() {
     cluster.reconfigure(3, Configuration::new([id(1), id(2)]).with_learners([id(3)]));
     assert!(granted(cluster.ask(1, 3, vote(1, EntryId::ORIGIN))));
     cluster.tick(3, 3 * LONG);
-    assert_eq!(cluster.raft(3).role(), RoleName::Follower, "but it does not campaign");
+    assert_eq!(cluster.raft(3).role(), RoleName::Follower, "node 3 must not campaign");
 }
 
 #[test]
@@ -573,7 +573,7 @@ fn pitfall_48_an_answer_to_an_older_round_confirms_nothing() {
 fn pitfall_49_a_leader_that_was_paused_serves_no_read() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
-    // The leader's clock stops: as far as it can tell, it has just been elected.
+    // The leader's clock stops, so its check-quorum timer never expires.
     cluster.isolate(1);
     for node in [2, 3] {
         cluster.tick(node, TIMEOUT);
@@ -596,13 +596,13 @@ fn pitfall_53_a_deposed_leader_commits_nothing() {
     cluster.propose(1, 2);
     cluster.persist(1);
     cluster.run(2 * LONG);
-    assert_eq!(cluster.raft(1).role(), RoleName::PreCandidate, "it stepped down without a majority");
+    assert_eq!(cluster.raft(1).role(), RoleName::PreCandidate, "node 1 lost its quorum");
     assert_eq!(cluster.raft(1).commit(), index(1));
     let effects = cluster.propose(1, 1);
-    assert_eq!(effects.write, None, "it takes no commands");
+    assert_eq!(effects.write, None, "a deposed leader accepts no proposals");
     cluster.heal();
     cluster.run(LONG);
-    assert_eq!(cluster.terms(1), cluster.terms(2), "entries that only it had are gone");
+    assert_eq!(cluster.terms(1), cluster.terms(2), "unreplicated entries are overwritten");
 }
 
 #[test]
@@ -610,7 +610,7 @@ fn pitfall_76_a_burst_of_ticks_is_not_disruptive() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(3, 10 * TIMEOUT);
-    assert_eq!(cluster.raft(3).term(), term(1), "it asks for pre-votes, which change nothing");
+    assert_eq!(cluster.raft(3).term(), term(1), "pre-votes do not raise the term");
     cluster.settle();
     cluster.run(LONG);
     assert_eq!(cluster.leaders(), [(1, 1)]);
@@ -642,7 +642,7 @@ fn pitfall_83_votes_not_yet_requested_do_not_count() {
     cluster.start_campaign(1);
     cluster.deliver_all();
     assert_eq!((cluster.raft(1).role(), cluster.raft(1).term()), (RoleName::Candidate, term(1)));
-    // Its vote requests still wait for the disk, so these responses cannot belong to them.
+    // The candidate's vote requests are still withheld for the flush, so these responses cannot belong to them.
     for voter in [2, 3, 4] {
         let granted = RequestVoteResponse { term: term(1), granted: true, pre_vote: false };
         answer_vote(&mut cluster, 1, voter, granted);
@@ -662,7 +662,7 @@ fn pitfall_88_a_node_outside_the_configuration_is_obeyed_and_voted_for() {
     assert!(granted(cluster.ask(4, 1, vote(1, EntryId::ORIGIN))));
     assert_eq!(result(cluster.ask(4, 1, append(1, EntryId::ORIGIN, &[1], 1))), matched(1));
     assert_eq!(cluster.raft(1).leader(), Some(id(4)));
-    // Node 1 is gone for good. The new node and two nodes with the older configuration are a majority of four.
+    // Node 1 has failed permanently. The new node and two nodes with the older configuration are a majority of four.
     cluster.crash(1);
     cluster.elect(4);
     assert_eq!(cluster.raft(2).leader(), Some(id(4)));

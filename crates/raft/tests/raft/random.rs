@@ -28,19 +28,19 @@ struct Faults {
     crash: u32,
     cut: u32,
     flush: u32,
-    /// Messages that are held up for long.
+    /// The rate of long message delays.
     hold: u32,
-    /// Flushes whose report comes later.
+    /// The rate of flushes that are reported late.
     late: u32,
-    /// Appends whose entries the follower has no credit for.
+    /// The rate of appends for which the follower lacks credit.
     clip: u32,
-    /// Appends that begin with entries that the follower already has.
+    /// The rate of appends that begin with entries that the follower already has.
     repeat: u32,
-    /// A leader is deposed, and elected again.
+    /// The rate at which a leader is deposed and re-elected.
     depose: u32,
-    /// A node drops what its database file covers.
+    /// The rate of log compactions.
     compact: u32,
-    /// The members change.
+    /// The rate of membership changes.
     change: u32,
 }
 
@@ -68,7 +68,7 @@ impl Faults {
 #[derive(Default)]
 struct Pending {
     steps: u32,
-    /// Messages that are held up, and until which step.
+    /// Delayed messages, each with the step at which it is released.
     held: Vec<(u32, Packet)>,
     /// Flushes that were not reported yet.
     unreported: BTreeMap<u64, VecDeque<WriteSeq>>,
@@ -81,7 +81,7 @@ impl Pending {
         self.held.push((self.steps + rng.next_u32() % 1500, packet));
     }
 
-    /// Puts back the messages that were held up long enough.
+    /// Returns the messages whose delay has elapsed to the network.
     fn release(&mut self, cluster: &mut Cluster) {
         self.steps += 1;
         let due = self.held.extract_if(.., |(until, _)| *until <= self.steps);
@@ -159,7 +159,7 @@ fn chaos(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, pending: &mut Pend
     cluster.assert_nothing_committed_is_lost();
 }
 
-/// A node drops entries that are committed and durable: all of them, or some.
+/// Compacts some or all of a node's committed, durable entries.
 fn compact(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, node: u64) {
     if !cluster.is_up(node) {
         return;
@@ -170,7 +170,7 @@ fn compact(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, node: u64) {
     cluster.compact(node, LogIndex::new(max_index.get().saturating_sub(tail)));
 }
 
-/// A leader ends a change of the members, or begins one if it may: nodes come, get votes, and go.
+/// Makes a leader finish a membership change, or start one that adds, promotes or removes nodes.
 fn change(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus) {
     let leaders = cluster.leaders();
     let Some(&(leader, _)) = leaders.get(rng.next_u32() as usize % leaders.len().max(1)) else { return };
@@ -271,8 +271,8 @@ fn deliver_with_faults(
     }
 }
 
-/// Adds the preceding entry to an append, as if the leader knew less about its follower. The follower may not have
-/// heard of the leader's term yet.
+/// Prepends the preceding entry to an append, as if the leader's next index were lower. The follower may still be in an
+/// earlier term.
 fn begin_earlier(cluster: &Cluster, packet: &mut Packet) {
     let leader = cluster.raft(packet.from.get());
     if let Message::Request(Request::AppendEntries(append)) = &mut packet.message
@@ -287,7 +287,7 @@ fn begin_earlier(cluster: &Cluster, packet: &mut Packet) {
     }
 }
 
-/// The follower's log has credit for the first entries only.
+/// Clips an append, as if the follower's log had credit only for its first entries.
 fn clip(rng: &mut Xoshiro256PlusPlus, packet: &mut Packet) {
     if let Message::Request(Request::AppendEntries(append)) = &mut packet.message
         && !append.entries.is_empty()
@@ -303,7 +303,7 @@ fn begin(seed: u64, size: u64) -> Cluster {
     if !seed.is_multiple_of(3) {
         let mut cluster = Cluster::new(size);
         let first = cluster.raft(1).configuration().clone();
-        // These wait until they are made members.
+        // These spare nodes stay idle until they are added as members.
         for node in size + 1..=size + seed % 3 {
             cluster.join(node, first.clone());
         }
@@ -346,7 +346,7 @@ fn round(seed: u64, size: u64) {
         assert_eq!(leaders.len(), 1, "seed {seed}: {leaders:?}");
         let (leader, _) = leaders[0];
         let Some(due) = cluster.raft(leader).due_configuration() else { break leader };
-        cluster.configure(leader, due).expect("what is due may come");
+        cluster.configure(leader, due).expect("the due configuration is allowed");
     };
     let configuration = cluster.raft(leader).configuration().clone();
     assert!(

@@ -16,7 +16,7 @@ use lograft_types::EntryId;
 
 use crate::cluster::{Cluster, Packet};
 
-/// A cluster, and the names that a script gives.
+/// The state of a running script: its cluster, and the names that it has defined.
 #[derive(Default)]
 pub(crate) struct Script {
     cluster: Option<Cluster>,

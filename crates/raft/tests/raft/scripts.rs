@@ -157,13 +157,13 @@ fn run(test: &str) {
 #[expect(clippy::disallowed_methods, reason = "the scripts are files of this test")]
 fn every_script_has_a_test_and_is_listed_in_the_readme() {
     let mut found: Vec<_> = std::fs::read_dir(directory())
-        .expect("the scripts are here")
+        .expect("the scripts directory exists")
         .map(|file| file.expect("a file").file_name().into_string().expect("a name in UTF-8"))
         .filter(|name| name != "README.md")
         .collect();
     found.sort();
     let mut tested: Vec<_> = NAMES.iter().map(|name| file_name(name)).collect();
-    let course = std::fs::read_to_string(directory().join("README.md")).expect("the course is here");
+    let course = std::fs::read_to_string(directory().join("README.md")).expect("README.md is readable");
     let positions: Vec<_> = tested.iter().map(|name| (course.find(&format!("({name})")), name)).collect();
     for (position, name) in &positions {
         assert!(position.is_some(), "README.md does not list {name}");

@@ -1,4 +1,4 @@
-//! Database files and the core: logs without their first part, peers that need a file, files that arrive at any time.
+//! Tests of snapshots in the core: compacted logs, peers that need a snapshot, and snapshots that arrive at any time.
 //! Numbers in test names refer to the project's list of pitfalls.
 
 use lograft_raft::{
@@ -14,7 +14,7 @@ fn voters(nodes: &[u64]) -> Configuration {
     Configuration::new(nodes.iter().copied().map(id))
 }
 
-/// A file of a leader in this term has arrived.
+/// Builds an `InstallSnapshot` request from the leader of the given term.
 fn install(leader_term: u64, last: EntryId) -> Request {
     let configuration = voters(&[1, 2, 3]);
     Request::InstallSnapshot(InstallSnapshot {
@@ -34,8 +34,8 @@ fn refused(answer_term: u64, commit: u64) -> Response {
     Response::InstallSnapshot(InstallSnapshotResponse { term: term(answer_term), commit, installed: false })
 }
 
-/// Node 1 leads term 1 and has committed six entries. Node 3 has no entries, and the leader has dropped those that it
-/// needs.
+/// Builds a cluster in which node 1 leads term 1 and has committed six entries. Node 3 has none, and the leader has
+/// compacted the entries that node 3 needs.
 fn behind_a_compaction() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.isolate(3);
@@ -52,15 +52,15 @@ fn state_of(cluster: &Cluster, peer: u64) -> (u64, &'static str) {
     (match_index.get(), state)
 }
 
-/// The transfer that is under way, taken out of the network.
+/// Removes the snapshot transfer in flight from the network, and returns it.
 fn take_transfer(cluster: &mut Cluster) -> Packet {
     let is_snapshot =
         |packet: &Packet| matches!(packet.message, Message::Request(Request::InstallSnapshot(_)));
-    let position = cluster.network.iter().position(is_snapshot).expect("a file is under way");
+    let position = cluster.network.iter().position(is_snapshot).expect("a snapshot is in flight");
     cluster.network.remove(position).expect("it is there")
 }
 
-/// Runs until a transfer is under way.
+/// Runs the cluster until a snapshot transfer is in flight.
 fn run_to_transfer(cluster: &mut Cluster) -> Packet {
     let is_snapshot =
         |packet: &Packet| matches!(packet.message, Message::Request(Request::InstallSnapshot(_)));
@@ -78,7 +78,7 @@ fn run_to_transfer(cluster: &mut Cluster) -> Packet {
             cluster.persist(node);
         }
     }
-    panic!("no file is sent");
+    panic!("no snapshot was sent");
 }
 
 #[test]
@@ -98,12 +98,12 @@ fn pitfall_38_a_stale_snapshot_changes_nothing_and_is_answered_with_the_commit_i
     cluster.ask(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1, 1], 3));
     for last in [2, 3] {
         let before = cluster.entries(1);
-        assert_eq!(cluster.ask(2, 1, install(1, at(1, last))), installed(1, 3), "a file of {last}");
+        assert_eq!(cluster.ask(2, 1, install(1, at(1, last))), installed(1, 3), "snapshot up to {last}");
         assert_eq!(cluster.entries(1), before);
         assert_eq!(cluster.unflushed(1), []);
     }
     cluster.compact(1, index(3));
-    assert_eq!(cluster.ask(2, 1, install(1, at(1, 2))), installed(1, 3), "a file before the log start");
+    assert_eq!(cluster.ask(2, 1, install(1, at(1, 2))), installed(1, 3), "snapshot before the log start");
     assert_eq!((cluster.raft(1).commit(), cluster.raft(1).first_index()), (index(3), index(4)));
 }
 
@@ -168,7 +168,7 @@ fn pitfall_39_a_log_that_lacks_the_last_entry_of_a_snapshot_is_discarded() {
 fn pitfall_40_an_install_is_acknowledged_only_when_the_log_start_is_durable() {
     let mut cluster = Cluster::with_logs(&[(1, &[1]), (1, &[]), (1, &[])]);
     assert_eq!(cluster.request(2, 1, install(1, at(1, 5))), []);
-    // Before that, the node does not even acknowledge a heartbeat, or entries that the file covers.
+    // Until the log reset is durable, the node acknowledges neither heartbeats nor entries that the snapshot covers.
     assert_eq!(cluster.request(2, 1, append(1, at(1, 1), &[1, 1], 3)), []);
     let answers = cluster.request(2, 1, append(1, at(1, 5), &[], 5));
     assert_eq!(answers.into_iter().map(result).collect::<Vec<_>>(), [matched(0)]);
@@ -190,7 +190,7 @@ fn pitfall_40_a_crash_at_any_step_of_an_install_loses_nothing() {
         }
         cluster.crash(3);
         cluster.restart(3);
-        assert_eq!(cluster.raft(3).commit(), index(6), "the file has its name");
+        assert_eq!(cluster.raft(3).commit(), index(6), "the snapshot is durable");
         assert_eq!(cluster.raft(3).last(), at(1, 6));
         cluster.run(LONG);
         cluster.propose(1, 1);
@@ -205,7 +205,7 @@ fn pitfall_40_a_crash_at_any_step_of_an_install_loses_nothing() {
 fn entries_that_arrive_after_the_log_was_dropped_are_known() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1]), (1, &[]), (1, &[])]);
     cluster.ask(2, 1, install(1, at(1, 6)));
-    // Entries that the file covers; some more; and a heartbeat of a leader that knows of no match.
+    // Send entries that the snapshot covers, then later entries, then a heartbeat with no match index.
     assert_eq!(result(cluster.ask(2, 1, append(1, at(1, 2), &[1, 1], 4))), matched(4));
     assert_eq!(result(cluster.ask(2, 1, append(1, at(1, 4), &[1, 1, 1, 1], 7))), matched(8));
     assert_eq!(result(cluster.ask(2, 1, heartbeat(1))), matched(0));
@@ -269,10 +269,10 @@ fn pitfall_41_a_snapshot_that_outlives_its_leader_is_refused_and_the_next_leader
     cluster.compact(2, cluster.raft(2).commit());
     cluster.run(LONG);
     let commit = cluster.raft(3).commit();
-    assert_eq!(commit, cluster.raft(2).commit(), "node 2 has brought it up to date");
+    assert_eq!(commit, cluster.raft(2).commit(), "node 2 has caught node 3 up");
     let before = format!("{:?}", cluster.raft(3));
     cluster.deliver(old);
-    assert_eq!(format!("{:?}", cluster.raft(3)), before, "the old leader's file changes nothing");
+    assert_eq!(format!("{:?}", cluster.raft(3)), before, "the stale snapshot changes nothing");
     cluster.settle();
     cluster.run(LONG);
     cluster.assert_idle();
@@ -289,7 +289,7 @@ fn pitfall_41_a_promise_that_waits_is_refused_in_a_later_term_and_the_snapshot_s
     };
     assert_eq!((to, answer), (id(2), refused(2, 5)));
     assert_eq!(cluster.raft(1).commit(), index(5));
-    assert_eq!(cluster.ask(3, 1, install(2, at(1, 5))), installed(2, 5), "the next leader is told at once");
+    assert_eq!(cluster.ask(3, 1, install(2, at(1, 5))), installed(2, 5), "the response is immediate");
 }
 
 #[test]
@@ -320,7 +320,7 @@ fn pitfall_43_a_follower_converges_while_the_log_moves_on_faster_than_snapshots_
         cluster.compact(1, commit);
         let before = cluster.raft(3).commit();
         cluster.deliver(file);
-        assert!(cluster.raft(3).commit() > before, "each file brings it forward");
+        assert!(cluster.raft(3).commit() > before, "each snapshot advances the commit index");
     }
     cluster.run(LONG);
     assert_eq!(cluster.raft(3).commit(), cluster.raft(1).commit());
@@ -334,7 +334,7 @@ fn pitfall_46_a_transfer_that_ends_early_is_asked_for_again() {
         let file = run_to_transfer(&mut cluster);
         assert_eq!(state_of(&cluster, 3), (0, "snapshot"));
         cluster.run(LONG);
-        assert_eq!(state_of(&cluster, 3), (0, "snapshot"), "as far as the leader knows, it is under way");
+        assert_eq!(state_of(&cluster, 3), (0, "snapshot"), "the leader considers the transfer running");
         cluster.lose(&file);
     }
     cluster.run(LONG);
@@ -348,7 +348,7 @@ fn pitfall_46_a_crashed_sender_or_receiver_does_not_stall_replication() {
     cluster.crash(3);
     cluster.restart(3);
     cluster.run(LONG);
-    assert_eq!(cluster.raft(3).commit(), index(6), "another transfer has brought it up to date");
+    assert_eq!(cluster.raft(3).commit(), index(6), "a second transfer caught node 3 up");
     cluster.deliver(file);
 
     let mut cluster = behind_a_compaction();
@@ -400,7 +400,7 @@ fn a_leader_stays_leader_while_a_snapshot_is_sent() {
 
 #[test]
 fn pitfall_97_a_follower_that_lost_what_it_acknowledged_is_reported_and_sent_a_snapshot() {
-    // The leader has dropped some of the entries that the follower acknowledged, or all of them, or even more.
+    // The leader has compacted some of the entries that the follower acknowledged, all of them, or even more.
     for through in [4, 6, 8] {
         let mut cluster = Cluster::new(3);
         cluster.elect(1);
@@ -426,7 +426,7 @@ fn pitfall_97_a_follower_that_lost_what_it_acknowledged_is_reported_and_sent_a_s
         assert_eq!((losses[0].peer, losses[0].acknowledged, losses[0].kept), (id(3), index(6), index(0)));
         cluster.run(LONG);
         assert_eq!(cluster.raft(3).commit(), index(9));
-        assert_eq!(cluster.raft(3).first_index(), index(10), "the file was written at the commit index");
+        assert_eq!(cluster.raft(3).first_index(), index(10), "the snapshot is at the commit index");
     }
 }
 
@@ -440,13 +440,13 @@ fn a_compaction_of_what_is_gone_already_changes_nothing() {
 }
 
 #[test]
-#[should_panic(expected = "entry 2 is dropped before it is committed")]
+#[should_panic(expected = "entry 2 is compacted before it is committed")]
 fn what_is_not_committed_is_not_compacted() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1])]);
     cluster.step(1, Input::Compact { through: index(2) });
 }
 
-/// A node that starts with five entries after the log start 10@3, knowing this commit index.
+/// Starts a node with five entries after the log start 10@3, and the given commit index.
 fn started(commit: u64) -> Raft {
     let log = LogView::new(at(3, 10), [(index(10), voters(&[1, 2, 3]))], log_of(&[3; 15]).split_off(10));
     Raft::new(test_config(id(1)), HardState { term: term(3), vote: None }, log, index(commit), 1)
@@ -458,7 +458,7 @@ fn a_node_starts_with_the_commit_index_that_it_knows() {
     let mut raft = started(13);
     assert_eq!(raft.commit(), index(13));
     let request = |request| Input::Request { from: id(2), reply_to: ReplyTo(1), request };
-    assert_eq!(raft.step(request(append(3, at(3, 15), &[], 12))).committed, None, "it does not go back");
+    assert_eq!(raft.step(request(append(3, at(3, 15), &[], 12))).committed, None, "commit never decreases");
     assert_eq!(raft.step(request(append(3, at(3, 15), &[], 14))).committed, Some(index(14)));
     assert!(raft.step(request(append(4, at(4, 14), &[], 0))).halt.is_some(), "and is believed");
 }
@@ -485,7 +485,7 @@ fn pitfall_29_a_configuration_counts_when_appended_and_is_rolled_back_with_its_e
     assert_eq!(cluster.raft(1).configuration(), &voters(&[1, 2]));
     cluster.crash(1);
     cluster.restart(1);
-    assert_eq!(cluster.raft(1).configuration(), &voters(&[1, 2]), "it is not committed, and still counts");
+    assert_eq!(cluster.raft(1).configuration(), &voters(&[1, 2]), "in force although uncommitted");
     cluster.ask(3, 1, append(2, at(1, 1), &[2], 1));
     assert_eq!(cluster.raft(1).configuration(), &voters(&[1, 4]));
     cluster.ask(3, 1, append(3, at(1, 1), &[3], 1));
@@ -497,7 +497,7 @@ fn pitfall_37_an_installed_snapshot_brings_its_configuration_and_no_older_one_su
     let mut cluster = Cluster::new(4);
     cluster.configurations.insert(at(1, 2), voters(&[1, 2]));
     cluster.configurations.insert(at(1, 5), voters(&[1, 3, 4]));
-    // The log lacks entry 4, the file's last, so it is dropped together with its configuration.
+    // The log lacks entry 4, the snapshot's last, so the log is discarded together with its configuration.
     cluster.ask(2, 1, append(1, EntryId::ORIGIN, &[1, 1], 0));
     assert_eq!(cluster.raft(1).configuration(), &voters(&[1, 2]));
     let file =
@@ -509,12 +509,12 @@ fn pitfall_37_an_installed_snapshot_brings_its_configuration_and_no_older_one_su
     cluster.restart(1);
     assert_eq!(cluster.raft(1).configuration(), &voters(&[1, 2, 3]));
     assert_eq!(cluster.raft(1).configuration_at(index(3)), None);
-    // Node 4's log holds the file's last entry, and a later configuration than the file has.
+    // Node 4's log holds the snapshot's last entry, and a later configuration than the snapshot's.
     cluster.ask(2, 4, append(1, EntryId::ORIGIN, &[1, 1, 1, 1, 1, 1], 0));
     cluster.ask(3, 4, Request::InstallSnapshot(file(at(1, 4))));
     assert_eq!(cluster.raft(4).configuration(), &voters(&[1, 3, 4]));
     assert_eq!(cluster.raft(4).configuration_at(index(4)), Some((index(4), &voters(&[1, 2, 3]))));
-    // Entry 5 is replaced, so the file's configuration is in force again.
+    // Entry 5 is replaced, so the snapshot's configuration is in force again.
     cluster.ask(3, 4, append(3, at(1, 4), &[3], 0));
     assert_eq!(cluster.raft(4).configuration(), &voters(&[1, 2, 3]));
 }

@@ -1,4 +1,4 @@
-//! The receiving side of a backup: the file appears whole, or not at all.
+//! The receiving side of a backup: the file appears atomically, complete or not at all.
 //!
 //! The bytes go to a temporary file next to the target. It gets its final name once its contents are checked and
 //! durable. An existing file is never overwritten.
@@ -21,59 +21,59 @@ use lograft_actor::snapshot_files::load_threads;
 /// The suffix of the temporary file's name.
 const TEMPORARY_SUFFIX: &str = ".lograft-tmp";
 
-/// Why there is no backup.
+/// An error while receiving a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// A file of that name exists.
+    /// The target file already exists.
     #[error("{path} exists: a backup never replaces a file; choose another name")]
     Exists {
-        /// The file.
+        /// The existing target file.
         path: PathBuf,
     },
-    /// Another process receives a backup of that name.
+    /// Another process is writing a backup to the same path.
     #[error("another process is writing {path}")]
     InUse {
         /// The temporary file.
         path: PathBuf,
     },
-    /// The path names no file.
-    #[error("{path} is not a name for a file")]
+    /// The target path has no file name, or ends with a slash.
+    #[error("{path} is not a valid file name")]
     NoName {
-        /// The path.
+        /// The target path as given.
         path: PathBuf,
     },
     /// The disk does not have enough space.
     #[error("the backup has {size_bytes} bytes, and the disk of {path} has {free_bytes} bytes left")]
     NoSpace {
-        /// The file.
+        /// The target file of the backup.
         path: PathBuf,
         /// The size of the backup.
         size_bytes: u64,
-        /// What the disk has.
+        /// The free space on the target's file system.
         free_bytes: u64,
     },
     /// Parts of the file are missing or out of order.
-    #[error("the backup did not arrive whole: {reason}")]
+    #[error("incomplete backup: {reason}")]
     Broken {
-        /// What is wrong.
+        /// Which part is missing or out of order.
         reason: String,
     },
-    /// What arrived is not a database file.
-    #[error("what arrived is not a backup: {0}")]
+    /// The received file is not a valid snapshot.
+    #[error("the received data is not a valid backup: {0}")]
     Invalid(SnapshotError),
-    /// The disk failed.
+    /// A file operation failed.
     #[error("cannot {action} {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The failed operation, such as `create` or `sync`.
         action: &'static str,
-        /// On which file.
+        /// The file or directory on which the operation failed.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// Checks that the parts of a file arrive in order, without gaps, and all of them.
+/// Checks that all parts of a file arrive, in order and without gaps.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PartSequence {
     bytes: u64,
@@ -86,17 +86,20 @@ impl PartSequence {
         self.bytes
     }
 
-    /// Counts the next part of a file of this size.
+    /// Records the next part of a file whose total size is `size_bytes`.
     ///
     /// # Errors
-    /// [`BackupError::Broken`] if it is not the next one, or too long.
+    /// [`BackupError::Broken`] if the part is empty, out of order, or inconsistent with the file's size.
     pub fn add(&mut self, offset: u64, bytes: usize, size_bytes: u64) -> Result<(), BackupError> {
         let size = *self.size_bytes.get_or_insert(size_bytes);
         let end = offset.checked_add(bytes as u64);
         let fits = offset == self.bytes && size == size_bytes && end.is_some_and(|end| end <= size);
         if !fits || bytes == 0 {
             let next = self.bytes;
-            let reason = format!("{bytes} bytes at {offset} of {size_bytes} came after {next} of {size}");
+            let reason = format!(
+                "got {bytes} bytes at offset {offset} of {size_bytes}, expected offset {next} of \
+                {size}"
+            );
             return Err(BackupError::Broken { reason });
         }
         self.bytes += bytes as u64;
@@ -106,14 +109,14 @@ impl PartSequence {
     /// Checks that the whole file has arrived.
     ///
     /// # Errors
-    /// [`BackupError::Broken`] if something is missing.
+    /// [`BackupError::Broken`] if bytes are missing.
     pub fn finish(&self) -> Result<(), BackupError> {
         match self.size_bytes {
             Some(size) if size == self.bytes => Ok(()),
             Some(size) => {
-                Err(BackupError::Broken { reason: format!("{} of {size} bytes arrived", self.bytes) })
+                Err(BackupError::Broken { reason: format!("received {} of {size} bytes", self.bytes) })
             }
-            None => Err(BackupError::Broken { reason: "nothing arrived".to_owned() }),
+            None => Err(BackupError::Broken { reason: "no data was received".to_owned() }),
         }
     }
 }
@@ -129,10 +132,10 @@ pub struct IncomingBackup {
 }
 
 impl IncomingBackup {
-    /// Begins to receive a backup of this name. Its directory must exist.
+    /// Creates and locks the temporary file for a backup to `path`. The parent directory must exist.
     ///
     /// # Errors
-    /// See [`BackupError`]. Nothing is left.
+    /// Fails if `path` is not a file name, already exists or is in use, or on an I/O error. No file is left behind.
     pub fn create(path: &Path) -> Result<Self, BackupError> {
         // A slash at the end names a directory.
         let name = path.file_name().filter(|_| !path.as_os_str().as_bytes().ends_with(b"/"));
@@ -141,7 +144,7 @@ impl IncomingBackup {
         let mut temporary = name.to_owned();
         temporary.push(TEMPORARY_SUFFIX);
         let temporary = path.with_file_name(temporary);
-        // Not truncated before it is locked: another process may be writing it.
+        // Truncate the file only after locking it: another process may be writing it.
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -157,7 +160,7 @@ impl IncomingBackup {
                 return Err(BackupError::Io { action: "lock", path: temporary, source });
             }
         }
-        // Another process may have finished its backup, which is this very file, before it was locked here.
+        // Another process may have finished its backup, and renamed this very file, before the lock was acquired.
         refuse_existing(path)?;
         let arrived = PartSequence::default();
         let incoming = Self { path: path.to_owned(), temporary, file, arrived, is_finished: false };
@@ -170,10 +173,10 @@ impl IncomingBackup {
         self.arrived.bytes()
     }
 
-    /// Writes the next part of a file of this size.
+    /// Writes the next part of a backup whose total size is `size_bytes`.
     ///
     /// # Errors
-    /// See [`BackupError`]: in particular if the disk is full.
+    /// Fails if the part is out of order, the disk lacks space for the backup, or the write fails.
     pub fn add(&mut self, offset: u64, bytes: &[u8], size_bytes: u64) -> Result<(), BackupError> {
         let is_first = self.arrived.bytes() == 0;
         self.arrived.add(offset, bytes.len(), size_bytes)?;
@@ -187,10 +190,10 @@ impl IncomingBackup {
         self.file.write_all(bytes).map_err(io_error("write", &self.temporary))
     }
 
-    /// Reads the whole file back from the disk, checks it, and durably gives it its name.
+    /// Reads the whole file back from the disk, verifies it, and durably renames it to its final name.
     ///
     /// # Errors
-    /// See [`BackupError`]. Nothing is left.
+    /// Fails if the backup is incomplete or corrupt, the target exists, or on an I/O error. Removes the temporary file.
     pub fn finish(mut self) -> Result<SnapshotFile<HostOs>, BackupError> {
         self.arrived.finish()?;
         self.file.sync_all().map_err(io_error("sync", &self.temporary))?;
@@ -209,7 +212,7 @@ impl IncomingBackup {
 impl Drop for IncomingBackup {
     fn drop(&mut self) {
         if !self.is_finished {
-            // If it cannot be removed, the next backup of this name replaces it.
+            // If removal fails, the next backup to the same path replaces the temporary file.
             let _ = fs::remove_file(&self.temporary);
         }
     }
@@ -237,7 +240,7 @@ fn rename_without_replacing(from: &Path, to: &Path) -> Result<(), BackupError> {
     }
 }
 
-/// The directory that a file is in.
+/// Returns the parent directory of `path`, or `.` for a bare file name.
 pub(crate) fn parent_of(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -1,13 +1,13 @@
-//! Restoring a backup: the data directory of a node of a new cluster, made offline from a database file.
+//! Restores a backup: creates, offline and from a snapshot, the data directory of a node of a new cluster.
 //!
 //! The new cluster begins with the backup's state: keys, revisions, the last entry and its term stay as they were, so
 //! the state hash does too. Cluster, node ids and configuration are new. The cluster's id depends on the backup's, so
 //! only nodes that restored the same backup with the same settings belong to it: neither a node of the old cluster nor
-//! an empty one can join. Every node writes the same bytes into its database file.
+//! an empty one can join. Every node writes a byte-identical snapshot.
 //!
-//! The order of writes makes a crash or an error harmless: first a mark that a restore has begun, durably, then the
-//! database file, and last `meta.json`, which says whose directory it is. Until then, no node starts there, and another
-//! restore begins anew. The log begins at the first start, with the term of the backup's last entry
+//! The order of writes makes a crash or an error harmless: first a durable marker that a restore has begun, then the
+//! snapshot, and last `meta.json`, which identifies the node. Until then, no node starts in the directory, and another
+//! restore starts over. The log is created at the first start, with the term of the backup's last entry
 //! ([`lograft_storage::Log`]).
 //!
 //! A restore empties its directory first, so the backup must lie elsewhere.
@@ -29,7 +29,7 @@ use crate::server::new_meta;
 use lograft_actor::snapshot_files::{drive, load_threads};
 use lograft_config::{ConfigError, ServerConfig};
 
-/// Why nothing was restored.
+/// An error while restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The backup cannot be opened or read.
@@ -41,21 +41,21 @@ pub enum RestoreError {
     /// The directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The backup does not arrive.
+    /// A piped backup cannot be copied to a temporary file.
     #[error(transparent)]
     Pipe(#[from] PipeError),
-    /// The settings describe no cluster.
+    /// The cluster settings are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The backup is a file of the directory, which a restore empties.
+    /// The backup is inside the data directory, which a restore empties.
     #[error(
-        "{file} lies in {dir}, and a restore empties this directory first: copy the backup to another directory, and \
+        "{file} is inside {dir}, which a restore empties first: copy the backup to another directory, and \
          restore the copy"
     )]
     Inside {
-        /// The backup, wherever symbolic links lead.
+        /// The backup's path, with symbolic links resolved.
         file: PathBuf,
-        /// The directory.
+        /// The data directory being restored.
         dir: PathBuf,
     },
     /// There are too many members.
@@ -66,20 +66,20 @@ pub enum RestoreError {
 /// A restored data directory.
 #[derive(Clone, Debug)]
 pub struct RestoreReport {
-    /// What the directory says about its node.
+    /// The node's new metadata (`meta.json`).
     pub meta: Meta,
-    /// What its database file says about itself.
+    /// The header of the restored snapshot.
     pub header: SnapshotHeader,
-    /// The database file.
+    /// The path of the restored snapshot.
     pub path: PathBuf,
-    /// Its size in bytes.
+    /// The size of the restored snapshot.
     pub size_bytes: u64,
-    /// When and by which version the backup was taken, if it says so.
+    /// When and by which version the backup was taken; `None` if the backup has no stamp.
     pub stamp: Option<BackupStamp>,
 }
 
-/// Creates the data directory of `config` from the backup in `file`; `-` stands for stdin. Calls `written` repeatedly with the number of
-/// bytes written so far and the approximate total.
+/// Creates the data directory of `config` from the backup in `file`; `-` stands for stdin. Calls `written` repeatedly
+/// with the number of bytes written so far and the approximate total.
 ///
 /// # Errors
 /// See [`RestoreError`]. A directory that was refused is left as it was. After any other error, no node starts there,
@@ -90,7 +90,7 @@ pub fn restore(
     mut written: impl FnMut(u64, u64),
 ) -> Result<RestoreReport, RestoreError> {
     refuse_inside(file, &config.data_dir)?;
-    // Before the long check of the backup, and again when the directory is locked.
+    // Fail early, before the slow verification of the backup. The check is repeated once the directory is locked.
     Directory::check_for_restore(&config.data_dir)?;
     let backup = Source::new(file)?.open().map_err(|error| match error {
         SnapshotError::Io { .. } => RestoreError::Unreadable(error),
@@ -118,7 +118,7 @@ pub fn restore(
         ..new_meta(config)
     })?;
     Ok(RestoreReport {
-        meta: directory.meta().expect("it was initialized").clone(),
+        meta: directory.meta().expect("the directory was just initialized").clone(),
         header: new.header().clone(),
         path: new.path().to_owned(),
         size_bytes: new.size_bytes(),
@@ -129,9 +129,9 @@ pub fn restore(
 /// Refuses a backup that lies in the directory, by the name given or where symbolic links lead. A restore would remove
 /// it, and an interrupted one would leave neither the backup nor a data directory.
 fn refuse_inside(file: &Path, dir: &Path) -> Result<(), RestoreError> {
-    // It may be redirected from a file.
+    // Stdin may be redirected from a file in the data directory.
     let file = if file.as_os_str() == STDIN { Path::new("/proc/self/fd/0") } else { file };
-    // A directory has one identity, whatever path or mount leads to it.
+    // Compare directories by device and inode: several paths or mounts may lead to the same one.
     let identity = |dir: &Path| fs::metadata(dir).ok().map(|found| (found.dev(), found.ino()));
     let Some(target) = identity(dir) else { return Ok(()) };
     let resolved = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
@@ -143,7 +143,7 @@ fn refuse_inside(file: &Path, dir: &Path) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// Writes the lines of one file into another one, block by block.
+/// Copies the lines of a snapshot, block by block, into a new snapshot with `header`.
 fn copy(
     from: &SnapshotFile<HostOs>,
     dir: &Path,
@@ -153,7 +153,7 @@ fn copy(
     let total = from.size_bytes();
     let (source, mut next) = (from.clone(), 0);
     let lines = move |out: &mut Vec<u8>| {
-        // The block of an empty state has no lines. To append nothing would end the file.
+        // Skip blocks without lines (an empty state has one): appending nothing would end the file.
         while out.is_empty() && next < source.blocks() {
             out.extend_from_slice(&source.read_block(next)?.lines);
             next += 1;

@@ -1,7 +1,7 @@
-//! Where a backup is read from: a file, stdin, or a pipe with a name.
+//! The source of a backup: a file, stdin, or a named pipe.
 //!
-//! A database file is read at its end first, so what comes through a pipe goes to a temporary file. That file has no name,
-//! so nothing is left of it, however the process ends.
+//! A snapshot is read from its end first, so piped input is spooled to a temporary file. That file is unlinked at once,
+//! so it disappears however the process exits.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -15,31 +15,31 @@ use lograft_storage::snapshot::{SnapshotError, SnapshotFile};
 /// The name that stands for stdin.
 pub const STDIN: &str = "-";
 
-/// What came through a pipe cannot be kept.
+/// A piped backup cannot be copied to a temporary file.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot copy {name} to a temporary file in {dir}: {source}: set TMPDIR to a directory with more space"
 )]
 pub struct PipeError {
-    /// What messages call the pipe.
+    /// The pipe's name in error messages.
     name: PathBuf,
     dir: PathBuf,
     source: io::Error,
 }
 
-/// See the [module](self).
+/// A backup as a seekable file. See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Source {
-    /// Where it can be opened.
+    /// The path to open: the file itself, or the spooled copy of a pipe.
     pub(crate) path: PathBuf,
-    /// What messages call it.
+    /// The source's name in error messages.
     pub(crate) name: PathBuf,
     /// Keeps `path` valid.
     _spool: Option<File>,
 }
 
 impl Source {
-    /// The file of this name. From a pipe, or from stdin if the name is `-`, it takes all that comes.
+    /// Resolves `file`. A named pipe, or stdin if `file` is `-`, is read to its end into a temporary file.
     pub(crate) fn new(file: &Path) -> Result<Self, PipeError> {
         let from_stdin = file.as_os_str() == STDIN;
         let is_pipe = || fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo());
@@ -62,13 +62,13 @@ impl Source {
         }
     }
 
-    /// Opens it as a database file, which stays open when this is dropped.
+    /// Opens the source as a snapshot, which stays readable after `self` is dropped.
     pub(crate) fn open(&self) -> Result<SnapshotFile<HostOs>, SnapshotError> {
         SnapshotFile::open_as(&HostOs, &self.path, &self.name, None)
     }
 }
 
-/// Copies everything to a file in `dir` that has no name any more.
+/// Copies all input to an unlinked temporary file in `dir`.
 fn spool(dir: &Path, from: &mut impl io::Read) -> io::Result<File> {
     let path = dir.join(format!("lograft-stdin-{}", std::process::id()));
     let mut file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;

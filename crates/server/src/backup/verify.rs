@@ -1,11 +1,11 @@
 //! Verifies the files of a stopped node, or a backup. It reads every byte and changes nothing.
 //!
-//! For a database file, it checks the frame, the checksums, each line, the order and number of the keys, and the state
-//! hash. For the log, it checks what a start checks, and that the log reaches back to the newest database file that is
-//! whole. The files may be whole, and still be of a node that has stopped for good: that is a finding, too.
+//! For a snapshot, it checks the framing, the checksums, each line, the order and number of the keys, and the state
+//! hash. For the log, it runs the checks of startup, and checks that the log reaches back to the newest intact
+//! snapshot. It also reports intact files that belong to a node that has stopped permanently.
 //!
-//! Caveats: a node can start with a damaged newest database file if the log reaches back to an older one, but here any
-//! damage counts. Nothing checks whether the commands in the log can be applied.
+//! Caveats: a node can start with a corrupt newest snapshot if the log reaches back to an older one, but verification
+//! reports any corruption. Nothing checks whether the commands in the log can be applied.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -23,69 +23,69 @@ use crate::backup::source::{PipeError, Source};
 use crate::server::{StartError, check_backup, check_member_state};
 use lograft_actor::snapshot_files::load_threads;
 
-/// How much of a file is read to tell whether it is a database file.
+/// How many bytes of a file are read to recognize a snapshot.
 const HEAD_BYTES: u64 = 64;
 
-/// Why nothing can be verified.
+/// An error that prevents verification.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
-    /// The path is neither a data directory nor a database file.
-    #[error("{path} is neither a data directory of lograft nor a database file")]
+    /// The path is neither a data directory nor a snapshot.
+    #[error("{path} is neither a Lograft data directory nor a snapshot")]
     Neither {
-        /// The path.
+        /// The path that was to be verified.
         path: PathBuf,
     },
     /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The database files cannot be listed.
+    /// The snapshots cannot be listed.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The backup does not arrive.
+    /// A piped backup cannot be copied to a temporary file.
     #[error(transparent)]
     Pipe(#[from] PipeError),
     /// The path cannot be read.
     #[error("cannot read {path}: {source}")]
     Io {
-        /// The path.
+        /// The unreadable path.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// What was found.
+/// The result of verifying a data directory or a snapshot.
 #[derive(Debug)]
 pub struct Findings {
-    /// What the directory says about its node; `None` for a single file.
+    /// The node's metadata (`meta.json`); `None` when verifying a single file.
     pub meta: Option<Meta>,
-    /// The database files, newest first.
+    /// The results for the snapshots, newest first.
     pub files: Vec<FileFindings>,
     /// The log of a data directory.
     pub log: Option<LogFindings>,
-    /// Why no node starts with the directory, whether its files are whole or not.
+    /// Why a node would refuse to start with this directory, even if its files are intact.
     pub refusal: Option<StartError>,
 }
 
-/// What was found in a database file.
+/// The result of verifying one snapshot.
 #[derive(Debug)]
 pub struct FileFindings {
-    /// The file.
+    /// The snapshot's path.
     pub path: PathBuf,
-    /// What it holds, or what is wrong with it.
+    /// The snapshot's metadata, or why verification failed.
     pub result: Result<FileFacts, SnapshotError>,
 }
 
-/// A database file that is whole.
+/// The metadata of an intact snapshot.
 #[derive(Clone, Debug)]
 pub struct FileFacts {
-    /// What identifies it.
+    /// The snapshot's identity.
     pub id: SnapshotId,
-    /// What it says about itself, all of which was checked.
+    /// The snapshot's header, verified against its contents.
     pub header: SnapshotHeader,
-    /// Its size in bytes.
+    /// The file's size, including a backup stamp.
     pub size_bytes: u64,
-    /// When and by which version it was taken, if it is a backup that says so.
+    /// When and by which version the backup was taken; `None` if the file has no stamp.
     pub stamp: Option<BackupStamp>,
 }
 
@@ -98,19 +98,19 @@ impl From<&SnapshotFile<HostOs>> for FileFacts {
     }
 }
 
-/// What was found in a log.
+/// The result of verifying a log.
 #[derive(Debug)]
 pub struct LogFindings {
-    /// The entries that count.
+    /// The entries that were not overwritten by later ones.
     pub entries: LiveEntries,
     /// Why the records end early, if they do.
     pub problem: Option<Problem>,
 }
 
-/// The entries of a log that count: an entry replaces all earlier ones at its index and after it.
+/// The live entries of a log. An entry overwrites all earlier records at its index and above.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LiveEntries {
-    /// The index of the first one and the last one; `None`: there are none.
+    /// The first entry's index and the last entry's id; `None` if the log has no entries.
     pub range: Option<(LogIndex, EntryId)>,
 }
 
@@ -132,14 +132,14 @@ impl LiveEntries {
 }
 
 impl FileFindings {
-    /// Whether a newer version wrote the file. It may be whole, but this version cannot tell.
+    /// Whether a newer version wrote the file, so that this version cannot verify it.
     pub fn is_newer(&self) -> bool {
         matches!(self.result, Err(SnapshotError::Newer { .. }))
     }
 }
 
 impl Findings {
-    /// How many parts there are, and how many of them are damaged or of a newer version.
+    /// Returns the number of verified parts (snapshots and log), and how many of them are corrupt or too new.
     pub fn count(&self) -> (usize, usize) {
         let corrupt_files = self.files.iter().filter(|file| file.result.is_err()).count();
         let log = self.log.iter().count();
@@ -149,7 +149,7 @@ impl Findings {
 }
 
 impl LogFindings {
-    /// Whether the node would refuse to start. A start cuts a torn write, and begins a log that does not exist yet.
+    /// Whether the log prevents startup. A torn write or a missing log does not: startup truncates or creates the log.
     pub fn is_corrupt(&self) -> bool {
         match self.problem {
             Some(Problem::Corrupt(_)) => true,
@@ -158,10 +158,10 @@ impl LogFindings {
     }
 }
 
-/// Verifies a data directory or a database file; `-` stands for stdin.
+/// Verifies a data directory or a snapshot; `-` stands for stdin.
 ///
 /// # Errors
-/// See [`VerifyError`]. Damage is not an error here, but one of the findings.
+/// Fails if `path` is unreadable, in use, or not a data directory or snapshot. Corruption is a finding, not an error.
 pub fn verify(path: &Path) -> Result<Findings, VerifyError> {
     if path.is_dir() {
         return directory(path);
@@ -191,7 +191,7 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
         DirectoryError::NoMeta { path } => VerifyError::Neither { path },
         error => VerifyError::Directory(error),
     })?;
-    let meta = directory.meta().expect("it is open for inspection").clone();
+    let meta = directory.meta().expect("a directory opened for inspection has metadata").clone();
     // Each file must belong to this cluster, and have the index in its name.
     let found =
         |index| file(snapshot_path(path, index), snapshot::open_at(&HostOs, path, index, meta.cluster_id));

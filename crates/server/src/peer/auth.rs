@@ -1,14 +1,16 @@
-//! Whether the sender of a message is the member that it claims to be.
+//! Peer authentication: checks that the sender of a message is the member it claims to be.
 //!
-//! Over TLS, the certificate of the connection says whose messages come on it. Without TLS nothing proves that.
+//! With TLS, the connection's certificate identifies the sender. Without TLS, peers are not authenticated.
 //!
-//! A message may come from a member that this node does not know yet, because its configuration lags (thesis §4.1). Then
-//! the members that the node does know must say that there is a member of that name ([`Registry`]): the authority may have
-//! made certificates for others, too, and for members that were removed. But those who answer may lag as well. Only a
-//! majority has one among them that knows a later configuration. If fewer answer, and none of them knows the name, a
-//! certificate that is bound to this cluster is enough, or one for a name that the operator has listed and that this node
-//! does not know to be removed, because a refusal could cost the cluster its only majority. That does not hold for a node
-//! that is confirmed to be current over the links that it has: anybody can keep the others from taking a new connection.
+//! A message may come from a member that is missing from this node's configuration, because that configuration lags
+//! (thesis §4.1). The known members must then confirm the name ([`Registry`]), since the CA may also have signed
+//! certificates for other servers and for removed members. The members that respond may lag too: only a majority is
+//! sure to include one with a later configuration.
+//!
+//! If only a minority responds and none of them knows the name, refusing the peer could cost the cluster its only
+//! quorum. The node then accepts a certificate that is bound to this cluster, or one for a name that the operator
+//! listed and that is not known to be removed. This fallback does not apply if a read barrier over the existing links
+//! confirms that the node is up to date, because an attacker can keep the other members from accepting new connections.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,28 +30,28 @@ use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::{NodeHandle, PeerHandle, RequestOptions};
 use lograft_proto::v1;
 
-/// The other members are asked for news at most this often.
+/// The minimum interval between two surveys of the other members' configurations.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long each of them may take to answer.
+/// How long each member may take to respond to a survey.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The sender of a stream who is no known member has to prove itself again after this time: it may have been believed only
-/// because nobody else answered.
+/// How long the authentication of a peer outside the known membership stays valid. The peer may have been accepted only
+/// because no other member responded.
 const UNKNOWN_PEER_AUTH_TTL: Duration = Duration::from_secs(2);
 
-/// Stands for a sender that has not said who it is. No member has this id, so [`PeerAuth::check`] accepts the certificate of any
-/// member for it.
+/// Placeholder id for a sender that has not identified itself. No member has this id, so [`PeerAuth::check`] accepts
+/// any member's certificate for it.
 pub(super) const UNNAMED: NodeId = NodeId::new(0);
 
-/// What the other members have said.
+/// The result of asking the other members for their configurations.
 #[derive(Debug)]
 struct MemberSurvey {
-    /// The members that this node knew when it asked.
+    /// The members in this node's configuration when the survey started.
     asked: Arc<[Member]>,
-    /// The members that they know.
+    /// The member names that the survey found.
     names: BTreeSet<String>,
-    /// With this node, those who have answered are a majority of the voters that it knows, or this node is current.
+    /// Whether the responders and this node form a majority of the voters, or this node is confirmed up to date.
     is_majority: bool,
     /// The index of this node's committed configuration; 0 if it is unknown or not needed.
     own_index: LogIndex,
@@ -59,18 +61,19 @@ struct MemberSurvey {
 #[derive(Debug)]
 pub(crate) struct Listed {
     pub(crate) name: String,
-    /// A configuration that is known to include it. If this node has got that far and does not know it, it was removed.
+    /// The index of a configuration known to include the member. If this node has reached that index and lacks the
+    /// member, the member was removed.
     pub(crate) member_at: Option<LogIndex>,
 }
 
-/// What the other members say about who is one, for a node whose own configuration lags.
+/// Looks up unknown peers in the other members' configurations, in case this node's configuration lags.
 #[derive(Debug)]
 pub(crate) struct Registry {
     dialer: Dialer,
-    /// Has the name and the incarnation of this node, by which the others know it.
+    /// The survey request. It identifies this node by name and incarnation.
     question: v1::JoinRequest,
     listed: Vec<Listed>,
-    /// Says whether this node is current.
+    /// Runs the read barrier that confirms this node is up to date.
     node: Option<NodeHandle>,
     survey: SingleFlight<Arc<MemberSurvey>>,
 }
@@ -81,18 +84,18 @@ impl Registry {
         Self { dialer, question, listed, node: None, survey: SingleFlight::default() }
     }
 
-    /// The same for this node, which knows all members while a majority confirms it.
+    /// Lets the registry use a read barrier on `node` to confirm that the local membership is current.
     pub(crate) fn with_node(self, node: NodeHandle) -> Self {
         Self { node: Some(node), ..self }
     }
 
-    /// Whether a certificate that names no member which this node knows is accepted. See the [module](self).
+    /// Whether to accept a certificate that matches no known member. See the [module](self).
     async fn accepts(&self, actor: &PeerHandle, certificate: &Certificate) -> bool {
-        // What was asked for so long ago has just arrived, if a member was silent.
+        // Allow for the timeout: if a member was unresponsive, a survey this old has only just completed.
         let mut survey =
             self.survey.since(Instant::now() - SURVEY_TIMEOUT - SURVEY_INTERVAL, self.ask(actor)).await;
         if survey.asked != actor.members().await {
-            // It may name a member that was removed since.
+            // The cached survey may list a member that was removed since.
             survey = self.survey.since(Instant::now(), self.ask(actor)).await;
         }
         let cluster = actor.identity().cluster;
@@ -103,7 +106,7 @@ impl Registry {
         survey.names.iter().any(is_named) || (!survey.is_majority && may_be_new)
     }
 
-    /// Asks all other members: each of them may lag, too.
+    /// Surveys all other members, since any one of them may lag too.
     fn ask(&self, actor: &PeerHandle) -> impl Future<Output = Arc<MemberSurvey>> + Send + use<> {
         let (dialer, question, actor) = (self.dialer.clone(), self.question.clone(), actor.clone());
         let node = self.node.clone();
@@ -133,13 +136,13 @@ impl Registry {
     }
 }
 
-/// The members of the configurations from this entry on. An older one may list a member that was removed since.
+/// Returns the member names in configurations at or after `index`. Older ones may list removed members.
 fn names_since(index: LogIndex, reported: Vec<(NodeId, Membership)>) -> BTreeSet<String> {
     let newer = reported.into_iter().filter(|(_, reported)| reported.index >= index);
     newer.flat_map(|(_, reported)| reported.members).map(|member| member.name).collect()
 }
 
-/// Whether this node and those who have answered are a majority. Learners do not count: the members can change without them.
+/// Whether this node and the responders form a majority. Learners do not count: membership can change without them.
 fn is_majority(own: NodeId, asked: &[NodeId], reported: &[(NodeId, Membership)]) -> bool {
     let Some((_, newest)) = reported.iter().max_by_key(|(_, reported)| reported.index) else { return false };
     let votes = |id: &&NodeId| !newest.learners.contains(id);
@@ -147,7 +150,7 @@ fn is_majority(own: NodeId, asked: &[NodeId], reported: &[(NodeId, Membership)])
     2 * answered.count() > asked.iter().chain([&own]).filter(votes).count()
 }
 
-/// What proves who sends the messages of one request or stream.
+/// Authenticates the sender of one request or stream.
 #[derive(Clone, Debug)]
 pub(super) struct PeerAuth {
     /// `None`: the connection has no TLS.
@@ -157,13 +160,13 @@ pub(super) struct PeerAuth {
     cached: Option<CachedAuth>,
 }
 
-/// The last sender that was believed. It is asked for its proof again whenever the members change: whether the node takes it
-/// for removed depends on what it has said about itself, which may be a lie.
+/// The last sender that was authenticated. Any membership change invalidates the entry, because the node's own removal
+/// check relies on the id that the sender claims, which may be false.
 #[derive(Clone, Debug)]
 struct CachedAuth {
     from: NodeId,
     among: Arc<[Member]>,
-    /// `None`: the sender is one of those members.
+    /// When the entry expires; `None` if the sender is a known member.
     until: Option<Instant>,
 }
 
@@ -175,7 +178,7 @@ impl CachedAuth {
 }
 
 impl PeerAuth {
-    /// The proof of a call with these extensions.
+    /// Creates the authenticator for a call, from the client certificate in its extensions.
     pub(super) fn new(call: &Extensions, actor: &PeerHandle, registry: Option<Arc<Registry>>) -> Self {
         Self { certificate: call.get().cloned(), actor: actor.clone(), registry, cached: None }
     }
@@ -183,7 +186,7 @@ impl PeerAuth {
     /// Checks that a message is from the node with this id.
     ///
     /// # Errors
-    /// [`Refusal::OtherCertificate`]
+    /// [`Refusal::OtherCertificate`] if the certificate does not authenticate the sender.
     pub(super) async fn check(&mut self, from: NodeId) -> Result<(), Refusal> {
         let Some(certificate) = &self.certificate else { return Ok(()) };
         let members = self.actor.members().await;
@@ -204,10 +207,10 @@ impl PeerAuth {
         Ok(())
     }
 
-    /// The same for a message that only a member which this node knows may send.
+    /// Like [`Self::check`], but also requires the sender to be in this node's configuration.
     ///
     /// # Errors
-    /// [`Refusal::OtherCertificate`]
+    /// [`Refusal::OtherCertificate`] if the sender is unknown or the certificate is not the sender's.
     pub(super) async fn check_member(&mut self, from: NodeId) -> Result<(), Refusal> {
         if self.certificate.is_some() && !self.actor.members().await.iter().any(|member| member.id == from) {
             return Err(self.unknown_peer_refusal());
@@ -215,19 +218,19 @@ impl PeerAuth {
         self.check(from).await
     }
 
-    /// Checks that the certificate is of a member that this node knows.
+    /// Checks that the certificate belongs to a member in this node's configuration.
     pub(super) async fn check_known(&self) -> Result<(), Refusal> {
         self.names_one_of(&self.actor.members().await)
             .then_some(())
             .ok_or_else(|| self.unknown_peer_refusal())
     }
 
-    /// Whether the certificate is of one of these members.
+    /// Whether the certificate belongs to one of `members`.
     fn names_one_of(&self, members: &[Member]) -> bool {
         members.iter().any(|member| self.may_be(&member.name, self.actor.identity().cluster))
     }
 
-    /// Whether the certificate is of a member that this node does not know yet.
+    /// Whether the certificate belongs to a member that is not yet in this node's configuration.
     async fn is_unknown_member(&self, certificate: &Certificate) -> bool {
         match &self.registry {
             Some(registry) => registry.accepts(&self.actor, certificate).await,
@@ -235,7 +238,7 @@ impl PeerAuth {
         }
     }
 
-    /// Whether the sender can be this member of another cluster. Without TLS nothing contradicts it.
+    /// Whether the sender's certificate is valid for `member` of `cluster`. Always true without TLS.
     pub(super) fn may_be(&self, member: &str, cluster: ClusterId) -> bool {
         self.certificate.as_ref().is_none_or(|certificate| certificate.identifies(member, Some(cluster)))
     }
@@ -243,7 +246,7 @@ impl PeerAuth {
     /// Checks that a message is from the node of this name.
     ///
     /// # Errors
-    /// [`Refusal::OtherCertificate`]
+    /// [`Refusal::OtherCertificate`] if the certificate is not valid for `name`.
     pub(super) fn check_name(&self, name: &str) -> Result<(), Refusal> {
         let cluster = Some(self.actor.identity().cluster);
         let is_match =
@@ -255,7 +258,7 @@ impl PeerAuth {
         let shown = self.certificate.as_ref().map(ToString::to_string).unwrap_or_default();
         let cluster = self.actor.identity().cluster;
         let advice = format!(
-            "if that is a member of which the refusing node has not heard yet, list it in that node's --initial-cluster; if \
+            "if this is a new member that the refusing node does not know yet, add it to that node's --initial-cluster; if \
              it reuses the name of a removed member, give it a certificate with the URI lograft://{cluster}/NAME"
         );
         Refusal::OtherCertificate { name: "a member".to_owned(), certificate: format!("{shown}: {advice}") }
@@ -279,7 +282,7 @@ mod tests {
     use crate::peer::testing::{self, IDENTITY, INCARNATION, PeerClaims};
     use crate::peer::wire::PROTOCOL;
 
-    /// What somebody proves whose certificate has this name.
+    /// Returns the authenticator for a caller whose certificate has this name and key usage.
     fn auth(name: SanType, usage: ExtendedKeyUsagePurpose) -> PeerAuth {
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![name];
@@ -316,13 +319,16 @@ mod tests {
         for (name, speaks) in [(dns("web1"), false), (uri(&elsewhere), false), (uri(&here), true)] {
             let mut auth = auth(name.clone(), server.clone());
             assert_eq!(auth.check(unknown).await.is_ok(), speaks, "{name:?}");
-            assert!(auth.check_member(unknown).await.is_err(), "it forwards nothing: {name:?}");
+            assert!(
+                auth.check_member(unknown).await.is_err(),
+                "an unknown peer may not forward requests: {name:?}"
+            );
         }
     }
 
     #[tokio::test]
     async fn a_listed_peer_is_accepted_if_no_other_member_responds() {
-        // This node is at the first configuration, which had n3. It has yet to reach the one that has n5.
+        // This node is at the initial configuration, which included n3. It has not reached the one that adds n5.
         let listed = [("n3", Some(0)), ("n4", None), ("n5", Some(9))];
         for (name, speaks) in [("n3", false), ("n4", true), ("n5", true), ("web1", false)] {
             let mut auth = auth(dns(name), ExtendedKeyUsagePurpose::ServerAuth);
@@ -375,7 +381,7 @@ mod tests {
         auth.registry = Some(Arc::new(registry));
         assert!(auth.check(NodeId::new(77)).await.is_err());
         drop(lagging);
-        assert!(auth.check(NodeId::new(77)).await.is_err(), "what was heard then still counts");
+        assert!(auth.check(NodeId::new(77)).await.is_err(), "the cached survey still applies");
     }
 
     #[tokio::test]
@@ -388,7 +394,7 @@ mod tests {
             name: format!("n{id}"),
             peer_urls: vec![url.to_owned()],
         };
-        // Nobody listens there.
+        // Nothing listens on this port, so these members are unreachable.
         let mut others: Vec<_> = [11, 12, 13].map(|id| member(id, "http://127.0.0.1:1")).into();
         others.push(member(5, &lagging.url));
         for (others, speaks) in [(&others[..], true), (&others[3..], false)] {
@@ -435,7 +441,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_removed_member_keeps_no_stream_whatever_id_it_claims() {
-        // Under another id, n2 may have been replaced.
+        // If n2 claims an unknown id, it could pass for its own replacement.
         for from in [2, 77].map(NodeId::new) {
             let mut auth = auth(uri(&IDENTITY.cluster.to_string()), ExtendedKeyUsagePurpose::ServerAuth);
             auth.actor.set_members(vec![Member {
@@ -459,7 +465,11 @@ mod tests {
         auth.registry = Some(Arc::new(registry(node)));
         assert!(auth.check(NodeId::new(77)).await.is_ok());
         auth.registry = Some(Arc::new(registry(crate::scripted_node::node(Default::default()).0)));
-        let until = auth.cached.as_mut().and_then(|cached| cached.until.as_mut()).expect("it has an end");
+        let until = auth
+            .cached
+            .as_mut()
+            .and_then(|cached| cached.until.as_mut())
+            .expect("the cached authentication expires");
         *until -= UNKNOWN_PEER_AUTH_TTL;
         assert!(auth.check(NodeId::new(77)).await.is_err());
     }

@@ -1,4 +1,4 @@
-//! How a node connects to another one: with TLS if its URL says so.
+//! Connects to other nodes, using TLS for `https://` URLs.
 
 use std::future::{pending, ready};
 use std::io;
@@ -30,9 +30,9 @@ const TLS_TIMEOUT: Duration = Duration::from_secs(10);
 /// 5 s: it takes one round trip, like the TCP handshake.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a link uses a connection over TLS.
+/// The maximum age of a link's TLS connection.
 ///
-/// 1 h: as long as clients do.
+/// 1 h: the same limit as for client connections.
 const MAX_AGE: Duration = Duration::from_secs(60 * 60);
 
 /// Connects to other nodes. DNS, TCP and the handshake each have a timeout, so callers need none. Clones share the last good addresses
@@ -43,33 +43,33 @@ pub struct Dialer {
     tls: Option<Arc<Tls>>,
     /// `None` while this node does not know its cluster.
     cluster: Option<ClusterId>,
-    /// How long a link may use a connection; `None`: for as long as it lives.
+    /// The maximum age of a link's connection; `None` for no limit.
     max_age: Option<Duration>,
 }
 
 impl Dialer {
-    /// For connections to members of this cluster, with these files for TLS.
+    /// Creates a dialer for members of `cluster`, with the given peer TLS configuration.
     pub(crate) fn new(tls: Option<Arc<Tls>>, cluster: Option<ClusterId>) -> Self {
         let max_age = tls.as_ref().map(|_| MAX_AGE);
         Self { resolver: Resolver::default(), tls, cluster, max_age }
     }
 
-    /// Whether the certificate of this node is good for this member of another cluster. Without TLS nothing contradicts it.
+    /// Whether this node's certificate is valid for `member` of `cluster`. Always true without TLS.
     pub(super) fn may_be(&self, member: &str, cluster: ClusterId) -> bool {
         self.tls.as_ref().is_none_or(|tls| tls.identifies(member, cluster))
     }
 
-    /// The same for links that are made again after this time.
+    /// Overrides the age at which links reconnect.
     #[cfg(test)]
     pub(super) fn with_max_age(self, max_age: Duration) -> Self {
         Self { max_age: Some(max_age), ..self }
     }
 
-    /// Returns when a link that was made now should be made again: both sides then prove once more who they are, with the
-    /// certificates that they have by then.
+    /// Completes when a link established now should reconnect, so that both sides authenticate again with their current
+    /// certificates.
     pub(super) async fn outdated(&self) {
         let Some(max_age) = self.max_age else { return pending().await };
-        // Not all links at once.
+        // Add jitter so that the links do not all reconnect at once.
         let aged = sleep(max_age.mul_f64(rand::random_range(0.75..1.0)));
         match &self.tls {
             Some(tls) => tokio::select! {
@@ -80,19 +80,19 @@ impl Dialer {
         }
     }
 
-    /// Connects to this member at this URL. Over TLS, it must prove that it is this member.
+    /// Connects to `member` at `url`. With TLS, the server's certificate must identify that member.
     ///
     /// # Errors
-    /// Nobody answers there, or somebody else.
+    /// Fails if the URL is unreachable or the server fails authentication.
     pub(crate) async fn connect(&self, member: &str, url: &str) -> Result<Channel, Error> {
         self.channel(member, url, |endpoint| endpoint, true).await
     }
 
-    /// The same for a channel that ends with its first connection. What a handshake has said holds only for that one: a second
-    /// connection may lead to another process, even to one with another data directory.
+    /// Like [`Self::connect`], but the channel never reconnects. A handshake is valid for one connection only: the next
+    /// one may reach another process, even one with another data directory.
     ///
     /// # Errors
-    /// As for [`Self::connect`].
+    /// Fails if the URL is unreachable or the server fails authentication.
     pub(super) async fn connect_once(
         &self,
         member: &str,
@@ -110,7 +110,7 @@ impl Dialer {
         reconnects: bool,
     ) -> Result<Channel, Error> {
         let known = HttpUrl::parse(url).ok();
-        // The connector speaks TLS, and not this library.
+        // Give tonic an http:// URL, because our connector handles TLS itself.
         let plain =
             known.as_ref().map_or_else(|| url.to_owned(), |url| format!("http://{}", url.authority()));
         let endpoint = Endpoint::from_shared(plain)?;
@@ -120,7 +120,10 @@ impl Dialer {
         let mut may_connect = true;
         let connect = move || {
             if !std::mem::replace(&mut may_connect, reconnects) {
-                return ready(Err(io::Error::other("the connection of the handshake has ended"))).boxed();
+                return ready(Err(io::Error::other(
+                    "the peer connection was closed; a new handshake is required",
+                )))
+                .boxed();
             }
             dialer.clone().open(member.clone(), authority.clone(), is_tls).boxed()
         };
@@ -129,7 +132,7 @@ impl Dialer {
 
     async fn open(self, member: String, authority: String, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
         if is_tls && self.tls.is_none() {
-            let why = "its URL is https://, and this node has no --peer-cert-file for TLS between nodes";
+            let why = "the peer URL is https://, but peer TLS is not configured: set --peer-cert-file";
             return Err(io::Error::other(why));
         }
         let target = self.resolver.resolve(&authority).await?;
@@ -139,7 +142,7 @@ impl Dialer {
     async fn handshake(&self, stream: Stream, member: &str, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
         let Some(tls) = self.tls.as_ref().filter(|_| is_tls) else {
             let timed_out =
-                |_| io::Error::other(format!("connected, but no answer within {PREFACE_TIMEOUT:?}"));
+                |_| io::Error::other(format!("connected, but no response within {PREFACE_TIMEOUT:?}"));
             return timeout(PREFACE_TIMEOUT, preface::exchange(stream)).await.map_err(timed_out)?;
         };
         match timeout(TLS_TIMEOUT, tls.connect(stream, member, self.cluster)).await {
@@ -219,13 +222,15 @@ mod tests {
         let (channel, accepted) = tokio::join!(dialer.connect_once("n2", &url, |endpoint| endpoint), accept);
         drop(accepted);
         let mut client = v1::raft_client::RaftClient::new(channel.unwrap());
-        // The first calls may not know yet that the connection is gone.
+        // The first calls may fail before the channel notices that the connection is closed.
         loop {
             let failed = tokio::select! {
                 voted = client.request_vote(v1::RequestVoteRequest::default()) => voted.unwrap_err(),
-                _ = listener.accept() => panic!("it connects again, without a handshake"),
+                _ = listener.accept() => panic!("the channel reconnected without a handshake"),
             };
-            if wording::root_cause(&failed).contains("the connection of the handshake has ended") {
+            if wording::root_cause(&failed)
+                .contains("the peer connection was closed; a new handshake is required")
+            {
                 return;
             }
         }

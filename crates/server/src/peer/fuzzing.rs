@@ -1,4 +1,4 @@
-//! For `testing/fuzz`: any message from a peer.
+//! Fuzz targets for `testing/fuzz`: they decode arbitrary peer messages.
 
 use lograft_kv::Command;
 use lograft_node::{
@@ -16,7 +16,7 @@ const IDENTITY: Identity = Identity { cluster: ClusterId::new(1), node: NodeId::
 
 pub(crate) fn append(message: v1::AppendEntriesRequest) -> &'static str {
     let Ok((envelope, request)) = wire::append_from_wire(message.clone()) else { return "refused" };
-    let PeerRequest::Append(append) = &request else { panic!("an append is an append") };
+    let PeerRequest::Append(append) = &request else { panic!("expected an append request") };
     if envelope.check(IDENTITY).is_err() || request.check(envelope.from).is_err() {
         return "refused";
     }
@@ -24,7 +24,7 @@ pub(crate) fn append(message: v1::AppendEntriesRequest) -> &'static str {
     "append"
 }
 
-/// The request as the core sees it.
+/// Converts an append request to the Raft core's form.
 fn core(append: &AppendRequest) -> raft::AppendEntries {
     let meta =
         |entry: &lograft_types::Entry| EntryMeta { id: entry.id, size_bytes: entry.payload.len() as u32 };
@@ -58,7 +58,7 @@ pub(crate) fn request_vote(message: &v1::RequestVoteRequest) -> &'static str {
     if envelope.check(IDENTITY).is_err() || request.check(envelope.from).is_err() {
         return "refused";
     }
-    let PeerRequest::Vote { candidate, vote } = request else { panic!("a vote is a vote") };
+    let PeerRequest::Vote { candidate, vote } = request else { panic!("expected a vote request") };
     assert_eq!(candidate, envelope.from, "a node requests votes only for itself");
     assert_eq!(&wire::vote_to_wire(envelope, &vote), message);
     "vote"
@@ -79,8 +79,10 @@ pub(crate) fn timeout_now(message: &v1::TimeoutNowRequest) -> &'static str {
     if envelope.check(IDENTITY).is_err() || request.check(envelope.from).is_err() {
         return "refused";
     }
-    let PeerRequest::TimeoutNow { leader, request } = request else { panic!("a handover is a handover") };
-    assert_eq!(leader, envelope.from, "a node speaks only for itself");
+    let PeerRequest::TimeoutNow { leader, request } = request else {
+        panic!("expected a TimeoutNow request")
+    };
+    assert_eq!(leader, envelope.from, "the leader id matches the sender");
     assert_eq!(&wire::timeout_now_to_wire(envelope, &request), message);
     "timeout now"
 }

@@ -8,7 +8,7 @@
 //! - Any other method, also one that is added later, is for members only. The connection's certificate is checked before the
 //!   handler runs, and again for each part of the body, since a member may be removed while its stream is open.
 //! - A node that lags accepts members that it does not know yet, but reads no `Forward` request from them. It still lets them
-//!   open that stream, which is a part of every link.
+//! open that stream, because every link needs one.
 //!
 //! Handlers still check that each message is from the member that it names as its sender ([`PeerAuth::check`]). A connection
 //! without TLS is trusted.
@@ -35,7 +35,7 @@ use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
 /// The largest request that is decoded before its sender is authenticated: the largest valid handshake fits.
 pub(crate) const MAX_UNAUTHENTICATED_BYTES: usize = MAX_HANDSHAKE_BYTES + KIB;
 
-/// The methods that take one small request, and whose handlers authenticate the caller.
+/// The unary methods with small requests, whose handlers authenticate the caller.
 const SMALL_CALLS: [&str; 5] = ["Handshake", "Join", "RequestVote", "Status", "TimeoutNow"];
 
 /// The peer service, behind authentication. See the [module](self).
@@ -72,7 +72,7 @@ impl Gate {
     }
 }
 
-/// Passes a body on for as long as its sender is a member.
+/// Wraps a request body so that it fails as soon as its sender is no longer a member.
 fn while_authenticated(body: Body, service: RaftService, auth: PeerAuth, must_be_known: bool) -> Body {
     let state = (axum::body::Body::new(body).into_data_stream(), service, auth);
     let parts = stream::try_unfold(state, move |(mut parts, service, mut auth)| async move {

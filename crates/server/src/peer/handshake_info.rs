@@ -1,7 +1,7 @@
-//! What this node says about itself in handshakes.
+//! The information that this node advertises in handshakes.
 //!
-//! Its settings and its cluster's configuration can both be wrong about where it is, and it goes on leading all the same,
-//! over the links that it has made itself. So it also says where a peer has reached it last: that is known to be true.
+//! Both the node's flags and the cluster configuration can have a wrong peer URL for it, while it keeps leading over
+//! its outbound links. So the node also advertises the URL at which a peer last reached it, which is known to work.
 
 use lograft_node::HandshakeInfo;
 use lograft_types::MAX_URL_BYTES;
@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use lograft_config::HttpUrl;
 
-/// This node's introduction. All clones say the same.
+/// This node's handshake information, shared by all clones.
 #[derive(Clone, Debug)]
 pub struct LocalHandshakeInfo {
     fixed: HandshakeInfo,
@@ -17,17 +17,18 @@ pub struct LocalHandshakeInfo {
 }
 
 impl LocalHandshakeInfo {
-    /// `fixed`: what holds for as long as the process runs. `reached_at`: where a peer reached the node last before that.
+    /// `fixed` is constant for the life of the process. `reached_at` is the URL at which a peer last reached the node
+    /// before this start.
     pub fn new(fixed: HandshakeInfo, reached_at: Option<String>) -> Self {
         Self { fixed, reached_at: watch::Sender::new(reached_at) }
     }
 
-    /// What holds for as long as the process runs.
+    /// Returns the fields that are constant for the life of the process.
     pub(super) const fn fixed(&self) -> &HandshakeInfo {
         &self.fixed
     }
 
-    /// What the node says now.
+    /// Returns the information to advertise, including the URL at which a peer last reached this node.
     pub(super) fn current(&self) -> HandshakeInfo {
         let mut handshake_info = self.fixed.clone();
         let reached_at = self.reached_at.borrow().clone();
@@ -35,7 +36,7 @@ impl LocalHandshakeInfo {
         handshake_info
     }
 
-    /// A peer has reached the node at this URL.
+    /// Records that a peer reached this node at `url`. Ignores invalid URLs.
     pub(super) fn reached(&self, url: String) {
         let is_plain = url.len() <= MAX_URL_BYTES && !url.contains(char::is_control);
         if is_plain && HttpUrl::parse(&url).is_ok() {
@@ -43,7 +44,7 @@ impl LocalHandshakeInfo {
         }
     }
 
-    /// Where a peer has reached the node last. It changes with each handshake.
+    /// Subscribes to the URL at which a peer last reached this node. Each handshake updates it.
     pub(crate) fn reached_at(&self) -> watch::Receiver<Option<String>> {
         self.reached_at.subscribe()
     }

@@ -1,20 +1,20 @@
-//! How a node with a new data directory finds out what it is: it asks the other members that it was told of.
+//! Bootstrap and join: a node with a new data directory asks its configured members whether the cluster exists.
 //!
-//! An empty directory may belong to a new cluster. It may also have taken the place of one that has made promises: the
-//! disk was replaced, it is not mounted, or the path is mistyped. If such a node went on as if it were new, it would
-//! vote and acknowledge again, and acknowledged writes could be lost. So, whatever the flags say:
+//! An empty directory may belong to a new cluster. It may also stand in for one that held votes and acknowledged
+//! entries: the disk was replaced or is not mounted, or the path is mistyped. If such a node started as new, it would
+//! vote and acknowledge again, and acknowledged writes could be lost. So, regardless of the flags:
 //!
-//! - If somebody knows the cluster, and the cluster waits for this name, the node joins.
-//! - If somebody knows the cluster, and it does not wait for this directory, the node does not start.
-//! - The node founds the cluster only if all other members have said that it may.
+//! - If the cluster exists and expects a node of this name, the node joins.
+//! - If the cluster exists and does not expect this directory, the node refuses to start.
+//! - The node bootstraps the cluster only if all other initial members agree.
 //!
-//! Until then the node answers others that ask the same. The incarnation of the directory is durable before it asks. The
-//! first members tell each other their incarnations, and write them down before they begin: from the first entry on, each
-//! of them refuses an empty directory in the place of another.
+//! Meanwhile the node answers join requests from other new nodes. The directory's incarnation is durable before the
+//! first request. The initial members exchange their incarnations and persist them before starting, so from the first
+//! entry on each of them refuses a member whose directory was replaced by an empty one.
 //!
-//! A node may know none of the others, because it is the first of a cluster that has grown. They know its address, and look
-//! for it there. So a node without others listens for a moment before it founds a cluster by itself. A node that was given
-//! its initial members joins only them: the CA may also have signed for servers that run other clusters.
+//! The first node of a cluster that has since grown has no other members configured, but they keep dialing its address.
+//! So a node without other members listens briefly before it bootstraps a single-node cluster. A node with configured
+//! initial members joins only them: the CA may also have signed certificates for other clusters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,126 +47,127 @@ use lograft_proto::v1::raft_server::Raft;
 
 /// How long a member may take to answer once it is connected: it may have to ask its leader, and commit an entry.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
-/// The pause between two rounds of questions.
+/// The delay between two rounds of join requests.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a node that was told of no others listens for some that look for it.
+/// How long a node without other configured members listens for peers before it bootstraps.
 ///
 /// 1 s longer than the interval at which a link dials a machine that was off: the link may also be backing off, or waiting for
 /// DNS.
 const LISTEN_PERIOD: Duration = REDIAL_INTERVAL.saturating_add(Duration::from_secs(1));
-/// The same if only this machine reaches its address: then an attempt to connect fails at once, and only the pause after it
-/// counts.
+/// The listening period for a loopback address. Connection attempts fail immediately there, so only the link's backoff
+/// matters.
 const LOOPBACK_LISTEN_PERIOD: Duration = Duration::from_millis(500);
-/// A call that settles nothing restarts the listening period, because the caller's cluster may be electing a leader. That
-/// ends after this many calls and [`CALLER_PERIOD`], so that no caller can block the bootstrap.
+/// An inconclusive handshake from a peer restarts the listening period, because its cluster may be electing a leader.
+/// Restarts stop after this many handshakes and [`CALLER_PERIOD`], so that no peer can block the bootstrap.
 const CALLER_QUESTIONS: u32 = 3;
-/// See [`CALLER_QUESTIONS`].
+/// How long inconclusive handshakes may keep restarting the listening period. See [`CALLER_QUESTIONS`].
 const CALLER_PERIOD: Duration = Duration::from_secs(5);
-/// How many of them may wait to be asked. They call again.
+/// The maximum number of callers queued for a join request. Dropped callers retry their handshake.
 pub(crate) const MAX_CALLERS: usize = 16;
-/// How often the node logs whom it waits for.
+/// How often a joining node logs the members that it is waiting for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
-/// How much of the explanation in another node's response is kept.
+/// The length to which the reason in a join response is truncated.
 const MAX_REASON_BYTES: usize = 1024;
-/// What a restored node says of one that is something else.
-const NOT_RESTORED: &str = "has not restored this backup: stop it, and restore the backup there, too";
+/// The status that a restored node reports for a member that was not restored from its backup.
+const NOT_RESTORED: &str = "was not restored from this backup: stop it, and restore the backup there, too";
 
-/// A new node, and the other members that it was told of.
+/// A node with a new data directory, and its configured members.
 #[derive(Clone, Debug)]
 pub struct JoiningNode {
-    /// Its name.
+    /// The node's member name.
     pub name: String,
-    /// The incarnation of its data directory.
+    /// The incarnation of the node's data directory.
     pub incarnation: u64,
-    /// Its feature level; 0: it only asks, and must not be let in.
+    /// The node's feature level; 0 for a probe that must not be admitted.
     pub feature_level: u32,
-    /// The cluster that it would found, if it may.
+    /// The id of the cluster that the node would bootstrap; `None` if it may only join.
     pub bootstrap_cluster: Option<ClusterId>,
     /// The other members by name, each with a peer URL.
     pub others: Vec<(String, String)>,
-    /// Others may know its address already, because it was not drawn for this start.
+    /// Whether the peer address is fixed rather than chosen for this start, so that peers may already know it.
     pub has_lasting_address: bool,
-    /// Only this machine reaches its address.
+    /// Whether the peer address is reachable only from this machine.
     pub is_local: bool,
-    /// It begins with a backup. Nodes of the cluster that was lost may still run, and have no say.
+    /// Whether the node was restored from a backup. Nodes of the lost cluster may still run, and cannot veto its
+    /// bootstrap.
     pub is_restored: bool,
-    /// Connects to them.
+    /// Opens connections to the other members.
     pub dialer: Dialer,
 }
 
-/// What the new node is.
+/// How a new node becomes a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinResult {
-    /// One of the first members of a new cluster. By name, what the others have said about themselves.
+    /// The node bootstraps a new cluster. Holds the other initial members' information, by name.
     Bootstrap(BTreeMap<String, InitialMemberInfo>),
-    /// A member that the cluster has waited for.
+    /// The node was admitted to an existing cluster.
     Joined(JoinedMember),
 }
 
-/// What one of the first members says about itself.
+/// The information that initial members exchange during bootstrap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InitialMemberInfo {
-    /// The incarnation of its data directory.
+    /// The incarnation of the member's data directory.
     pub incarnation: u64,
-    /// Its feature level.
+    /// The highest feature level that the member supports.
     pub feature_level: u32,
 }
 
-/// A node that looks for one of its cluster's members where this node is.
+/// A peer that dialed this node's address, expecting a member of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// Its name.
+    /// The caller's member name.
     pub name: String,
-    /// Its cluster.
+    /// The caller's cluster id.
     pub cluster: ClusterId,
-    /// Where it may be.
+    /// The peer URLs that the caller advertises.
     pub peer_urls: Vec<String>,
-    /// The member that it looks for.
+    /// The member that the caller expects at this address.
     pub wants: NodeId,
 }
 
-/// A member of a cluster that exists.
+/// The identity and initial configuration of a node that joined an existing cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
-    /// The cluster, and the node in it.
+    /// The cluster id and the node's id.
     pub identity: Identity,
-    /// The entry that added the node.
+    /// The index of the entry that added the node.
     pub added_index: LogIndex,
-    /// The voters of the cluster at that time.
+    /// The cluster's voters when the node joined.
     pub members: Vec<Member>,
-    /// Their data directories.
+    /// The members' incarnations and feature levels.
     pub initial_members: Vec<InitialMember>,
 }
 
-/// The cluster exists, and does not wait for this data directory.
+/// The cluster exists and does not expect this data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{member} says: {reason}")]
+#[error("{member} refused this node: {reason}")]
 pub struct JoinRefusal {
-    /// Who said so.
+    /// The name of the member that refused the join.
     pub member: String,
-    /// Why, and what helps.
+    /// Why the join was refused, and how to fix it.
     pub reason: String,
-    /// Another member was asked, and may have let this directory in before its answer was lost.
+    /// Whether another join request went unanswered, so the cluster may have admitted this directory.
     pub may_be_known: bool,
 }
 
-/// What one of the others has said.
+/// One member's answer to a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum JoinAnswer {
-    /// The node may found the cluster, as far as this member knows. `known`: the first members, if it has founded it.
+    /// The member allows the bootstrap. `known` lists the initial members if it has already bootstrapped.
     MayBootstrap {
         own: InitialMemberInfo,
         known: BTreeMap<String, InitialMemberInfo>,
     },
     Joined(JoinedMember),
-    /// Why not, and the member that has this node's name.
+    /// The reason for the refusal, and the id of the member with this node's name.
     Refused(String, NodeId),
-    /// It did not answer, or its answer settles nothing: ask again.
+    /// No response, or an inconclusive one: retry.
     Nothing(String),
 }
 
 impl Caller {
-    /// The sender of a handshake. `None`: it does not say where it is.
+    /// Returns the sender of a handshake, or `None` if it advertises no peer URL.
     pub(crate) fn from_handshake(hello: &v1::HandshakeRequest) -> Option<Self> {
         let name = sanitize(&hello.name, MAX_NAME_BYTES);
         let (peer_urls, wants) = (hello.peer_urls.clone(), NodeId::new(hello.to));
@@ -180,11 +181,11 @@ impl Caller {
 }
 
 impl JoiningNode {
-    /// Asks until the answers settle what this node is. `callers`: nodes that look for somebody here. `awaited`: for whom
-    /// this node still waits, and why.
+    /// Sends join requests until the node may bootstrap, is admitted or is refused. `callers` yields peers that dialed
+    /// this node. `awaited` publishes the members that the node is still waiting for, with reasons.
     ///
     /// # Errors
-    /// [`JoinRefusal`]
+    /// [`JoinRefusal`] if the cluster exists and does not expect this data directory.
     pub async fn ask(
         &self,
         callers: &mut mpsc::Receiver<Caller>,
@@ -213,8 +214,12 @@ impl JoiningNode {
                         initial_members.insert(member, own);
                         written.extend(known);
                     }
-                    JoinAnswer::MayBootstrap { .. } => missing.push(format!("{member} (is new, too)")),
-                    JoinAnswer::Joined(_) | JoinAnswer::Refused(..) => unreachable!("that settles it"),
+                    JoinAnswer::MayBootstrap { .. } => {
+                        missing.push(format!("{member} (has not joined a cluster either)"))
+                    }
+                    JoinAnswer::Joined(_) | JoinAnswer::Refused(..) => {
+                        unreachable!("a final answer has already ended the loop")
+                    }
                     JoinAnswer::Nothing(why) => missing.push(format!("{member} ({why})")),
                 }
             }
@@ -243,7 +248,7 @@ impl JoiningNode {
                          that it can reach the caller"
                     );
                 }
-                // What one of them has written down counts more than what an empty directory says now.
+                // Incarnations that a bootstrapped member has persisted override those that new directories report.
                 initial_members.extend(written);
                 return Ok(JoinResult::Bootstrap(initial_members));
             }
@@ -253,20 +258,21 @@ impl JoiningNode {
                     .saturating_add(1);
                 warn!(
                     missing = missing.join(", "),
-                    "this data directory is new: the node waits until the others have said whether the cluster exists"
+                    "new data directory: waiting for the other members to report whether the cluster exists"
                 );
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Asks a node that looks for a member here whether this node is that member. `None`: it is not, or nobody knows.
+    /// Sends a join request to a peer that expects a member at this address. Returns `None` if this node is not that
+    /// member, or the answer is inconclusive.
     pub async fn ask_caller(&self, caller: Caller) -> Option<Result<JoinResult, JoinRefusal>> {
         let Caller { name: member, cluster, peer_urls, wants } = caller;
         if !self.dialer.may_be(&self.name, cluster) {
             return None;
         }
-        // Some of its URLs may be out of date, and silent.
+        // Try all of the caller's URLs concurrently, since some may be stale and unresponsive.
         let asked = peer_urls.iter().map(|url| ask(&self.dialer, &member, url, self.request()));
         let mut answers: FuturesUnordered<_> = asked.collect();
         while let Some(answer) = answers.next().await {
@@ -279,18 +285,18 @@ impl JoiningNode {
                 Some(JoinAnswer::Refused(reason, id)) if id == wants => {
                     return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
-                // The clients of that member would find an empty cluster here.
+                // Do not bootstrap: clients of the expected member would find an empty cluster at its address.
                 Some(JoinAnswer::Refused(..))
                     if self.others.is_empty() && self.bootstrap_cluster.is_some() =>
                 {
                     let reason = format!(
-                        "its cluster has member {wants} at this address, whose name is not {}: start this node with the name that \
-                         `lograft member list` shows there, or remove that member, or choose another peer URL",
+                        "the existing cluster expects member {wants} at this address, whose name is not {}: start this node with the \
+                         name that `lograft member list` shows for that member, or remove that member, or choose another peer URL",
                         self.name
                     );
                     return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
-                // A wrong address in another cluster must not stop this one.
+                // Another cluster's misconfigured address must not block this node.
                 Some(
                     JoinAnswer::Joined(_)
                     | JoinAnswer::Refused(..)
@@ -322,14 +328,14 @@ impl JoiningNode {
     async fn ask_one(&self, index: usize) -> JoinAnswer {
         let (member, url) = &self.others[index];
         match ask(&self.dialer, member, url, self.request()).await {
-            // A founder is known by its incarnation for good, so that must not be noted under another name.
+            // An initial member's incarnation is permanent, so it must not be recorded under the wrong name.
             Ok(v1::JoinResponse { name, cluster_id, .. })
                 if self.bootstrap_cluster == Some(ClusterId::new(cluster_id))
                     && !name.is_empty()
                     && name != *member =>
             {
                 JoinAnswer::Nothing(format!(
-                    "{name} is at its address: check the addresses of --initial-cluster"
+                    "the peer URL leads to {name} instead: check the URLs in --initial-cluster"
                 ))
             }
             Ok(response) => self.interpret_response(response),
@@ -355,12 +361,14 @@ impl JoiningNode {
             Answer::New if self.bootstrap_cluster.is_some() && self.bootstrap_cluster != Some(cluster) => {
                 let why = match (self.is_restored, response.is_restored) {
                     (true, false) => NOT_RESTORED,
-                    (false, true) => "begins with a backup: stop this node, and restore the backup here, too",
+                    (false, true) => {
+                        "was restored from a backup: stop this node, and restore the backup here, too"
+                    }
                     (true, true) => {
-                        "has restored another backup, or with other first members: restore the same with the same flags"
+                        "was restored from another backup or with other initial members: use the same backup and flags"
                     }
                     (false, false) => {
-                        "is new, too, and was told other first members: give all nodes the same"
+                        "has different initial members: use the same --initial-cluster on all nodes"
                     }
                 };
                 JoinAnswer::Nothing(why.to_owned())
@@ -375,7 +383,8 @@ impl JoiningNode {
                     .map(|membership| initial_member_infos(&membership));
                 JoinAnswer::MayBootstrap { own, known: known.unwrap_or_default() }
             }
-            // Its cluster may have the id of this one, if the same backup was restored before. Both may be meant to go on.
+            // Not final: the other cluster may have the same id if this backup was restored before, and both may be
+            // meant to keep running.
             Answer::Refused if self.is_restored => JoinAnswer::Nothing(response.reason),
             Answer::Refused => JoinAnswer::Refused(response.reason, NodeId::new(response.node_id)),
             Answer::Joined => match Membership::decode(&response.membership) {
@@ -399,13 +408,13 @@ impl JoiningNode {
                 }
                 Err(error) => JoinAnswer::Nothing(error.to_string()),
             },
-            Answer::Unspecified => JoinAnswer::Nothing("its answer makes no sense".to_owned()),
+            Answer::Unspecified => JoinAnswer::Nothing("invalid join response".to_owned()),
         }
     }
 }
 
-/// What the answers of one round settle. A member that lags may not know yet that the cluster waits for the node: who lets it
-/// in counts more than who refuses it.
+/// Returns the final result of one round of join requests, if any. An admission overrides a refusal, because a lagging
+/// member may not know yet that the node was added.
 fn decisive_result(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult, JoinRefusal>> {
     let joined = answers.iter().find_map(|(_, answer)| match answer {
         JoinAnswer::Joined(joined) => Some(joined),
@@ -424,7 +433,7 @@ fn decisive_result(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult
     })
 }
 
-/// By name, what is known of the first members' directories.
+/// Returns the known incarnations and feature levels of the initial members, by name.
 fn initial_member_infos(membership: &Membership) -> BTreeMap<String, InitialMemberInfo> {
     let known = membership.members.iter().filter(|member| member.incarnation != 0);
     let to_info = |member: &ConfiguredMember| InitialMemberInfo {
@@ -434,22 +443,22 @@ fn initial_member_infos(membership: &Membership) -> BTreeMap<String, InitialMemb
     known.map(|member| (member.name.clone(), to_info(member))).collect()
 }
 
-/// A member that is at another address than its cluster knows.
+/// A member's request to update its peer URL in the cluster configuration.
 #[derive(Clone, Debug)]
 pub struct AddressChange {
-    /// Its name.
+    /// The name of the member that moved.
     pub name: String,
-    /// The incarnation of its data directory.
+    /// The incarnation of the member's data directory.
     pub incarnation: u64,
-    /// Where its peers reach it now.
+    /// The member's new peer URL.
     pub peer_url: String,
 }
 
 impl AddressChange {
-    /// Asks this member, at this URL, to change the address in the cluster's configuration.
+    /// Asks `member` at `url` to update the address in the cluster configuration.
     ///
     /// # Errors
-    /// Why the configuration does not have the new address yet.
+    /// Returns the reason if the request fails or the configuration still lacks the new address.
     pub async fn send(&self, dialer: &Dialer, member: &str, url: &str) -> Result<(), String> {
         let question = v1::JoinRequest {
             name: self.name.clone(),
@@ -461,14 +470,16 @@ impl AddressChange {
         let membership = members(dialer, member, url, question).await?;
         let known = membership.find(&self.name).map(|member| member.peer_urls.as_slice());
         let is_changed = known == Some(std::slice::from_ref(&self.peer_url));
-        is_changed.then_some(()).ok_or_else(|| "its configuration does not have the new address".to_owned())
+        is_changed
+            .then_some(())
+            .ok_or_else(|| "the cluster configuration does not have the new peer URL yet".to_owned())
     }
 }
 
-/// The members of the cluster of the node that `question` names, as this one of them knows them.
+/// Fetches the cluster configuration from `member`, on behalf of the node that `question` identifies.
 ///
 /// # Errors
-/// It does not answer, or does not know the node.
+/// Fails if the member does not respond or does not recognize the requesting node.
 pub(crate) async fn members(
     dialer: &Dialer,
     member: &str,
@@ -482,7 +493,7 @@ pub(crate) async fn members(
     Membership::decode(&response.membership).map_err(|error| error.to_string())
 }
 
-/// Asks the member at this URL.
+/// Sends a join request to `member` at `url`.
 async fn ask(
     dialer: &Dialer,
     member: &str,
@@ -495,10 +506,10 @@ async fn ask(
         let mut request = Request::new(question);
         request.set_timeout(JOIN_TIMEOUT);
         let response = tokio::time::timeout(JOIN_TIMEOUT, client.join(request)).await;
-        let response = response.map_err(|_| "it does not answer".to_owned())?;
+        let response = response.map_err(|_| "the join request timed out".to_owned())?;
         response.map(Response::into_inner).map_err(|status| wording::status_message(&status))
     };
-    // These texts reach the log, stderr, systemd and clients.
+    // Sanitize the peer's strings: they reach the log, stderr, systemd and clients.
     match answer.await {
         Ok(response) if let Err(refusal) = check_protocol(response.protocol) => match response.answer() {
             // A cluster exists there, so this node must not bootstrap another one in its place.
@@ -528,22 +539,22 @@ pub(super) fn join_response() -> v1::JoinResponse {
     v1::JoinResponse { protocol: PROTOCOL, ..Default::default() }
 }
 
-/// How a node answers its peers while it is new.
+/// The peer service of a node that has not yet bootstrapped or joined.
 #[derive(Clone, Debug)]
 pub struct JoiningNodeService {
-    /// Its name.
+    /// The node's member name.
     pub name: String,
-    /// The cluster that it would found.
+    /// The id of the cluster that the node would bootstrap; `None` if it may only join.
     pub bootstrap_cluster: Option<ClusterId>,
-    /// The incarnation of its data directory.
+    /// The incarnation of the node's data directory.
     pub incarnation: u64,
-    /// Its feature level.
+    /// The highest feature level that the node supports.
     pub feature_level: u32,
-    /// It begins with a backup.
+    /// Whether the node was restored from a backup.
     pub is_restored: bool,
     /// The names of the other initial members.
     pub others: Vec<String>,
-    /// Where nodes go that look for somebody here.
+    /// Queues peers that dialed this address, so that the node can send them a join request.
     pub callers: mpsc::Sender<Caller>,
     /// The ignored callers that were logged recently.
     pub(crate) ignored: Arc<RecentLines>,
@@ -575,7 +586,7 @@ impl JoiningNodeService {
     }
 
     fn not_yet() -> Status {
-        Status::unavailable("this node is new: it is no member of a cluster yet")
+        Status::unavailable("this node has not bootstrapped or joined a cluster yet")
     }
 }
 
@@ -603,12 +614,12 @@ impl Raft for JoiningNodeService {
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let hello = request.get_ref();
         Self::authenticate(&request, &hello.name, Some(ClusterId::new(hello.cluster_id)))?;
-        // A member that is known at another address may be looked for anywhere.
+        // Ignore handshakes to a fallback URL: they do not imply that a member belongs at this address.
         let Some(caller) = Caller::from_handshake(hello).filter(|_| !hello.is_search) else {
             return Err(Self::not_yet());
         };
         if self.trusts(&caller, request.extensions().get()) {
-            // If too many wait, this one calls again. Nobody listens any more once the node knows what it is.
+            // If the queue is full, the caller retries. The queue is closed once the node has bootstrapped or joined.
             let _ = self.callers.try_send(caller);
         } else if self.ignored.should_log(caller.name.clone()) {
             warn!(
@@ -677,7 +688,7 @@ impl Raft for JoiningNodeService {
     }
 }
 
-/// Judges a new node by these members.
+/// Decides a join request against `membership`.
 pub(crate) fn evaluate_join(
     cluster: ClusterId,
     membership: &Membership,
@@ -688,19 +699,20 @@ pub(crate) fn evaluate_join(
         lograft_node::Joiner { name: &asks.name, incarnation: asks.incarnation, bootstrap_cluster };
     let name = &asks.name;
     match lograft_node::check_join(cluster, membership, joining_node) {
-        // The harmless advice first: the other one gives up what was written since the backup.
+        // Give the harmless advice first: restoring the whole cluster discards all writes since the backup.
         JoinVerdict::Refused(_) if asks.is_restored => JoinVerdict::Refused(format!(
-            "belongs to cluster {cluster}, and {name} begins with a backup. If only {name} has lost its data, give it an empty \
-             directory, and `lograft member replace {name}`. Only if the backup takes the place of the whole cluster, stop \
+            "belongs to cluster {cluster}, but {name} was restored from a backup. If only {name} has lost its data, give it \
+             an empty directory and run `lograft member replace {name}`. Only if the backup is to replace the whole cluster, stop \
              each member of cluster {cluster}, and restore the backup there, too"
         )),
         JoinVerdict::Awaited if asks.is_restored => JoinVerdict::Refused(format!(
-            "belongs to cluster {cluster}, which waits for {name} with an empty directory, not with a backup: use an empty one"
+            "belongs to cluster {cluster}, which expects {name} to join with an empty directory, not a restored backup: \
+             start {name} with an empty data directory"
         )),
-        // It only asks, because it has founded a cluster by itself.
+        // The request is only a probe, from a node that has already bootstrapped its own cluster.
         JoinVerdict::Awaited if asks.feature_level == 0 => JoinVerdict::Refused(format!(
-            "cluster {cluster} waits for {name} with an empty directory, since `lograft member replace` or `add`: move this \
-             one away, and start the node again"
+            "cluster {cluster} expects {name} to join with an empty directory after `lograft member replace` or `add`: move \
+             this data directory away and restart the node"
         )),
         verdict => verdict,
     }

@@ -1,22 +1,20 @@
-//! The link to one peer: a task that connects, delivers the contents of its [`Outbox`], and brings back
-//! responses.
+//! The link to one peer: a task that connects, sends the messages in its [`Outbox`], and returns the responses.
 //!
-//! It has two connections. The *data* connection carries a stream of entries and a stream of forwarded requests, which
-//! can take seconds on a slow network. The *control* connection carries a stream of heartbeats and single calls for
-//! votes, which must never queue behind those. Each kind also leaves the outbox on its own, so that entries that must be
-//! read from disk hold up only entries, and requests that the leader accepts slowly hold up only requests.
+//! A link has two connections. The *data* connection carries a stream of entries and a stream of forwarded requests,
+//! which can take seconds on a slow network. The *control* connection carries a heartbeat stream and unary vote
+//! requests, which must never queue behind data. Each kind of message also has its own outbox queue, so disk reads
+//! delay only entries, and a slow leader delays only forwarded requests.
 //!
-//! When any part of the link breaks, all of it is torn down, and the core learns that messages in flight are lost.
-//! Forwarded requests that had left have an unknown outcome; the others are handed back. Then the link looks for the peer
-//! again, at all of its URLs at the same time. The pause between two attempts at a URL doubles up to a bound.
+//! When any part of the link fails, the whole link is torn down and the Raft core is notified that messages in flight
+//! are lost. Forwarded requests that were sent have an unknown outcome; unsent ones are returned to the node. The link
+//! then redials all of the peer's URLs concurrently, with bounded exponential backoff for each.
 //!
-//! A link that works is replaced when the peer's URL changes, and over TLS hourly and when there are new certificates. It
-//! keeps serving until its replacement is connected. New entries then wait until those in transit are acknowledged, because
-//! the peer would reject any that overtake them. Everything else waits for nothing: the old session's streams are closed,
-//! and their remaining responses are read in the background.
+//! A healthy session is replaced when the peer's URL changes and, with TLS, hourly and after a certificate reload. It
+//! keeps serving until its replacement is connected. New entries then wait until those in flight are acknowledged,
+//! because the peer would reject entries that arrive out of order. Other messages do not wait: the old session's
+//! streams are closed, and their remaining responses are read in the background.
 //!
-//! When this node no longer needs a link to the peer, the actor closes the outbox. The link is then torn down in the
-//! same way, for good.
+//! When the link is no longer needed, the actor closes the outbox, which tears the link down permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -48,8 +46,8 @@ use lograft_net::wording;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 
-/// The first and the longest pause before another attempt to connect to a URL. A new node waits longer for somebody who
-/// looks for it there ([`crate::peer::join`]).
+/// The initial and maximum backoff between connection attempts to a URL. A joining node listens for longer than this
+/// before it bootstraps ([`crate::peer::join`]).
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(320));
 
 /// How long a peer has to answer a handshake. Pings detect a dead connection sooner.
@@ -61,7 +59,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// 1 min: all entries that the core allows in flight take 34 s at 2 Mbit/s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Messages that may wait between this task and the connection: few, so that the outbox bounds the backlog.
+/// Capacity of the channels between this task and the connection. Small, so that the outbox bounds the backlog.
 const WIRE_QUEUE: usize = 8;
 
 /// Flow control windows: large enough for everything the core allows in flight.
@@ -70,33 +68,33 @@ const WINDOW_BYTES: u32 = 16 << 20;
 /// A link to one peer.
 #[derive(Clone, Debug)]
 pub struct Link {
-    /// The peer.
+    /// The member that this link connects to.
     pub peer: Member,
-    /// Where to look for it now.
+    /// The peer's current URLs, starting with the configured one.
     pub urls: watch::Receiver<Vec<String>>,
-    /// Where responses go.
+    /// The actor that receives the peer's responses.
     pub actor: PeerHandle,
-    /// Connects to it.
+    /// Opens connections to the peer.
     pub dialer: Dialer,
     /// The messages to deliver.
     pub outbox: Arc<Outbox>,
     /// Reads entries that are no longer in memory.
     pub reader: LogReader<HostOs>,
-    /// What this node says about itself.
+    /// The information that this node advertises in handshakes.
     pub handshake_info: LocalHandshakeInfo,
     /// How long a peer may be silent before it is considered dead.
     pub silence: Duration,
-    /// How long heartbeats take to be answered.
+    /// Heartbeat round-trip times, in seconds.
     pub(crate) round_trips: Histogram,
 }
 
-/// The connections of a link, and what the peer has said in the handshake.
+/// A link's two connections, and the peer's handshake response.
 struct Session {
     url: String,
     data: RaftClient<Channel>,
     control: RaftClient<Channel>,
     handshake_info: HandshakeInfo,
-    /// What it has heard of this node's disk.
+    /// The durable state that the peer has seen this node report.
     watermark: DiskWatermark,
 }
 
@@ -116,13 +114,15 @@ enum LinkError {
     Connect(#[from] tonic::transport::Error),
     #[error("the peer ended the stream")]
     Ended,
-    #[error("node {node} is at its address: check the addresses of --initial-cluster")]
+    #[error("the peer URL leads to node {node} instead: check the URLs in --initial-cluster")]
     OtherNode { node: NodeId },
-    #[error("another data directory of the same name is at its address, of another life of this cluster")]
+    #[error(
+        "the node at the peer URL has the expected name, but a different data directory (incarnation mismatch)"
+    )]
     OtherIncarnation,
-    #[error("this node needs no link to it any more")]
+    #[error("the link to the peer is no longer needed")]
     Closed,
-    #[error("two processes answer at its address")]
+    #[error("two different processes respond at the peer URL")]
     TwoProcesses,
     #[error("a replaced connection did not deliver its responses in time")]
     NotDrained,
@@ -130,14 +130,14 @@ enum LinkError {
     ActorGone(#[from] ActorGone),
 }
 
-/// A heartbeat, by its request id, and when it left.
+/// The request id and send time of the latest heartbeat.
 type LastHeartbeat = Mutex<(u64, Instant)>;
 
-/// Forwarded requests that have left and have no response yet.
+/// Forwarded requests that were sent and await a response.
 type OpenForwards = Mutex<BTreeSet<ForwardId>>;
 
 impl Link {
-    /// Connects and delivers until the outbox is closed, the actor has ended or the task is aborted.
+    /// Connects and sends messages until the outbox is closed, the actor stops or the task is aborted.
     pub async fn run(self) {
         // Only the first failure of an outage is a warning.
         let mut has_warned = false;
@@ -146,7 +146,7 @@ impl Link {
             match &broken {
                 LinkError::ActorGone(_) => return,
                 LinkError::Closed => {
-                    info!(peer = %self.peer.name, "the link to the peer has ended: it is not needed any more");
+                    info!(peer = %self.peer.name, "closed the link to the peer: no longer needed");
                     return;
                 }
                 LinkError::Status(status) => learn_of_removal(&self.actor, status).await,
@@ -159,12 +159,12 @@ impl Link {
             }
             warn!(peer = %self.peer.name, %broken, "no link to the peer; retrying");
             has_warned = true;
-            // If the outbox is closed meanwhile, the next attempt finds that out.
+            // If the outbox is closed during this delay, the next attempt detects it.
             tokio::time::sleep(BACKOFF.0).await;
         }
     }
 
-    /// Finds the peer, and delivers over that session and its replacements until one breaks.
+    /// Connects to the peer, and sends messages over that session and its replacements until one fails.
     async fn connect_and_deliver(&self, has_warned: &mut bool) -> Result<Never, LinkError> {
         self.actor.report(Event::Unreachable { to: self.peer.id }).await?;
         let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
@@ -175,7 +175,7 @@ impl Link {
         }
     }
 
-    /// Looks for the peer until it is found, and starts over when its URLs change.
+    /// Dials the peer until it is connected, restarting whenever its URLs change.
     async fn find(&self, has_warned: &mut bool) -> Session {
         let mut urls = self.urls.clone();
         loop {
@@ -187,11 +187,11 @@ impl Link {
         }
     }
 
-    /// Tries all URLs at the same time, again and again, until the peer answers at one of them. Any of them may be out of
-    /// date, and whatever is there now may accept connections and say nothing.
+    /// Dials all URLs concurrently, with retries, until the peer responds at one. Any URL may be stale and lead to a
+    /// server that accepts connections but never responds.
     async fn find_at(&self, urls: &[String], has_warned: &mut bool) -> Session {
         let mut attempts = FuturesUnordered::new();
-        // The first URL is that of the configuration, and has a head start.
+        // The first URL is the configured one, and gets a head start.
         let delays = (0..).map(|index| BACKOFF.0 * index);
         attempts.extend(urls.iter().zip(delays).map(|(url, pause)| self.attempt(url, pause)));
         let mut failures = BTreeMap::new();
@@ -211,11 +211,11 @@ impl Link {
             }
             attempts.push(self.attempt(url, (pause * 2).clamp(BACKOFF.0, BACKOFF.1)));
         }
-        // Nobody says where it is.
+        // The peer has no known URL.
         std::future::pending().await
     }
 
-    /// Tries this URL after a pause. Returns both.
+    /// Dials `url` after `pause`. Returns both arguments along with the result.
     async fn attempt<'a>(
         &self,
         url: &'a String,
@@ -236,7 +236,7 @@ impl Link {
         }
     }
 
-    /// Returns once the peer is no longer looked for at this URL.
+    /// Completes when `url` is no longer one of the peer's URLs.
     async fn moved_from(&self, url: &str) {
         let mut urls = self.urls.clone();
         if urls.wait_for(|urls| !urls.iter().any(|known| known == url)).await.is_err() {
@@ -372,8 +372,8 @@ impl Link {
             let _ = timeout(DRAIN_TIMEOUT, acknowledgements).await;
             Ok(next)
         };
-        // These continue while entries drain. Without the keepalives among the forwarded requests' responses, pings would time
-        // out behind the entries.
+        // These tasks keep running while entries drain. Without the keepalives on the forward stream, HTTP/2 pings
+        // would time out behind the entries.
         let others = async {
             tokio::try_join!(
                 self.deliver_urgent(control, &heartbeats, &last_heartbeat),
@@ -391,8 +391,8 @@ impl Link {
 
     /// Reads the streams of a replaced session to their end, and reports the outcome of its forwarded requests.
     ///
-    /// The peer suspects a leader whose newest stream is reset. If these streams have to be reset in the end, those of the
-    /// replacement are newer.
+    /// A follower suspects the leader only if the leader's newest stream is reset. Resetting these streams after a
+    /// timeout is therefore safe: the replacement's streams are newer.
     async fn drain(self, responses: Responses, outstanding: OpenForwards) {
         let Responses { heartbeats, entries, mut forwards } = responses;
         let forwards = async {
@@ -402,7 +402,7 @@ impl Link {
             // An actor that has exited needs no outcomes.
             let _ = self.fail_forwards(outstanding, &broken).await;
         };
-        // The core has given up these requests.
+        // The Raft core already treats these requests as lost.
         let discard = |appends: Streaming<_>| timeout(DRAIN_TIMEOUT, appends.count());
         let _ = tokio::join!(forwards, discard(heartbeats), discard(entries));
     }
@@ -434,8 +434,8 @@ impl Link {
         forwards: mpsc::Sender<v1::ForwardRequest>,
         outstanding: &OpenForwards,
     ) -> Result<Never, LinkError> {
-        // The link may break at any await, which ends this loop. So it first reserves a place in both channels: a
-        // request taken from the outbox then leaves, or is reported, at once.
+        // This loop can be cancelled at any await, so reserve a slot in both channels first. A request taken from the
+        // outbox is then sent or reported without another await.
         let mut report = self.actor.reserve().await?;
         loop {
             let permit = forwards.reserve().await.map_err(|_| LinkError::Ended)?;
@@ -452,7 +452,7 @@ impl Link {
         }
     }
 
-    /// A separate call with a timeout. The election backoff bounds how many are open.
+    /// Sends a vote request in a background task, with a timeout. The election backoff bounds how many are in flight.
     fn ask_for_vote(&self, mut client: RaftClient<Channel>, vote: RequestVote) {
         let port = self.actor.clone();
         let peer = self.peer.id;
@@ -462,7 +462,7 @@ impl Link {
             match client.request_vote(request).await {
                 Ok(answer) => {
                     let (envelope, response) = wire::vote_response_from_wire(answer.get_ref());
-                    // An actor that has ended counts no votes.
+                    // Ignore the error: a stopped actor counts no votes.
                     let _ = respond(&port, peer, envelope, response).await;
                 }
                 Err(status) => {
@@ -473,7 +473,7 @@ impl Link {
         });
     }
 
-    /// A separate call, like that for a vote. Each handover makes one, and repeats it at each heartbeat until it has an
+    /// Sends `TimeoutNow` in a background task. The leader repeats it at each heartbeat until the handover takes
     /// effect.
     fn hand_over(&self, mut client: RaftClient<Channel>, request: TimeoutNow) {
         let port = self.actor.clone();
@@ -484,11 +484,11 @@ impl Link {
             match client.timeout_now(request).await {
                 Ok(answer) => {
                     let (envelope, response) = wire::timeout_now_response_from_wire(answer.get_ref());
-                    // An actor that has ended hands nothing over.
+                    // Ignore the error: a stopped actor has no handover in progress.
                     let _ = respond(&port, peer, envelope, response).await;
                 }
                 Err(status) => {
-                    debug!(status = wording::status_message(&status), "a handover got no response")
+                    debug!(status = wording::status_message(&status), "a TimeoutNow request got no response")
                 }
             }
         });
@@ -511,8 +511,9 @@ impl Link {
         }
     }
 
-    /// Returns exactly the entries that the request names, or none. If they were replaced, this node no longer leads
-    /// and must not send the message. If they cannot be read, the node must find another way for the peer.
+    /// Reads exactly the entries that the request refers to, or returns `None`. If they were overwritten, this node is
+    /// no longer the leader and must not send them. If they are unreadable, the node must catch the peer up another
+    /// way.
     async fn read(&self, request: &AppendEntries) -> Result<Option<Vec<Entry>>, ActorGone> {
         let (Some(first), Some(last)) = (request.entries.first(), request.entries.last()) else {
             return Ok(None);
@@ -525,11 +526,11 @@ impl Link {
                 let corrupt = |index| Event::EntryCorrupt { index, reason: error.to_string() };
                 match &error {
                     ReadError::Corrupt { index, .. } => self.actor.report(corrupt(*index)).await?,
-                    // The disk does not say which of them it cannot read. If it is a later one, the next attempt begins
-                    // closer to it.
+                    // An I/O error does not identify the unreadable entry, so report the first. If a later one is at
+                    // fault, the next attempt starts closer to it.
                     ReadError::Io { .. } => self.actor.report(corrupt(first)).await?,
                     ReadError::Gone { .. } | ReadError::PastEnd { .. } | ReadError::Replaced { .. } => {
-                        debug!(peer = %self.peer.name, %error, "entries for a peer have left the log");
+                        debug!(peer = %self.peer.name, %error, "entries to replicate were compacted or overwritten");
                     }
                 }
                 return Ok(None);
@@ -561,8 +562,7 @@ impl Link {
         answers: &mut Streaming<v1::ForwardResponse>,
         outstanding: &OpenForwards,
     ) -> Result<Never, LinkError> {
-        // As above: with a reserved place, a response is reported as soon as it is read. Otherwise it could be lost
-        // with the link.
+        // Reserve a slot in the actor's queue first, so that a response that was read cannot be lost if the link fails.
         let mut report = self.actor.reserve().await?;
         while let Some(answer) = answers.message().await? {
             let id = ForwardId(answer.id);
@@ -602,15 +602,15 @@ pub(super) fn keep_alive(silence: Duration) -> impl FnOnce(Endpoint) -> Endpoint
     }
 }
 
-/// Where to connect to a peer: each attempt takes the next of its URLs. Nobody can connect to a peer without any.
+/// Returns the peer URL for a connection attempt, in round-robin order. Returns an empty string if there is none.
 pub(super) fn url(urls: &[String], attempt: usize) -> String {
     urls.get(attempt % urls.len().max(1)).cloned().unwrap_or_default()
 }
 
-/// Tells the node if the peer's refusal says that it was removed.
+/// Notifies the actor if a peer's error status reports that this node was removed from the cluster.
 async fn learn_of_removal(actor: &PeerHandle, status: &Status) {
     if let Some(index) = wire::removed_at(status) {
-        // An actor that has ended needs no news.
+        // Ignore the error: the actor has already stopped.
         let _ = actor.report(Event::Removed { index }).await;
     }
 }
@@ -626,7 +626,7 @@ async fn respond(
     if envelope.from == peer {
         return actor.report(Event::PeerResponse { envelope, response }).await;
     }
-    warn!(%peer, from = %envelope.from, "a response of another node on the link to a peer is refused");
+    warn!(%peer, from = %envelope.from, "refused a response whose sender is not the linked peer");
     actor.refused().await
 }
 

@@ -1,9 +1,9 @@
-//! Communication with peers: links to them, streams from them, and their wire format.
+//! Peer transport: outbound links, inbound streams and the wire format.
 //!
-//! The supervisor starts a link and a courier for each peer that the actor names. Each link connects to one peer,
-//! delivers its outbox and brings back responses. Each courier sends one peer database files. The service `Raft` reads
-//! the streams that peers open, once `gate` and `auth` have authenticated them. `liveness` shows that a leader is there. `wire`
-//! converts the messages of all of them.
+//! The supervisor starts a link and a snapshot sender for each peer that the actor requests. A link connects to one
+//! peer, sends the messages in its outbox and returns the responses. The `Raft` service handles inbound streams once
+//! `gate` and `auth` have authenticated them. `liveness` sends the leader's liveness heartbeats. `wire` converts
+//! messages to and from protobuf.
 
 mod auth;
 mod dialer;

@@ -19,10 +19,11 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// How long connecting to a member may take.
 ///
-/// 2 s, less than the dialer allows: a client is waiting, by default for 5 s, and the links have resolved the name already.
+/// 2 s, less than the dialer allows: a client is waiting (5 s by default), and the links have already resolved the
+/// name.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The connections to members for this purpose, by URL. Clones share them.
+/// Cached connections for status requests to other members, by URL. Clones share the cache.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Neighbours {
     dialer: Dialer,
@@ -34,10 +35,10 @@ impl Neighbours {
         Self { dialer, channels: Arc::default() }
     }
 
-    /// The status of a member. `own`: who asks.
+    /// Fetches a member's status. `own` identifies this node.
     ///
     /// # Errors
-    /// Why there is none.
+    /// Returns a description of the failure if the member is unreachable, times out or refuses the request.
     pub(crate) async fn status(
         &self,
         own: Header,
@@ -51,7 +52,7 @@ impl Neighbours {
     }
 
     async fn ask(&self, own: Header, member: &MemberStatus) -> Result<v1::StatusResponse, String> {
-        let url = member.peer_urls.first().ok_or("nobody knows where it is")?;
+        let url = member.peer_urls.first().ok_or("the member has no known peer URL")?;
         let known = self.channels().get(url).cloned();
         let channel = match known {
             Some(channel) => channel,
@@ -71,7 +72,7 @@ impl Neighbours {
             run_id: 0,
         };
         let answer = timeout(STATUS_TIMEOUT, RaftClient::new(channel).status(request)).await;
-        let answer = answer.map_err(|_| format!("no answer within {} ms", STATUS_TIMEOUT.as_millis()))?;
+        let answer = answer.map_err(|_| format!("no response within {} ms", STATUS_TIMEOUT.as_millis()))?;
         let answer = answer.map_err(|status| wording::status_message(&status))?.into_inner();
         v1::StatusResponse::decode(answer.status).map_err(|error| error.to_string())
     }

@@ -15,14 +15,15 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 /// What every HTTP/2 client sends first (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Waits until the server responds to the preface. Returns a stream on which an HTTP/2 client can start as usual.
+/// Sends the HTTP/2 preface and waits for the server's response. Returns a stream on which an HTTP/2 client can start
+/// as usual.
 ///
 /// # Errors
-/// The connection was closed or has failed.
+/// Fails if the connection is closed or breaks before the server responds.
 pub(super) async fn exchange(mut stream: Stream) -> io::Result<Box<dyn Duplex>> {
     stream.write_all(PREFACE).await?;
     if poll_fn(|context| stream.poll_peek(context, &mut ReadBuf::new(&mut [0]))).await? == 0 {
-        return Err(io::Error::other("the connection was closed at once"));
+        return Err(io::Error::other("the peer closed the connection without responding"));
     }
     Ok(Box::new(PrefaceSent { stream, skip_bytes: PREFACE.len() }))
 }

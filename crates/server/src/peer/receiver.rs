@@ -1,15 +1,13 @@
-//! The receiver of database files. It takes one file at a time, from any sender.
+//! Receives snapshots, one at a time, from any sender.
 //!
-//! The receiver first asks the node whether it needs the file at all. If so, it writes the chunks to a temporary file.
-//! Once all have arrived, it reads the file back from the disk, checks it as a whole, and renames it. Only then does it
-//! ask the node to install the file. The node responds once the install is durable, and that response is the last one
-//! of the stream.
+//! The receiver first asks the node whether it needs the snapshot. If so, it writes the chunks to a temporary file.
+//! Once all have arrived, it reads the file back from disk, verifies it and renames it. Only then does it ask the node
+//! to install the snapshot. The node responds once the install is durable, and that response ends the stream.
 //!
-//! The part that has arrived outlives its stream, so that a transfer of the same file can go on where it broke off,
-//! even under another leader. A newer stream replaces an older one, and another file replaces the part that has
-//! arrived.
+//! A partial file outlives its stream, so that an interrupted transfer can resume, even under another leader. A newer
+//! stream preempts an older one, and a different snapshot replaces the partial file.
 //!
-//! All work on files runs on threads that may block.
+//! All file I/O runs on blocking threads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,10 +30,10 @@ use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_actor::tasks::{blocking, spawn};
 use lograft_proto::v1;
 
-/// The largest database file that a node takes: far more than fits into a node's memory.
+/// The largest snapshot that a node accepts: far more than fits into a node's memory.
 const MAX_FILE_BYTES: u64 = 1 << 40;
 
-/// The largest chunk. This version sends a quarter of that.
+/// The largest snapshot chunk accepted. This version sends chunks a quarter of that size.
 const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 /// Responses that may wait between a stream and its connection. If the sender does not read them, this node stops
@@ -45,7 +43,7 @@ const RESPONSE_QUEUE: usize = 16;
 /// A stream ends after waiting this long for its next message.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a part of a file is kept, so that another stream can go on with it.
+/// How long a partial snapshot is kept, so that another stream can resume it.
 const PARTIAL_FILE_TTL: Duration = Duration::from_secs(120);
 
 /// How often the last acknowledgement is repeated while the file is checked and installed.
@@ -54,15 +52,15 @@ const REPEAT: Duration = Duration::from_secs(1);
 /// The most threads that check a file, so that the other cores keep serving.
 const CHECK_THREADS: usize = 2;
 
-/// What this node receives, over all streams. Clones share it.
+/// The snapshot receiver, shared by all streams. Clones share its state.
 #[derive(Clone, Debug)]
 pub(crate) struct Receiver {
     actor: PeerHandle,
     files: SnapshotFiles,
     incoming: Arc<Mutex<IncomingFile>>,
-    /// Whose turn it is.
+    /// Identifies the stream that may write to the incoming snapshot.
     turns: Arc<watch::Sender<Turn>>,
-    /// True once the node has answered every request and takes no more.
+    /// True once the node has answered every request and accepts no more.
     stopping: watch::Receiver<bool>,
 }
 
@@ -71,22 +69,24 @@ pub(crate) struct Receiver {
 enum IncomingFile {
     #[default]
     Nothing,
-    /// A part of it, or all of it, but unchecked.
+    /// The snapshot is partial, or complete but unverified.
     Part(SnapshotReceiver<HostOs>),
-    /// All of it, checked. A start would take it once it has its name, so its sender is proved once more before that.
+    /// The snapshot is complete and verified. Once renamed it would be loaded at startup, so its sender is
+    /// authenticated again first.
     Verified(SnapshotReceiver<HostOs>, SnapshotFile<HostOs>),
-    /// It is durable under its name, but the node has not taken it yet, for example because an old leader sent it.
+    /// The snapshot is durable under its final name, but not installed yet, for example because a deposed leader sent
+    /// it.
     Whole(SnapshotInfo, Membership),
 }
 
-/// The stream that may write: the newest.
+/// Identifies the newest snapshot stream, which is the only one that may write.
 #[derive(Clone, Copy, Debug, Default)]
 struct Turn {
     term: Term,
     number: u64,
 }
 
-/// One stream, after its first message.
+/// The state of one snapshot stream after its first message.
 struct Stream<'a> {
     receiver: &'a Receiver,
     requests: Streaming<v1::InstallSnapshotRequest>,
@@ -100,7 +100,7 @@ struct Stream<'a> {
 type IncomingGuard = OwnedMutexGuard<IncomingFile>;
 
 impl Receiver {
-    /// Receives for one node. When `stopping` becomes true, streams end.
+    /// Creates a node's snapshot receiver. Streams end when `stopping` becomes true.
     pub(crate) fn new(actor: PeerHandle, files: SnapshotFiles, stopping: watch::Receiver<bool>) -> Self {
         let turns = Arc::new(watch::Sender::new(Turn::default()));
         Self { actor, files, incoming: Arc::default(), turns, stopping }
@@ -116,7 +116,7 @@ impl Receiver {
         let receiver = self.clone();
         spawn(async move {
             if let Err(status) = receiver.receive(auth, requests, answers.clone()).await {
-                // The sender may be gone.
+                // Ignore the error: the sender may have disconnected.
                 let _ = timeout(IDLE_TIMEOUT, answers.send(Err(status))).await;
             }
         });
@@ -132,17 +132,17 @@ impl Receiver {
         let Some(first) = next_message(&mut requests).await? else { return Ok(()) };
         let (envelope, install) = self.read(&first).await?;
         self.authenticate_sender(&mut auth, envelope).await?;
-        // The node checks the envelope and the numbers before anything else.
+        // The node validates the envelope, term and index before any file I/O.
         let asked = PeerRequest::Install(install.clone());
         match self.actor.call(envelope, asked).await.map_err(gone)? {
             Err(Refusal::SnapshotNeeded(_)) => {}
-            // The node does not need the file, or an old leader sent it.
+            // The node does not need the snapshot, or a deposed leader sent it.
             answer => return answer_last(&answers, self.last_response(answer, &install)?).await,
         }
         let size_bytes = install.file.size_bytes;
         if size_bytes == 0 || size_bytes > MAX_FILE_BYTES {
             let message =
-                format!("refused: a database file of {size_bytes} bytes (the limit is {MAX_FILE_BYTES})");
+                format!("refused: a snapshot of {size_bytes} bytes (the limit is {MAX_FILE_BYTES})");
             return Err(Status::invalid_argument(message));
         }
         let turn = self.take_turn(install.term)?;
@@ -150,14 +150,14 @@ impl Receiver {
         let result = stream.run(first).await;
         if let Err(status) = &result {
             let (peer, index) = (stream.envelope.from, stream.install.file.last.index.get());
-            warn!(%peer, index, reason = status.message(), "a transfer of a database file broke off");
+            warn!(%peer, index, reason = status.message(), "snapshot transfer interrupted");
         }
         let receiver = self.clone();
         spawn(async move { receiver.clean_up(turn).await });
         result
     }
 
-    /// Reads a message; one that cannot be read is refused and counted.
+    /// Decodes a message. A malformed one is refused and counted.
     async fn read(&self, message: &v1::InstallSnapshotRequest) -> Result<(Envelope, InstallRequest), Status> {
         match wire::install_from_wire(message) {
             Ok(read) => Ok(read),
@@ -165,7 +165,7 @@ impl Receiver {
         }
     }
 
-    /// Refuses and counts a message from somebody else than it says, or from a member that was removed meanwhile.
+    /// Refuses and counts a message whose sender fails authentication or was removed during the transfer.
     async fn authenticate_sender(&self, auth: &mut PeerAuth, envelope: Envelope) -> Result<(), Status> {
         match auth.check(envelope.from).await {
             Ok(()) => Ok(()),
@@ -174,12 +174,12 @@ impl Receiver {
     }
 
     async fn refuse(&self, refusal: &Refusal) -> Status {
-        // The caller must not wait for the count, and the actor may have ended.
+        // Count the refusal. Ignore the error: the actor may have stopped.
         let _ = self.actor.refused().await;
         refused(refusal)
     }
 
-    /// The last response to a stream.
+    /// Converts the node's result into the final response of a snapshot stream.
     fn last_response(
         &self,
         answer: PeerResult,
@@ -190,12 +190,12 @@ impl Receiver {
                 let envelope = self.actor.envelope_to(to);
                 Ok(wire::install_response_to_wire(envelope, &response, install.file.size_bytes))
             }
-            Ok(_) => Err(Status::internal("a database file got the response to something else")),
+            Ok(_) => Err(Status::internal("unexpected response type for InstallSnapshot")),
             Err(refusal) => Err(refused(&refusal)),
         }
     }
 
-    /// Takes the turn for a new stream, which ends older ones. Fails if a stream of a newer term has the turn.
+    /// Makes a new stream the only writer, preempting older ones. Fails if the current writer has a higher term.
     fn take_turn(&self, term: Term) -> Result<u64, Status> {
         let taken = self.turns.send_if_modified(|turn| {
             let is_newer = term >= turn.term;
@@ -207,13 +207,13 @@ impl Receiver {
         if taken { Ok(self.turns.borrow().number) } else { Err(replaced()) }
     }
 
-    /// Drops the part of a file if no other stream goes on with it in time.
+    /// Deletes the partial snapshot unless another stream resumes it in time.
     async fn clean_up(&self, turn: u64) {
         let (mut turns, mut stopping) = (self.turns.subscribe(), self.stopping.clone());
         tokio::select! {
             () = tokio::time::sleep(PARTIAL_FILE_TTL) => {}
             _ = turns.wait_for(|now| now.number != turn) => return,
-            // The next start removes it.
+            // The next startup deletes the partial file.
             _ = stopping.wait_for(|stop| *stop) => return,
         }
         let mut held = Arc::clone(&self.incoming).lock_owned().await;
@@ -230,7 +230,7 @@ impl Stream<'_> {
         let (mut held, mut next_offset) = self.begin(held).await?;
         let (peer, bytes) = (self.envelope.from, self.install.file.size_bytes);
         let index = self.install.file.last.index.get();
-        info!(%peer, index, bytes, offset = next_offset, "receiving a database file");
+        info!(%peer, index, bytes, offset = next_offset, "receiving snapshot");
         let mut message = first;
         loop {
             (held, next_offset) = self.take(held, message, next_offset).await?;
@@ -244,7 +244,7 @@ impl Stream<'_> {
             message = next;
         }
         let membership = self.repeating(self.finish(held)).await?;
-        info!(%peer, index, bytes, "received a database file");
+        info!(%peer, index, bytes, "received snapshot");
         let whole = InstallRequest { received: Some(membership), ..self.install.clone() };
         let call = self.receiver.actor.call(self.envelope, PeerRequest::Install(whole));
         let answer = self.repeating(async { self.unless_over(call).await }).await?.map_err(gone)?;
@@ -252,7 +252,7 @@ impl Stream<'_> {
         answer_last(&self.answers, last).await
     }
 
-    /// Finds the offset to go on at: after the part of this file that has arrived, or 0 for a new file.
+    /// Returns the offset to resume from: the number of bytes already received, or 0 for a new snapshot.
     async fn begin(&self, mut held: IncomingGuard) -> Result<(IncomingGuard, u64), Status> {
         let SnapshotInfo { id, size_bytes, .. } = self.install.file;
         match &*held {
@@ -273,7 +273,7 @@ impl Stream<'_> {
         }
         let dir = self.receiver.files.clone();
         let begun = blocking(move || {
-            // Its temporary file goes first.
+            // Drop the previous snapshot's temporary file first.
             *held = IncomingFile::Nothing;
             let part = SnapshotReceiver::begin(HostOs, dir.dir(), id, size_bytes)?;
             *held = IncomingFile::Part(part);
@@ -309,15 +309,15 @@ impl Stream<'_> {
         self.unless_over(written).await?.map_err(|error| receive_error_status(&error))
     }
 
-    /// Reads the file back, checks it and gives it its name. Returns the configuration in it. If this stream loses its
-    /// turn, the next one of this file goes on from here.
+    /// Reads the snapshot back, verifies it and renames it. Returns its cluster configuration. If this stream is
+    /// preempted, the next stream for the same snapshot resumes the work.
     async fn finish(&self, mut held: IncomingGuard) -> Result<Membership, Status> {
         let mut auth = self.auth.clone();
         loop {
-            // The sender decides how long this takes, by the size of the file.
+            // Authenticate at every step: the sender controls how long verification takes, through the snapshot's size.
             self.receiver.authenticate_sender(&mut auth, self.envelope).await?;
             if let IncomingFile::Whole(file, membership) = &*held {
-                assert_eq!(file.id, self.install.file.id, "the file that was announced");
+                assert_eq!(file.id, self.install.file.id, "the received snapshot is the announced one");
                 return Ok(membership.clone());
             }
             let (cluster, announced) = (self.receiver.files.cluster(), self.install.file);
@@ -339,7 +339,8 @@ impl Stream<'_> {
             return Err(self.receiver.refuse(&refusal).await);
         }
         if (envelope, &install) != (self.envelope, &self.install) {
-            let refusal = Refusal::Malformed("a chunk of another transfer than was announced".to_owned());
+            let refusal =
+                Refusal::Malformed("the chunk does not belong to the announced snapshot".to_owned());
             return Err(self.receiver.refuse(&refusal).await);
         }
         Ok(())
@@ -360,7 +361,7 @@ impl Stream<'_> {
     }
 
     async fn answer(&self, answer: v1::InstallSnapshotResponse) -> Result<(), Status> {
-        // The next wait notices if the sender is gone.
+        // Ignore a send error: the next wait detects that the sender has disconnected.
         self.unless_over(self.answers.send(Ok(answer))).await.map(drop)
     }
 
@@ -381,8 +382,8 @@ impl Stream<'_> {
         }
     }
 
-    /// Runs `work`, unless this stream is over first. Work on another thread then still runs to its end, and the stream
-    /// with the next turn waits for it.
+    /// Runs `work` unless this stream ends first. Work on a blocking thread still runs to completion, and the next
+    /// stream waits for it.
     async fn unless_over<T>(&self, work: impl Future<Output = T>) -> Result<T, Status> {
         tokio::select! {
             biased;
@@ -392,7 +393,7 @@ impl Stream<'_> {
     }
 }
 
-/// Waits until a stream is over: it has lost its turn, its sender is gone, or the node stops.
+/// Waits until a stream must end: it is preempted, its sender disconnects, or the node shuts down.
 async fn over(
     receiver: &Receiver,
     answers: &mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
@@ -401,13 +402,13 @@ async fn over(
     let (mut turns, mut stopping) = (receiver.turns.subscribe(), receiver.stopping.clone());
     tokio::select! {
         _ = turns.wait_for(|now| now.number != turn) => replaced(),
-        () = answers.closed() => Status::cancelled("the sender is gone"),
+        () = answers.closed() => Status::cancelled("the snapshot sender disconnected"),
         // A dropped sender means that the node has stopped.
         _ = stopping.wait_for(|stop| *stop) => Status::unavailable("the node is shutting down"),
     }
 }
 
-/// The next step after all bytes have arrived. The last but one checks the file, and the last one gives it its name.
+/// Performs one step of finishing a fully received snapshot. The last two steps verify the file and rename it.
 fn step(
     incoming: &mut IncomingFile,
     cluster: ClusterId,
@@ -431,7 +432,7 @@ fn step(
     Ok(())
 }
 
-/// Whether a file is the one that was announced.
+/// Checks that the snapshot's header matches this cluster and the announced snapshot.
 fn check_header(
     file: &SnapshotFile<HostOs>,
     cluster: ClusterId,
@@ -443,18 +444,18 @@ fn check_header(
         return Err(SnapshotError::Foreign { path, found: header.cluster, expected: cluster });
     }
     if header.last != announced.last {
-        let reason = format!("it covers entries up to {}, not {}", header.last, announced.last);
+        let reason = format!("the snapshot covers entries up to {}, not {}", header.last, announced.last);
         return Err(file.corrupt(reason));
     }
     header.configuration.check().map_err(|error| file.corrupt(error.to_string()))
 }
 
-/// Drops what has arrived of a file.
+/// Deletes the partially received snapshot.
 fn drop_part(incoming: &mut IncomingFile) {
     if let IncomingFile::Part(part) | IncomingFile::Verified(part, _) = std::mem::take(incoming)
         && let Err(error) = part.abort()
     {
-        warn!(%error, "cannot remove the part of a database file that has arrived");
+        warn!(%error, "cannot remove a partially received snapshot");
     }
 }
 
@@ -462,7 +463,7 @@ async fn answer_last(
     answers: &mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
     last: v1::InstallSnapshotResponse,
 ) -> Result<(), Status> {
-    // The sender may be gone.
+    // Ignore the error: the sender may have disconnected.
     let _ = timeout(IDLE_TIMEOUT, answers.send(Ok(last))).await;
     Ok(())
 }
@@ -471,11 +472,12 @@ async fn next_message(
     requests: &mut Streaming<v1::InstallSnapshotRequest>,
 ) -> Result<Option<v1::InstallSnapshotRequest>, Status> {
     let message = timeout(IDLE_TIMEOUT, requests.message()).await;
-    message.unwrap_or_else(|_| Err(Status::deadline_exceeded("no chunk came")))
+    message
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for the next snapshot chunk")))
 }
 
 fn replaced() -> Status {
-    Status::aborted("a newer transfer has taken its place")
+    Status::aborted("superseded by a newer snapshot transfer")
 }
 
 fn receive_error_status(error: &ReceiveError) -> Status {

@@ -38,7 +38,7 @@ pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
     fn status(&self) -> futures_util::future::BoxFuture<'_, Result<v1::StatusResponse, Status>>;
 }
 
-/// How long a member tries to learn the present members before it refuses a new directory. The new node waits for its answer.
+/// How long a member tries to confirm the current membership before it refuses a joining node, which waits meanwhile.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The service of package `lograft.v1` on the peer port.
@@ -47,28 +47,29 @@ pub struct RaftService {
     actor: PeerHandle,
     handle: NodeHandle,
     handshake_info: LocalHandshakeInfo,
-    /// Who is a member, if this node does not know them yet; `None`: nobody else.
+    /// Looks up peers that are not yet in this node's configuration; `None` disables the lookup.
     registry: Option<Arc<Registry>>,
-    /// What this node says about itself to members that ask.
+    /// Provides this node's status to other members.
     status_source: Option<Arc<dyn StatusSource>>,
-    /// Connects to nodes of another cluster that look for somebody here. One of them is asked at a time.
+    /// Connects to nodes of another cluster that dial this address. Taken while in use, so only one probe runs at a
+    /// time.
     dialer: Arc<Mutex<Option<Dialer>>>,
-    /// Until when this node may still turn out to be where another cluster has a member.
+    /// The end of the period in which this node checks whether it has taken the address of another cluster's member.
     probation_ends: Instant,
     election_timeout: Duration,
     receiver: Receiver,
-    /// What it has logged about others lately.
+    /// Rate-limits log messages about peers.
     recent_logs: Arc<RecentLines>,
-    /// True once the node has answered every request and takes no more.
+    /// True once the node has answered every request and accepts no more.
     stopping: watch::Receiver<bool>,
 }
 
 type BoxStream<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
 
 impl RaftService {
-    /// The service of one node.
+    /// Creates a node's peer service.
     ///
-    /// It sends `handshake_info` in handshakes, and stores the database files of peers in `files`.
+    /// The service sends `handshake_info` in handshakes, and stores received snapshots in `files`.
     ///
     /// When `stopping` becomes true, each stream of forwarded requests ends after the responses that it still has to
     /// deliver. The peer then closes the link. The stream of appends stays open until then: if it ended first, the peer
@@ -96,8 +97,8 @@ impl RaftService {
         }
     }
 
-    /// The same for a node that asks the members it knows about those that it does not. `listed`: those that its
-    /// operator has told it.
+    /// Enables looking up unknown peers in the other members' configurations. `listed` holds the members that the
+    /// operator configured.
     pub(crate) fn with_registry(self, dialer: Dialer, listed: Vec<Listed>) -> Self {
         let HandshakeInfo { name, incarnation, .. } = self.handshake_info.fixed();
         let registry =
@@ -105,29 +106,29 @@ impl RaftService {
         Self { registry: Some(Arc::new(registry)), ..self }
     }
 
-    /// The same for a node with this election timeout.
+    /// Sets the election timeout, which determines the keepalive interval of forward streams.
     pub(crate) fn with_election_timeout(self, election_timeout: Duration) -> Self {
         Self { election_timeout, ..self }
     }
 
-    /// The same for a node that tells the others its status.
+    /// Enables the `Status` RPC, served from `source`.
     pub(crate) fn with_status_source(self, source: Arc<dyn StatusSource>) -> Self {
         Self { status_source: Some(source), ..self }
     }
 
-    /// The same for a node that founded its cluster, and may for this long turn out to have taken the place of another
-    /// one's member.
+    /// Makes a node that bootstrapped its cluster check, for the duration `lasts`, whether it has taken the address of
+    /// another cluster's member.
     pub(crate) fn on_probation(self, dialer: Dialer, lasts: Duration) -> Self {
         Self { dialer: Arc::new(Mutex::new(Some(dialer))), probation_ends: Instant::now() + lasts, ..self }
     }
 
-    /// What authenticates a call with these extensions.
+    /// Returns the authenticator for a call with these extensions.
     pub(super) fn auth(&self, call: &Extensions) -> PeerAuth {
         PeerAuth::new(call, &self.actor, self.registry.clone())
     }
 
     /// Refuses and counts a caller whose certificate belongs to no member.
-    /// `must_be_known`: it is not enough that this node may not have heard of the member yet.
+    /// With `must_be_known`, the member must already be in this node's configuration.
     pub(super) async fn authenticate(&self, auth: &mut PeerAuth, must_be_known: bool) -> Result<(), Status> {
         let checked = if must_be_known { auth.check_known().await } else { auth.check(UNNAMED).await };
         let Err(refusal) = checked else { return Ok(()) };
@@ -142,7 +143,7 @@ impl RaftService {
         }
     }
 
-    /// Refuses and counts a message from somebody else than it says.
+    /// Refuses and counts a message whose certificate does not match the claimed sender.
     async fn authenticate_sender(&self, mut auth: PeerAuth, from: NodeId) -> Result<(), Status> {
         match auth.check(from).await {
             Ok(()) => Ok(()),
@@ -150,7 +151,8 @@ impl RaftService {
         }
     }
 
-    /// Refuses somebody whose certificate is no member's. Who was removed has to hear that: its name is nobody's since then.
+    /// Refuses a caller whose certificate matches no member. A removed member also ends up here, and is notified of its
+    /// removal.
     async fn refuse_unauthenticated(
         &self,
         from: NodeId,
@@ -163,22 +165,22 @@ impl RaftService {
 
     async fn refuse(&self, peer: NodeId, refusal: &Refusal) -> Status {
         if self.recent_logs.should_log(format!("{peer} {refusal}")) {
-            warn!(%peer, %refusal, "a peer's message is refused");
+            warn!(%peer, %refusal, "refused a peer message");
         }
-        // The caller must not wait for the count, and the actor may have ended.
+        // Count the refusal. Ignore the error: the actor may have stopped.
         let _ = self.actor.refused().await;
         refused(refusal)
     }
 
-    /// A node of another cluster looks for somebody here. If that is this node, which has another data directory, the node
-    /// must not serve.
+    /// Handles a handshake from another cluster. If that cluster has this node as a member, but with another data
+    /// directory, this node must stop serving.
     fn check_displacement(&self, hello: &v1::HandshakeRequest, auth: &PeerAuth) {
         let Some(caller) =
             Caller::from_handshake(hello).filter(|caller| auth.may_be(&caller.name, caller.cluster))
         else {
             return;
         };
-        // A member that is known at another address may be looked for anywhere.
+        // Ignore handshakes to a fallback URL: they do not imply that a member belongs at this address.
         if Instant::now() >= self.probation_ends || hello.is_search {
             return;
         }
@@ -197,23 +199,23 @@ impl RaftService {
                 dialer: dialer.clone(),
             };
             if let Some(Err(why)) = joining_node.ask_caller(caller).await {
-                // An actor that has ended serves nobody.
+                // Ignore the error: the actor has already stopped serving.
                 let _ = service.actor.report(Event::Displaced { why: why.to_string() }).await;
             }
             *service.dialer.lock().unwrap_or_else(PoisonError::into_inner) = Some(dialer);
         });
     }
 
-    /// The members.
+    /// Reads the committed or the newest configuration, as selected by `which`.
     async fn members(&self, which: ClientRequest) -> Result<Membership, Status> {
         let answer = self.handle.request(which, RequestOptions::default()).await;
         match answer.map_err(|error| Status::unavailable(error.to_string()))?.body {
             ResponseBody::Members(membership) => Ok(membership),
-            _ => Err(Status::internal("a request for the members got the response to something else")),
+            _ => Err(Status::internal("unexpected response type for a member list request")),
         }
     }
 
-    /// Judges a new directory by the members that this node knows: the newest ones, and those that are committed.
+    /// Decides a join request against the newest and the committed configuration. Returns the verdict and both.
     async fn evaluate_join(
         &self,
         asks: &v1::JoinRequest,
@@ -225,7 +227,7 @@ impl RaftService {
         let verdict = match evaluate_join(cluster, &newest, asks) {
             refused @ JoinVerdict::Refused(_) => refused,
             _ if newest.index != committed.index => {
-                let why = "a configuration is not known to be committed yet: ask again";
+                let why = "a membership change is not committed yet: retry";
                 return Err(Status::unavailable(why));
             }
             _ => evaluate_join(cluster, &committed, asks),
@@ -233,7 +235,8 @@ impl RaftService {
         Ok((verdict, newest, committed))
     }
 
-    /// Makes sure that this node knows the members as of now. `false`: no majority answers, so nobody knows better.
+    /// Confirms with a read barrier that this node's membership is current. Returns `false` if no quorum responds, in
+    /// which case no better answer is available.
     async fn catches_up(&self, newest: &Membership) -> Result<bool, Status> {
         match self
             .handle
@@ -242,7 +245,7 @@ impl RaftService {
         {
             Ok(_) => Ok(true),
             Err(RequestError::ReadBehind { .. }) => Err(lags()),
-            // It has joined, and knows only whom it was told of then.
+            // This node has just joined, and has only the member list from its join response.
             Err(_)
                 if newest.index == LogIndex::ZERO
                     && self.handshake_info.fixed().added_index > LogIndex::ZERO =>
@@ -253,13 +256,13 @@ impl RaftService {
         }
     }
 
-    /// Changes the members: the leader commits the change.
+    /// Submits a membership change and waits for the leader to commit it.
     async fn change(&self, change: MemberChange) -> Result<Membership, Status> {
         let answer =
             self.handle.request(ClientRequest::ChangeMembers(vec![change]), RequestOptions::default()).await;
         match answer.map_err(|error| Status::unavailable(error.to_string()))?.body {
             ResponseBody::Members(membership) => Ok(membership),
-            _ => Err(Status::internal("a change of the members got the response to something else")),
+            _ => Err(Status::internal("unexpected response type for a membership change")),
         }
     }
 }
@@ -283,7 +286,8 @@ impl Raft for RaftService {
         let watermark = wire::watermark_from_wire(hello.watermark);
         if let Err(refusal) = auth.check(peer).await {
             if ![0, self.handshake_info.fixed().incarnation].contains(&watermark.incarnation) {
-                // What a directory of another life knows of the node is of no use to it.
+                // The caller knows another incarnation of this node, so this node's record of removals does not apply
+                // to it.
                 return Err(self.refuse(peer, &refusal).await);
             }
             return Err(self
@@ -316,14 +320,14 @@ impl Raft for RaftService {
             (verdict, newest, committed) = self.evaluate_join(&asks).await?;
         }
         if !self.recent_logs.should_log(format!("{} {verdict:?} {:?}", asks.name, asks.peer_urls)) {
-            // It asks until it knows what it is.
+            // Already logged: a joining node repeats its request until it gets a final answer.
         } else if asks.peer_urls.is_empty() {
-            info!(name = asks.name, ?verdict, "a new data directory asks to join");
+            info!(name = asks.name, ?verdict, "received a join request");
         } else {
-            info!(name = asks.name, ?verdict, peer_urls = ?asks.peer_urls, "a member says that it has moved");
+            info!(name = asks.name, ?verdict, peer_urls = ?asks.peer_urls, "a member announced a new peer URL");
         }
         let membership = match verdict {
-            // It was added later, and knows only whom it was told of then.
+            // This node was added later, and has only the member list from its join response.
             JoinVerdict::MayBootstrap if self.handshake_info.fixed().added_index > LogIndex::ZERO => {
                 return Err(lags());
             }
@@ -358,13 +362,13 @@ impl Raft for RaftService {
             JoinVerdict::Awaited => {
                 let (name, incarnation) = (asks.name.clone(), asks.incarnation);
                 let feature_level = asks.feature_level;
-                // From now on, the cluster knows the node by its data directory.
+                // Pin the member to the incarnation of this data directory.
                 self.change(MemberChange::Pin { name, incarnation, feature_level }).await?
             }
         };
         let named = membership.find(&asks.name).filter(|member| member.incarnation == asks.incarnation);
         let member =
-            named.ok_or_else(|| Status::unavailable("the members have changed meanwhile: ask again"))?;
+            named.ok_or_else(|| Status::unavailable("the membership changed during the join: retry"))?;
         Ok(Response::new(v1::JoinResponse {
             answer: Answer::Joined.into(),
             cluster_id: cluster.get(),
@@ -382,7 +386,8 @@ impl Raft for RaftService {
         let v1::MemberStatusRequest { cluster_id, from, to, run_id } = *request.get_ref();
         let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
         if from == self.actor.identity().node {
-            // It asks whether it is reached at some URL, and learns by the refusal whether it is this process.
+            // A probe of whether a URL leads back to this node. The kind of refusal shows whether it reached the same
+            // process.
             let HandshakeInfo { name, run_id: own, .. } = self.handshake_info.fixed();
             return Err(refused(&match run_id {
                 other if other != 0 && other != *own => Refusal::DuplicateProcess { name: name.clone() },
@@ -394,7 +399,7 @@ impl Raft for RaftService {
             return Err(self.refuse(from, &refusal).await);
         }
         let Some(source) = &self.status_source else {
-            return Err(Status::unimplemented("this node tells nobody its status"));
+            return Err(Status::unimplemented("this node does not serve status requests"));
         };
         let status = source.status().await?.encode_to_vec().into();
         Ok(Response::new(v1::MemberStatusResponse { status }))
@@ -420,7 +425,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::LivenessResponse>, Status> {
         let auth = self.auth(request.extensions());
         let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
-        // A task of its own: this future is dropped when the connection breaks, and the actor must learn of that.
+        // Spawn a task: this future is dropped when the connection breaks, and the actor must still be notified.
         done(tokio::spawn(liveness::receive(self.clone(), auth, activity, request.into_inner()))).await?;
         Ok(Response::new(v1::LivenessResponse {}))
     }
@@ -437,7 +442,7 @@ impl Raft for RaftService {
                 let envelope = self.actor.envelope_to(to);
                 Ok(Response::new(wire::vote_response_to_wire(envelope, &response)))
             }
-            Ok(_) => Err(Status::internal("a vote got the response to something else")),
+            Ok(_) => Err(Status::internal("unexpected response type for RequestVote")),
             Err(refusal) => Err(refused(&refusal)),
         }
     }
@@ -454,7 +459,7 @@ impl Raft for RaftService {
                 let envelope = self.actor.envelope_to(to);
                 Ok(Response::new(wire::timeout_now_response_to_wire(envelope, response)))
             }
-            Ok(_) => Err(Status::internal("a handover got the response to something else")),
+            Ok(_) => Err(Status::internal("unexpected response type for TimeoutNow")),
             Err(refusal) => Err(refused(&refusal)),
         }
     }
@@ -474,7 +479,8 @@ impl Raft for RaftService {
             slots.add_permits(1);
             Ok(wire::forward_response_to_wire(reply.id, reply.result))
         });
-        // Keepalives spare the sender its pings, which would time out behind its entries on a slow link.
+        // Keepalives make the follower's HTTP/2 pings unnecessary. On a slow link they would time out behind its
+        // entries.
         let mut keepalives =
             interval_at(Instant::now() + self.election_timeout / 4, self.election_timeout / 4);
         keepalives.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -498,7 +504,7 @@ impl Raft for RaftService {
     }
 }
 
-/// Cancel safe.
+/// Waits for a slot and consumes it. Cancel safe.
 async fn use_slot(slots: &Semaphore) {
     slots.acquire().await.expect("the slots are never closed").forget();
 }
@@ -528,10 +534,10 @@ pub(super) fn refused(refusal: &Refusal) -> Status {
 }
 
 fn lags() -> Status {
-    Status::unavailable("this member lags, and does not know the present members yet: ask again")
+    Status::unavailable("this member is lagging and does not have the current membership yet: retry")
 }
 
-/// A configuration as it goes to other nodes.
+/// Encodes a configuration for a join response.
 fn encoded(membership: &Membership) -> Result<Bytes, Status> {
     membership.encode().map(Bytes::from).map_err(|error| Status::internal(error.to_string()))
 }

@@ -1,8 +1,7 @@
-//! Starts a link and a courier for each peer that the actor names.
+//! Starts a link and a snapshot sender for each peer that the actor requests.
 //!
-//! They end by themselves when the actor closes the outlets of their peer, or has ended. A new link to the same peer
-//! may be up before the old one has reported its end. The core then sends the messages in flight again, which is
-//! harmless.
+//! Both tasks exit when the actor closes the peer's queues or stops. A new link to the same peer may be up before the
+//! old one has reported its loss. The Raft core then resends the messages in flight, which is harmless.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,28 +20,28 @@ use lograft_actor::{PeerHandle, PeerQueueHandle};
 /// Starts the links of a node. See the [module](self).
 #[derive(Debug)]
 pub struct Supervisor {
-    /// The peers that the actor names.
+    /// Receives the queues of each peer that the actor needs a link to.
     pub(crate) peer_queues: mpsc::UnboundedReceiver<PeerQueueHandle>,
     pub(crate) actor: PeerHandle,
     pub(crate) dialer: Dialer,
     pub(crate) files: SnapshotFiles,
-    /// Reads older entries.
+    /// Reads log entries that are no longer in memory.
     pub(crate) reader: LogReader<HostOs>,
     pub(crate) handshake_info: LocalHandshakeInfo,
     /// A peer that is silent for this long is considered dead.
     pub(crate) silence: Duration,
-    /// They learn how long round trips take.
+    /// Records the round-trip time to each peer.
     pub(crate) metrics: Arc<Metrics>,
-    /// The links and couriers that run.
+    /// The running links and snapshot senders.
     pub(crate) tasks: JoinSet<()>,
 }
 
 impl Supervisor {
-    /// Runs until the actor and all links have ended. If the task is aborted, the links are, too.
+    /// Runs until the actor and all links have exited. Aborting this task also aborts the links.
     ///
     /// # Panics
-    /// If a link or a courier panics. Otherwise the node would stay up without reaching that peer, and nothing would
-    /// report it.
+    /// Panics if a link or a snapshot sender panics. Otherwise the node would keep running, silently cut off from that
+    /// peer.
     pub async fn run(mut self) {
         loop {
             tokio::select! {

@@ -1,4 +1,4 @@
-//! Peers and a database file for tests.
+//! Fake peers and snapshots for tests.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -25,14 +25,14 @@ use lograft_proto::v1::raft_server::{Raft, RaftServer};
 pub(super) const CLUSTER: ClusterId = crate::scripted_node::CLUSTER;
 /// The node under test.
 pub(super) const IDENTITY: Identity = Identity { cluster: CLUSTER, node: NodeId::new(1) };
-/// The incarnation of its data directory.
+/// The incarnation of the tested node's data directory.
 pub(super) const INCARNATION: u64 = 11;
 /// After this time a test fails instead of hanging.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
-/// The term of the last entry of each file.
+/// The term of the last entry in each test snapshot.
 pub(super) const FILE_TERM: Term = Term::new(2);
 
-/// What node 1 says about itself.
+/// Returns node 1's handshake information.
 pub(super) fn handshake_info() -> HandshakeInfo {
     HandshakeInfo {
         name: "n1".to_owned(),
@@ -46,7 +46,7 @@ pub(super) fn handshake_info() -> HandshakeInfo {
     }
 }
 
-/// The same for a node that nobody has reached yet.
+/// Returns node 1's handshake information, before any peer has reached it.
 pub(super) fn local_handshake_info() -> super::LocalHandshakeInfo {
     super::LocalHandshakeInfo::new(handshake_info(), None)
 }
@@ -62,7 +62,7 @@ pub(super) async fn serve(peer: impl Raft) -> (String, oneshot::Sender<()>) {
     (url, stop)
 }
 
-/// Writes the database file of a map with this many keys. Each takes about 1 KiB and was set by an entry of its own.
+/// Writes a snapshot of a store with `keys` keys. Each takes about 1 KiB and was set by its own entry.
 pub(super) async fn write(dir: &Path, keys: u64) -> (SnapshotFile<HostOs>, SnapshotInfo) {
     let mut store = Store::new();
     for number in 1..=keys {
@@ -86,21 +86,21 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (SnapshotFile<HostOs>, Snaps
     let files = SnapshotFiles::new(dir, CLUSTER);
     let order = SnapshotOrder { header, lines: store.lines(), bytes_per_second: u64::MAX };
     let info = files.write(order).await.expect("the disk works");
-    (files.open_file(info.id).expect("it is there"), info)
+    (files.open_file(info.id).expect("the snapshot was just written"), info)
 }
 
 /// The requests on a stream to the peer, and where the responses go.
 pub(super) struct Stream<Q, A> {
     pub(super) requests: Streaming<Q>,
     pub(super) answers: mpsc::Sender<Result<A, Status>>,
-    /// Identifies its connection.
+    /// The client's address, which identifies the connection.
     remote: Option<std::net::SocketAddr>,
 }
 
 pub(super) type Appends = Stream<v1::AppendEntriesRequest, v1::AppendEntriesResponse>;
 pub(super) type Forwards = Stream<v1::ForwardRequest, v1::ForwardResponse>;
 
-/// What a peer at this URL says about itself.
+/// Returns the handshake information of a peer at `url`.
 pub(super) fn peer_handshake_info(url: &str) -> HandshakeInfo {
     HandshakeInfo {
         name: "n2".to_owned(),
@@ -114,11 +114,11 @@ pub(super) fn peer_handshake_info(url: &str) -> HandshakeInfo {
     }
 }
 
-/// The peer: it hands each stream to the test.
+/// A fake peer that hands each stream to the test.
 struct Peer {
-    /// Who it says it is, in the handshake and with its votes.
+    /// The identity that the peer claims in handshakes and votes.
     claims: PeerClaims,
-    /// Where it is served.
+    /// The URL at which the peer is served.
     url: Arc<OnceLock<String>>,
     /// A permit for each stream that may open.
     open: Arc<Semaphore>,
@@ -140,7 +140,7 @@ impl Raft for Peer {
         &self,
         request: Request<v1::HandshakeRequest>,
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
-        // The channel has room for the handshakes of a test that does not read them.
+        // Drop the handshake if the channel is full: some tests never read it.
         drop(self.handshakes.try_send(request.into_inner()));
         let from = self.claims.in_handshake;
         let envelope = Envelope { cluster: IDENTITY.cluster, from, to: IDENTITY.node, incarnation: 12 };
@@ -149,7 +149,7 @@ impl Raft for Peer {
         Ok(Response::new(v1::HandshakeResponse { protocol: self.claims.protocol, ..response }))
     }
 
-    /// It knows only itself and this node.
+    /// Responds with a configuration of only this peer and the node under test.
     async fn join(&self, _: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let member = |id: NodeId, name: &str| Member {
             id,
@@ -157,7 +157,7 @@ impl Raft for Peer {
             peer_urls: vec![format!("http://{name}:2380")],
         };
         let members = [member(IDENTITY.node, "n1"), member(self.claims.in_handshake, "n5")];
-        let membership = Membership::first(&members).encode().expect("it is sound").into();
+        let membership = Membership::first(&members).encode().expect("the configuration is valid").into();
         let answer = v1::join_response::Answer::Joined.into();
         Ok(Response::new(v1::JoinResponse {
             answer,
@@ -171,7 +171,7 @@ impl Raft for Peer {
         &self,
         _: Request<v1::MemberStatusRequest>,
     ) -> Result<Response<v1::MemberStatusResponse>, Status> {
-        Err(Status::unimplemented("nobody asks here"))
+        Err(Status::unimplemented("the fake peer does not serve Status"))
     }
 
     type AppendEntriesStream = ReceiverStream<Result<v1::AppendEntriesResponse, Status>>;
@@ -206,14 +206,14 @@ impl Raft for Peer {
         &self,
         _: Request<v1::TimeoutNowRequest>,
     ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
-        Err(Status::unimplemented("nobody hands over"))
+        Err(Status::unimplemented("the fake peer does not serve TimeoutNow"))
     }
 
     async fn liveness(
         &self,
         _: Request<Streaming<v1::LivenessRequest>>,
     ) -> Result<Response<v1::LivenessResponse>, Status> {
-        Err(Status::unimplemented("this peer takes no pulses"))
+        Err(Status::unimplemented("the fake peer does not serve Liveness"))
     }
 
     type ForwardStream = ReceiverStream<Result<v1::ForwardResponse, Status>>;
@@ -235,11 +235,11 @@ impl Raft for Peer {
         &self,
         _: Request<Streaming<v1::InstallSnapshotRequest>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
-        Err(Status::unimplemented("a link sends no database files"))
+        Err(Status::unimplemented("a link sends no snapshots"))
     }
 }
 
-/// A peer that is served, and what arrives there.
+/// A running fake peer, and the requests that it receives.
 pub(super) struct AtPeer {
     pub(super) url: String,
     /// A permit for each stream that may open.
@@ -253,7 +253,7 @@ pub(super) struct AtPeer {
 }
 
 impl AtPeer {
-    /// A link opens its streams. Returns those for heartbeats and forwarded requests, and keeps the one for entries.
+    /// Lets a link open its streams. Returns the heartbeat and forward streams, and keeps the entry stream.
     pub(super) async fn opened(&mut self) -> (Appends, Forwards) {
         self.open.add_permits(3);
         let forwards = timeout(TIMEOUT, self.forwards.recv()).await.expect("in time").expect("forwards");

@@ -1,18 +1,17 @@
-//! The courier of one peer: a task that sends it database files when the node asks for it.
+//! The snapshot sender: a task that sends snapshots to one peer at the node's request.
 //!
-//! Each transfer has a connection of its own, so that heartbeats never wait for it. The first message announces the
-//! file. The peer responds with the offset to begin at: 0, or where an earlier transfer of the same file broke off,
-//! even one from another node. A few chunks are on their way at a time. When all have arrived, the peer checks the
-//! whole file, installs it, and responds once that is durable. It repeats its last acknowledgement meanwhile.
+//! Each transfer has its own connection, so it never delays heartbeats. The first message announces the snapshot. The
+//! peer responds with the starting offset: 0, or where an earlier transfer of the same snapshot was interrupted, even
+//! one from another node. A few chunks are in flight at a time. When all have arrived, the peer verifies and installs
+//! the snapshot, and responds once that is durable. Meanwhile it repeats its last acknowledgement.
 //!
-//! The courier gives up a transfer that cannot go on, and reports it. The node asks again while the peer needs a file.
+//! The sender aborts a failed transfer and reports it. The node retries for as long as the peer needs a snapshot.
 //!
 //! # Invariants
-//! - The node hears of each transfer exactly once: it gets the peer's last response, or learns that the transfer
-//!   failed. The only exception is a transfer that another one replaces: the new one is of a later term, and the node
-//!   has forgotten the old one. A transfer that still runs when the link to the peer is no longer needed counts as
-//!   failed.
-//! - A failure is reported after a pause, which doubles up to a bound: a peer that always refuses costs almost nothing.
+//! - Each transfer is reported to the node exactly once, with the peer's last response or as a failure. The only
+//!   exception is a transfer superseded by one of a later term, which the node no longer tracks. A transfer that is
+//!   still running when the link is closed counts as failed.
+//! - Failures are reported after a bounded exponential backoff, so a peer that always refuses costs almost nothing.
 
 use std::time::Duration;
 
@@ -40,7 +39,7 @@ use lograft_proto::v1::raft_client::RaftClient;
 
 /// The size of a chunk.
 ///
-/// 256 KiB: the overhead is negligible, and a slow network still acknowledges several in a second.
+/// 256 KiB: the overhead is negligible, and a slow network still acknowledges several chunks per second.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// How many bytes may be sent before they are acknowledged.
@@ -49,38 +48,38 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// stream's window at the peer is as large.
 const WINDOW_BYTES: u64 = 2 << 20;
 
-/// A transfer without an acknowledgement for this long is given up.
+/// A transfer is aborted after this long without an acknowledgement.
 ///
 /// 20 s: a worn-out disk may take seconds for a flush, and a slow network takes 2 MiB in this time at 100 KiB/s.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The first and the longest pause before a failure is reported.
+/// The initial and maximum backoff before a failure is reported.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(3200));
 
 /// How often a running transfer logs its progress.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Sends database files to one peer. See the [module](self).
+/// Sends snapshots to one peer. See the [module](self).
 #[derive(Debug)]
 pub struct SnapshotSender {
-    /// The peer.
+    /// The member that receives the snapshots.
     pub peer: Member,
-    /// Where to look for it now.
+    /// The peer's current URLs.
     pub urls: watch::Receiver<Vec<String>>,
-    /// Connects to it.
+    /// Opens connections to the peer.
     pub dialer: Dialer,
-    /// Where the end of each transfer is reported.
+    /// The actor that receives the result of each transfer.
     pub actor: PeerHandle,
-    /// The files of this node.
+    /// This node's snapshot files.
     pub files: SnapshotFiles,
-    /// The transfer that is wanted now.
+    /// The transfer that the node currently requests, if any.
     pub transfers: watch::Receiver<Option<Transfer>>,
 }
 
-/// Why a transfer did not reach its end.
+/// Why a snapshot transfer failed.
 #[derive(Debug, thiserror::Error)]
 enum TransferError {
-    #[error("the file cannot be read: {0}")]
+    #[error("cannot read the snapshot: {0}")]
     File(#[from] SnapshotError),
     #[error("no connection: {}", wording::root_cause(.0))]
     Connect(#[from] tonic::transport::Error),
@@ -88,21 +87,21 @@ enum TransferError {
     Status(#[from] Status),
     #[error("the peer ended the stream")]
     Ended,
-    #[error("nothing was acknowledged for {} s", STALL_TIMEOUT.as_secs())]
+    #[error("the peer acknowledged no snapshot data for {} s", STALL_TIMEOUT.as_secs())]
     Stalled,
-    #[error("node {node} is at its address: check the addresses of --initial-cluster")]
+    #[error("the peer URL leads to node {node} instead: check the URLs in --initial-cluster")]
     OtherNode { node: NodeId },
-    #[error("its response makes no sense: {0}")]
+    #[error("invalid response from the peer: {0}")]
     Response(#[from] Refusal),
-    #[error("it has {next_offset} bytes of the file, but only {sent} were sent")]
+    #[error("the peer acknowledged {next_offset} bytes of the snapshot, but only {sent} were sent")]
     Unsent { next_offset: u64, sent: u64 },
     #[error(transparent)]
     ActorGone(#[from] ActorGone),
 }
 
 impl TransferError {
-    /// Whether the file may be damaged: it cannot be read, or the peer says that it received something else than a whole
-    /// file.
+    /// Whether the local snapshot may be corrupt: it is unreadable, or the peer reports that the received data is
+    /// corrupt.
     fn is_about_the_file(&self) -> bool {
         match self {
             Self::File(_) => true,
@@ -121,13 +120,13 @@ impl TransferError {
 /// The progress of a transfer, as offsets in the file.
 #[derive(Clone, Copy, Debug)]
 struct TransferProgress {
-    /// Where the peer let this transfer begin; `None` before its first response.
+    /// The starting offset that the peer returned; `None` before its first response.
     begun: Option<u64>,
     next_offset: u64,
 }
 
 impl SnapshotSender {
-    /// Carries out transfers until `transfers` is closed, the actor has ended or the task is aborted.
+    /// Runs transfers until `transfers` is closed, the actor stops or the task is aborted.
     pub async fn run(self) {
         let mut transfers = self.transfers.clone();
         let mut failures = 0;
@@ -143,19 +142,19 @@ impl SnapshotSender {
                     },
                     changed = transfers.changed() => {
                         if changed.is_err() {
-                            debug!(peer = %self.peer.name, "the transfer that runs is given up: the peer needs no link any more");
-                            // An actor that has ended waits for no transfer.
+                            debug!(peer = %self.peer.name, "snapshot transfer aborted: the link to the peer was closed");
+                            // Ignore the error: the actor has already stopped.
                             let _ = self.report_failure(transfer).await;
                             return;
                         }
-                        debug!(peer = %self.peer.name, "another transfer takes the place of the one that runs");
+                        debug!(peer = %self.peer.name, "snapshot transfer superseded by a newer one");
                     }
                 }
             }
         }
     }
 
-    /// Carries out one transfer, and reports its end. `failures`: how many have failed in a row.
+    /// Runs one transfer and reports its result. `failures` counts consecutive failures.
     async fn run_transfer(&self, transfer: Transfer, failures: &mut usize) -> Result<(), ActorGone> {
         match self.send(transfer, *failures).await {
             Ok((envelope, response)) => {
@@ -165,11 +164,11 @@ impl SnapshotSender {
             }
             Err(TransferError::ActorGone(gone)) => Err(gone),
             Err(failed) => {
-                // The first failure is news; repeated ones are noise.
+                // Warn only about the first of a series of failures.
                 if *failures == 0 {
-                    warn!(peer = %self.peer.name, index = transfer.id.index.get(), %failed, "cannot send a database file to the peer; trying again");
+                    warn!(peer = %self.peer.name, index = transfer.id.index.get(), %failed, "cannot send snapshot to peer; retrying");
                 } else {
-                    debug!(peer = %self.peer.name, %failed, "cannot send a database file to the peer");
+                    debug!(peer = %self.peer.name, %failed, "cannot send snapshot to peer");
                 }
                 if failed.is_about_the_file() {
                     self.check_file(transfer.id).await?;
@@ -186,8 +185,8 @@ impl SnapshotSender {
         self.actor.report(Event::TransferFailed { to, term }).await
     }
 
-    /// Tells the node if the file that could not be transferred is damaged here. Otherwise the peer's disk or the network
-    /// is to blame, and the same file is sent again.
+    /// After a failed transfer, notifies the node if the local snapshot is corrupt. Otherwise the peer's disk or the
+    /// network is at fault, and the same snapshot is sent again.
     async fn check_file(&self, id: SnapshotId) -> Result<(), ActorGone> {
         let files = self.files.clone();
         match blocking(move || files.find_corruption(id)).await {
@@ -210,7 +209,7 @@ impl SnapshotSender {
         let announcement = wire::install_to_wire(envelope, transfer.term, &info);
 
         let (requests, queue) = mpsc::channel(1);
-        // There is room for it.
+        // Cannot fail: the new channel has capacity for one message.
         let _ = requests.try_send(announcement.clone());
         let opening = client.install_snapshot(ReceiverStream::new(queue));
         let answers =
@@ -231,7 +230,7 @@ impl SnapshotSender {
             bytes = info.size_bytes - offset.unwrap_or(info.size_bytes),
             seconds = %format_args!("{:.1}", begun.elapsed().as_secs_f64()),
             installed = last.1.installed,
-            "the transfer of a database file to the peer has ended"
+            "finished sending snapshot to peer"
         );
         Ok(last)
     }
@@ -270,24 +269,24 @@ impl SnapshotSender {
                     index = file.last.index.get(),
                     bytes = file.size_bytes,
                     offset = next_offset,
-                    "sending a database file to the peer"
+                    "sending snapshot to peer"
                 );
                 sent.send_replace(next_offset);
             }
-            // A peer that has the whole file repeats this while it checks and installs it.
+            // A peer with the complete snapshot repeats its last acknowledgement while it verifies and installs it.
             if begun.is_none() || next_offset > before || next_offset == file.size_bytes {
                 deadline = Instant::now() + STALL_TIMEOUT;
                 progress.send_replace(TransferProgress { begun: begun.or(Some(next_offset)), next_offset });
             }
             if last_logged.elapsed() >= PROGRESS_LOG_INTERVAL {
                 last_logged = Instant::now();
-                info!(peer = %self.peer.name, next_offset, bytes = file.size_bytes, "the peer is receiving a database file");
+                info!(peer = %self.peer.name, next_offset, bytes = file.size_bytes, "snapshot transfer in progress");
             }
         }
     }
 }
 
-/// Sends the chunks of a file, beginning at the offset that the peer gave. Returns only if it cannot go on.
+/// Sends a snapshot's chunks, starting at the offset that the peer returned. Returns only on failure.
 async fn push(
     file: SnapshotFile<HostOs>,
     announcement: v1::InstallSnapshotRequest,
@@ -302,7 +301,7 @@ async fn push(
                 let offset = *sent.borrow();
                 now.begun.is_some() && offset < now.next_offset.saturating_add(WINDOW_BYTES)
             };
-            // The sender lives as long as this does.
+            // Cannot fail: the watch sender outlives this function.
             let _ = acknowledged.wait_for(has_capacity).await;
             *sent.borrow()
         };
@@ -318,10 +317,10 @@ async fn push(
         let crc32c = crc32c::crc32c(&data);
         let chunk =
             v1::InstallSnapshotRequest { offset, data: Bytes::from(data), crc32c, ..announcement.clone() };
-        // Before the chunk is sent, because its acknowledgement may arrive before this task goes on.
+        // Update `sent` before sending, because the acknowledgement may arrive before this task resumes.
         sent.send_replace(offset + bytes);
         if requests.send(chunk).await.is_err() {
-            // The responses tell why.
+            // The response stream reports the cause of the failure.
             return std::future::pending().await;
         }
         sleep(pace.pause_after(bytes)).await;

@@ -1,4 +1,4 @@
-//! Conversion between wire and domain for all messages between peers.
+//! Converts all peer messages between their protobuf and domain types.
 
 use lograft_node::{
     AppendRequest, DiskWatermark, Envelope, HandshakeInfo, InstallRequest, PeerRequest, Refusal, SnapshotInfo,
@@ -29,7 +29,7 @@ pub(super) const fn check_protocol(theirs: u32) -> Result<(), Refusal> {
     if theirs == PROTOCOL { Ok(()) } else { Err(Refusal::OtherProtocol { ours: PROTOCOL, theirs }) }
 }
 
-/// The envelope of a message. Every message carries it in fields of the same names.
+/// Extracts a message's envelope. Every peer message has the same envelope fields.
 macro_rules! envelope {
     ($message:expr) => {
         lograft_node::Envelope {
@@ -42,7 +42,7 @@ macro_rules! envelope {
 }
 pub(super) use envelope;
 
-/// The introduction in a handshake or in the response to one. Both carry it in fields of the same names.
+/// Extracts the handshake information from a handshake request or response, which share the field names.
 macro_rules! handshake_info {
     ($message:expr) => {
         lograft_node::HandshakeInfo {
@@ -328,7 +328,7 @@ pub(super) fn timeout_now_response_from_wire(wire: &v1::TimeoutNowResponse) -> (
     (envelope!(wire), Response::TimeoutNow(TimeoutNowResponse { term: Term::new(wire.term) }))
 }
 
-/// The announcement of a file. Each chunk is the same message with data.
+/// Builds the message that announces a snapshot. Each chunk is the same message with data.
 pub(super) fn install_to_wire(
     envelope: Envelope,
     term: Term,
@@ -349,7 +349,7 @@ pub(super) fn install_to_wire(
     }
 }
 
-/// What a message says about its file. It lacks the number of keys, which is only in the file.
+/// Decodes a snapshot's metadata from a message. The key count is missing, because only the file has it.
 pub(super) fn install_from_wire(
     wire: &v1::InstallSnapshotRequest,
 ) -> Result<(Envelope, InstallRequest), Refusal> {
@@ -366,7 +366,7 @@ pub(super) fn install_from_wire(
     Ok((envelope!(wire), install))
 }
 
-/// The acknowledgement of the bytes before `next_offset`, in the term of the transfer.
+/// Builds the acknowledgement of the snapshot bytes before `next_offset`, in the term of the transfer.
 pub(super) fn received_to_wire(
     envelope: Envelope,
     term: Term,
@@ -384,7 +384,7 @@ pub(super) fn received_to_wire(
     }
 }
 
-/// The last response to a transfer.
+/// Builds the final response of a snapshot transfer.
 pub(super) fn install_response_to_wire(
     envelope: Envelope,
     response: &InstallSnapshotResponse,
@@ -397,17 +397,17 @@ pub(super) fn install_response_to_wire(
     }
 }
 
-/// A response to a transfer of the leader's term.
+/// A decoded response in a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InstallAnswer {
     /// The bytes before this offset have arrived.
     Received(u64),
-    /// The transfer is over.
+    /// The final response, which ends the transfer.
     Last(InstallSnapshotResponse),
 }
 
-/// Fails on a response that no honest peer sends to a transfer of this term. The node would drop it and wait for
-/// another one.
+/// Decodes a snapshot response. Fails if no correct peer would send it in this term, because the node would drop it and
+/// keep waiting.
 pub(super) fn install_response_from_wire(
     wire: &v1::InstallSnapshotResponse,
     term: Term,
@@ -421,7 +421,10 @@ pub(super) fn install_response_from_wire(
         installed: wire.installed,
     };
     if response.term < term {
-        return Err(Refusal::Malformed(format!("a response of term {} in term {term}", response.term)));
+        return Err(Refusal::Malformed(format!(
+            "a response with term {} to a snapshot sent in term {term}",
+            response.term
+        )));
     }
     let is_last = response.installed || response.term > term;
     let answer =
@@ -429,10 +432,11 @@ pub(super) fn install_response_from_wire(
     Ok((envelope!(wire), answer))
 }
 
-/// The metadata key that tells a node that it was removed, with the index of the configuration without it.
+/// The gRPC metadata key that notifies a node of its removal. The value is the index of the configuration that removed
+/// it.
 const REMOVED: &str = "lograft-removed";
 
-/// Tells a node that it was removed.
+/// Adds the removal index to `status` if the peer is refused because it was removed.
 pub(super) fn with_removal(mut status: Status, refusal: &Refusal) -> Status {
     if let Refusal::Removed { index, .. } = refusal {
         status.metadata_mut().insert(REMOVED, MetadataValue::from(index.get()));
@@ -440,7 +444,7 @@ pub(super) fn with_removal(mut status: Status, refusal: &Refusal) -> Status {
     status
 }
 
-/// The index of the configuration that removed this node, if the response to its message says so.
+/// Returns the index of the configuration that removed this node, if a peer's error status has one.
 pub(super) fn removed_at(status: &Status) -> Option<LogIndex> {
     let index = status.metadata().get(REMOVED)?.to_str().ok()?.parse().ok()?;
     Some(LogIndex::new(index)).filter(|index| index.get() < MAX_COUNTER)

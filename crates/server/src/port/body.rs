@@ -12,13 +12,13 @@ use lograft_service::{Reservation, ResponsePermit};
 
 use super::usage::{ConnectionUsage, OpenRequest, Unread};
 
-/// A long response is handed over in parts of this size, because the HTTP library copies what it gets.
+/// A large response is passed to the HTTP library in parts of this size, because the library copies each part.
 const PART_BYTES: usize = 64 * KIB;
 
 /// A response that the HTTP library has not asked for yet counts as this many unread bytes.
 const UNPOLLED_BYTES: usize = KIB;
 
-/// The body of a request. Its data counts as useful work.
+/// A request body. Receiving its data resets the connection's flood counter.
 #[derive(Debug)]
 pub(super) struct IncomingBody {
     pub(super) body: Incoming,
@@ -53,11 +53,11 @@ impl Body for IncomingBody {
 #[derive(Debug)]
 pub(crate) struct OutgoingBody {
     body: axum::body::Body,
-    /// What is left of the last frame.
+    /// The part of the current frame that has not been passed to the HTTP library yet.
     rest: Bytes,
     request: OpenRequest,
     reservation: Option<Reservation>,
-    /// Set while it is the library's turn to poll, which it does not do as long as the client's window is closed.
+    /// Set while the body waits for the HTTP library to poll it, which stops while the client's window is closed.
     unpolled: Option<Unread>,
 }
 
@@ -118,7 +118,7 @@ impl Body for OutgoingBody {
     }
 }
 
-/// Bytes of a response, with what they hold.
+/// Response bytes that hold their memory permit, and count as unread, until they are dropped.
 struct Sent {
     bytes: Bytes,
     _unread: Unread,

@@ -1,14 +1,14 @@
 //! One connection of a port: its requests and its time limits.
 //!
-//! | A connection | ends |
+//! | A connection | is closed |
 //! |---|---|
-//! | that has not made its TLS handshake, or has not said which protocol it speaks | after [`Timeouts::first_bytes`] |
-//! | over HTTP/1.1, without the whole head of a request | after [`HEAD`], or [`Timeouts::idle`] if that is shorter, also between two requests |
+//! | that has not completed its TLS handshake, or has not sent its protocol preface | after [`Timeouts::first_bytes`] |
+//! | over HTTP/1.1, without a complete request head, also between requests | after [`HEAD`], or [`Timeouts::idle`] if shorter |
 //! | over HTTP/2, that does not answer a ping | after twice [`KEEPALIVE`] |
-//! | over HTTP/2, without a request | in order, after [`Timeouts::idle`], however it answers pings |
-//! | of a client | in order, after [`Timeouts::age`]; open watches go on |
-//! | whose certificate has expired, or is of an authority that is not trusted any more | in order, and after [`Timeouts::close_grace`] at once |
-//! | with a response that nobody reads | after [`Timeouts::unread`], or twice that |
+//! | over HTTP/2, without a request | gracefully, after [`Timeouts::idle`], even if it answers pings |
+//! | of a client | gracefully, after [`Timeouts::age`]; open watches continue |
+//! | whose certificate has expired, or whose CA is no longer trusted | gracefully; by force after [`Timeouts::close_grace`] |
+//! | with an unread response | after one to two times [`Timeouts::unread`] |
 //!
 //! The time limit of a request's body is `--request-timeout`.
 
@@ -43,40 +43,39 @@ use super::usage::ConnectionUsage;
 use super::{Audience, Port, Routes};
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 
-/// What a stream may send before it is read: a whole request, so that a Set never waits for a window.
+/// The HTTP/2 flow-control window of a stream. It fits a whole request, so that a Set never waits for a window update.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// What a connection may send before it is read. Bytes are read as soon as they arrive and then count in
-/// the request's reservation, so this bounds only the bytes in between.
+/// The HTTP/2 flow-control window of a connection. Bytes are read as soon as they arrive and then count against the
+/// request's reservation, so this bounds only the bytes that are not read yet.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// How long the head of an HTTP/1.1 request may take, from the end of the request before it.
 const HEAD: Duration = Duration::from_secs(90);
 /// A silent HTTP/2 connection is pinged after this time, and closed if it does not respond within the same time
 /// again.
 const KEEPALIVE: Duration = Duration::from_secs(20);
-/// How long a connection that is turned away has to send a request and to get the reason.
+/// How long a rejected connection has to send a request and receive the error.
 const TURN_AWAY: Duration = Duration::from_secs(1);
 
-/// How long a connection may keep its place without use.
+/// The timeouts after which a connection is closed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeouts {
-    /// Until it has said which protocol it speaks.
+    /// The timeout for the TLS handshake, and for the first bytes that identify the HTTP version.
     ///
-    /// 10 s: a client says so in its first packet, which may be lost several times.
+    /// 10 s: a client sends them in its first packet, which may be lost several times.
     pub(crate) first_bytes: Duration,
-    /// Until a response has been written.
+    /// How long a client may leave a response unread.
     ///
     /// 1 min: a List of 3 MiB arrives at 50 KiB/s.
     pub(crate) unread: Duration,
-    /// Without a request, over HTTP/2.
+    /// How long an HTTP/2 connection may stay open without a request.
     ///
-    /// 5 min: clients keep a connection for the next request. They cope with its orderly end, and connect again when
-    /// they need to.
+    /// 5 min: clients keep a connection for the next request. They handle a graceful close, and reconnect on demand.
     pub(crate) idle: Duration,
-    /// Of a client's connection.
+    /// The maximum age of a client connection.
     ///
-    /// 1 h: clients connect again, to another node if a balancer says so, and show the certificate that they have now.
+    /// 1 h: clients reconnect, possibly to another node through a load balancer, and present their current certificate.
     pub(crate) age: Duration,
-    /// After its proof has ended, for what it still has to do.
+    /// How long a connection may finish its open requests after its certificate has become invalid.
     ///
     /// 10 s: longer than a request takes.
     pub(crate) close_grace: Duration,
@@ -94,23 +93,23 @@ impl Default for Timeouts {
     }
 }
 
-/// How many frames may come for requests that were refused before they had arrived whole, until the library takes them
-/// for an attack and ends the connection, with all other requests on it.
+/// How many frames may arrive for requests that were rejected before they were fully received. Beyond that, the HTTP
+/// library assumes an attack and closes the connection, with all other requests on it.
 ///
-/// 16 Ki: 256 MiB of what a client had sent already. The library's own limit is 16 MiB.
+/// 16 Ki frames: 256 MiB that a client had already sent. The library's default is 16 MiB.
 const MAX_LATE_FRAMES: usize = 16 << 10;
 
-/// The HTTP library takes so much of a response that nobody reads, for each stream.
+/// How many bytes of an unread response the HTTP library buffers per stream.
 ///
 /// 64 KiB: 625 MiB if ten thousand clients read nothing of their watches. The library's own limit is 400 KiB.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 type Http = auto::Builder<TokioExecutor>;
 
-/// HTTP/1.1 and HTTP/2, distinguished by their first bytes.
+/// Builds a server for HTTP/1.1 and HTTP/2, which it distinguishes by a connection's first bytes.
 fn http(max_streams: u32) -> Http {
     let mut http = auto::Builder::new(TokioExecutor::new());
-    // More than that of a response waits where it counts.
+    // Keep the library's buffer small, so that the rest of a response waits where admission control counts it.
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(2 * MAX_HEAD_BYTES);
     http.http2()
         .timer(TokioTimer::new())
@@ -126,8 +125,8 @@ fn http(max_streams: u32) -> Http {
     http
 }
 
-/// Serves a connection until it ends or a time limit ends it. Once the sender of `stopping` is gone, the connection
-/// ends when its open requests are done.
+/// Serves a connection until it closes or times out. Once the sender of `stopping` is dropped, the connection
+/// finishes its open requests and closes.
 pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<()>) {
     let from = stream.peer_addr().ok().map(|address| address.ip().to_canonical());
     let Some(tls) = port.tls.clone() else {
@@ -137,11 +136,11 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
     };
     let handshakes = Arc::clone(&port.handshakes);
     match handshakes.make(port.timeouts.first_bytes, tls.accept(stream)).await {
-        // Its authority may be that of the clients, too.
+        // The peer CA may also issue client certificates, which must not open the peer port.
         Some(Ok(AcceptedStream::Tls(_, Some(shown))))
             if port.audience == Audience::Peers && !shown.certificate.is_node_certificate() =>
         {
-            handshakes.failed(format!("the certificate of {} is no node's", shown.certificate));
+            handshakes.failed(format!("the certificate of {} is not a node certificate", shown.certificate));
         }
         Some(Ok(AcceptedStream::Tls(stream, shown))) => {
             if let (Some(audit), Some(shown)) = (&port.audit, &shown) {
@@ -156,12 +155,12 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
             serve_stream(port, stream, remote, certificate_invalidated, stopping).await;
         }
         Some(Ok(AcceptedStream::Plain(stream))) => {
-            handshakes.failed("the other side does not speak TLS: it has to use https://");
+            handshakes.failed("plaintext connection to a TLS port: the client must use https://");
             turn_away(stream, Error::rejected(Reason::TlsRequired, "this port speaks TLS: use https://"))
                 .await;
         }
         Some(Err(error)) => handshakes.failed(error),
-        None => handshakes.failed("it took too long"),
+        None => handshakes.failed("timed out"),
     }
 }
 
@@ -169,9 +168,9 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
 #[derive(Clone)]
 struct Remote {
     from: Option<IpAddr>,
-    /// What it has shown. The routes find it among the request's extensions.
+    /// The certificate that the remote side presented. Routes find it among the request's extensions.
     certificate: Option<Arc<Certificate>>,
-    /// Nobody can listen.
+    /// Whether the connection is safe from eavesdropping: it uses TLS or loopback.
     is_private: bool,
 }
 
@@ -221,7 +220,7 @@ async fn serve_stream(
     let mut first = pin!(sleep(timeouts.first_bytes));
     let mut periods = interval_at(Instant::now() + timeouts.unread, timeouts.unread);
     let (mut idle, mut stopped) = (IdleTime::default(), false);
-    // Connections that were opened together must not all end together.
+    // Jitter the maximum age, so that connections that were opened together do not all close together.
     let mut aged = pin!(sleep(timeouts.age.mul_f64(rand::random_range(0.75..1.0))));
     let mut cut = pin!(None);
     let result = loop {
@@ -229,7 +228,7 @@ async fn serve_stream(
             result = poll_fn(|context| and_sent(served.as_mut().poll(context), stream.send(context))) => break result,
             () = &mut first, if !first.is_elapsed() => {
                 if spoken.get().is_none() {
-                    debug!("closing a connection that has not said what it speaks");
+                    debug!("closing connection: no HTTP preface received in time");
                     return;
                 }
             }
@@ -239,20 +238,20 @@ async fn serve_stream(
                     return;
                 }
                 if idle.after(timeouts.unread, &usage) >= timeouts.idle {
-                    debug!("ending a connection without requests");
+                    debug!("closing idle connection");
                     served.as_mut().graceful_shutdown();
                 }
             }
-            // Links between nodes are made again by those who made them.
+            // Only client connections have a maximum age. A peer link is renewed by the node that dialed it.
             () = &mut aged, if is_client && !aged.is_elapsed() => {
-                debug!("ending a connection in order: it is old");
+                debug!("closing connection gracefully: maximum age reached");
                 leaving.store(true, Ordering::Relaxed);
                 if spoken.get() == Some(&Version::HTTP_2) {
                     served.as_mut().graceful_shutdown();
                 }
             }
             () = &mut certificate_invalidated, if cut.is_none() => {
-                debug!("ending a connection: its certificate has expired, or its authority is not trusted any more");
+                debug!("closing connection: its certificate has expired, or its CA is no longer trusted");
                 leaving.store(true, Ordering::Relaxed);
                 served.as_mut().graceful_shutdown();
                 cut.set(Some(sleep(timeouts.close_grace)));
@@ -266,11 +265,11 @@ async fn serve_stream(
         }
     };
     if let Err(error) = result {
-        debug!(error, "a connection ended");
+        debug!(error, "connection closed with an error");
     }
 }
 
-/// A connection has ended once it is served, or what it has written cannot be sent.
+/// Combines the results of serving and sending: a connection ends when serving completes or sending fails.
 fn and_sent(served: Poll<Result<(), BoxError>>, sent: Poll<io::Result<()>>) -> Poll<Result<(), BoxError>> {
     match sent {
         Poll::Ready(Err(error)) if served.is_pending() => Poll::Ready(Err(error.into())),
@@ -282,12 +281,12 @@ fn and_sent(served: Poll<Result<(), BoxError>>, sent: Poll<io::Result<()>>) -> P
 #[derive(Default)]
 struct IdleTime {
     lasted: Duration,
-    /// How many requests had begun at the last look.
+    /// How many requests had started at the previous check.
     begun: usize,
 }
 
 impl IdleTime {
-    /// This period has passed since the last look.
+    /// Returns the total idle time, given that `period` has passed since the previous check.
     fn after(&mut self, period: Duration, usage: &ConnectionUsage) -> Duration {
         let (open, begun) = usage.requests();
         let is_quiet = open == 0 && begun == self.begun;
@@ -308,7 +307,7 @@ pub(super) async fn turn_away(stream: Stream, error: Error) {
     let _ = timeout(TURN_AWAY, served).await;
 }
 
-/// The only place that names these types, so that both protocols are compiled once.
+/// The only instantiation of the generic connection type, so that both protocols are compiled once.
 fn serve_http(
     http: &Http,
     stream: Box<dyn Duplex>,
@@ -317,19 +316,19 @@ fn serve_http(
     http.serve_connection(TokioIo::new(stream), served)
 }
 
-/// Finds out when a client has said which protocol it speaks, and how many frames it sends.
+/// Detects a connection's HTTP version from its first bytes, and counts its HTTP/2 frames.
 struct Preface {
-    /// How much of HTTP/2's preface has come.
+    /// How many bytes of the HTTP/2 preface have been received.
     matched: usize,
     spoken: Arc<OnceLock<Version>>,
-    /// The port has no TLS: an attempt to use it is reported here.
+    /// Set on a plaintext port, to record a client's attempt at TLS as a failed handshake.
     without_tls: Option<Arc<Handshakes>>,
-    /// Once it speaks HTTP/2.
+    /// The frame counter; `None` unless the connection uses HTTP/2.
     frames: Option<Frames>,
     usage: Arc<ConnectionUsage>,
 }
 
-/// The first bytes over HTTP/2. Anything else is HTTP/1.1.
+/// The HTTP/2 connection preface. A connection that starts differently is treated as HTTP/1.1.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 impl Preface {
@@ -342,7 +341,7 @@ impl Preface {
         if let Some(handshakes) = self.without_tls.take()
             && bytes.first() == Some(&HANDSHAKE)
         {
-            handshakes.failed("the port does not speak TLS: the other side has to use http://");
+            handshakes.failed("TLS connection to a plaintext port: the client must use http://");
         }
         let expected = &PREFACE[self.matched..];
         let (first, rest) = bytes.split_at(bytes.len().min(expected.len()));

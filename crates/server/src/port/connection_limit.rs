@@ -1,8 +1,8 @@
 //! How many connections a port may have, and what happens to those over the limit.
 //!
-//! A connection over the limit is accepted, told the reason, and closed. In the backlog it would wait for a place
-//! without knowing why, although another node may have one. If too many connections wait for the reason, further ones
-//! are closed without it.
+//! A connection over the limit is accepted, receives an error, and is closed. In the listen backlog it would wait
+//! without explanation, although another node may have a free slot. If too many rejected connections are open, further
+//! ones are closed without an error.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,24 +18,24 @@ use tracing::{info, warn};
 use lograft_actor::tenants::network;
 use lograft_service::{Error, Reason};
 
-/// How many connections over the limit may wait for the reason at a time.
+/// How many connections over the limit may wait for their error response at a time.
 const MAX_PENDING_REJECTIONS: usize = 16;
 
-/// A shortage is over once it has not shown for this long, so one that comes and goes is logged once.
+/// A shortage ends once it has not recurred for this long, so that an intermittent shortage is logged only once.
 const SHORTAGE_COOLDOWN: Duration = Duration::from_secs(5);
 
-/// The most connections that clients have by default. Each takes about 30 KiB.
+/// The default limit of client connections. Each takes about 30 KiB.
 const DEFAULT_MAX_CLIENTS: usize = 10_000;
 
-/// The most connections on the peer port. Clusters are much smaller; the rest is for health probes, and for links that
-/// were just made anew.
+/// The connection limit of the peer port. Clusters are much smaller; the rest is for health probes, and for links that
+/// are being re-established.
 const MAX_PEERS: usize = 64;
 
 /// Descriptors kept for the log, its directory, the links to peers, the listeners and the runtime, if an operator sets
 /// the number of client connections.
 const OTHER_DESCRIPTORS: usize = 64;
 
-/// How many connections clients and peers may have. Observers with a port of their own may have as many as clients.
+/// The connection limits of the client and peer ports. The metrics port has the same limit as the client port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionLimits {
     pub(crate) clients: usize,
@@ -43,10 +43,10 @@ pub(crate) struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// Divides the file descriptors of a process. `asked` is `--max-connections`. `has_observers`: they have a port of their
-    /// own.
+    /// Divides the process's file descriptors among the ports. `asked` is `--max-connections`. `has_observers` is
+    /// whether there is a metrics port.
     ///
-    /// By default clients and observers get half of them, because the log needs one for each segment, and grows.
+    /// By default the client and metrics ports get half of the descriptors, because the log needs one per segment.
     pub(crate) fn new(descriptors: u64, asked: Option<usize>, has_observers: bool) -> Self {
         let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
         let peers = (descriptors / 8).clamp(1, MAX_PEERS);
@@ -59,14 +59,14 @@ impl ConnectionLimits {
     }
 }
 
-/// The last places are for addresses with fewer connections than [`FEW_CONNECTIONS`], so that one address alone keeps nobody out:
-/// the number of places divided by this.
+/// The connection limit divided by this is the number of slots reserved for addresses with fewer than
+/// [`FEW_CONNECTIONS`], so that a single address cannot lock out all others.
 const RESERVED_SLOTS_DIVISOR: usize = 10;
 
-/// An address with fewer connections gets any place.
+/// An address with fewer connections than this may use the reserved slots.
 const FEW_CONNECTIONS: usize = 8;
 
-/// The places for connections that all listeners of one kind share.
+/// The connection slots of a port, shared by all its listeners.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlots {
     free: Arc<Semaphore>,
@@ -74,15 +74,15 @@ pub(crate) struct ConnectionSlots {
     /// How many connections each address has.
     addresses: Mutex<BTreeMap<IpAddr, usize>>,
     limit: usize,
-    /// Clients or peers.
+    /// The port's name in messages: `clients`, `peers` or `observers`.
     audience: &'static str,
     full: Shortage,
     descriptors: Shortage,
-    /// How many connections got no place.
+    /// How many connections were rejected at the limit.
     refused: AtomicU64,
 }
 
-/// The place of a connection, until it is dropped.
+/// A connection's slot, released on drop.
 pub(super) struct ConnectionSlot {
     _permit: OwnedSemaphorePermit,
     from: IpAddr,
@@ -101,13 +101,13 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// What a new connection gets.
+/// The admission decision for a new connection.
 pub(super) enum SlotResult {
-    /// A place.
+    /// The connection got a slot.
     Served(ConnectionSlot),
-    /// No place: the connection is told this reason.
+    /// No slot is available: the connection receives this error and is closed.
     TurnedAway(OwnedSemaphorePermit, Error),
-    /// Nothing.
+    /// Too many rejections are pending: the connection is closed without an error.
     Closed,
 }
 
@@ -125,12 +125,12 @@ impl ConnectionSlots {
         }
     }
 
-    /// How many connections there are.
+    /// The number of open connections.
     pub(super) fn taken(&self) -> usize {
         self.limit - self.free.available_permits()
     }
 
-    /// How many connections were turned away.
+    /// How many connections were rejected at the limit.
     pub(super) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
@@ -139,7 +139,7 @@ impl ConnectionSlots {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place for a connection from this address, if it may have one.
+    /// Takes a slot for a connection from this address, if one is available to it.
     fn try_take(self: Arc<Self>, from: IpAddr) -> Option<ConnectionSlot> {
         let from = network(from);
         let mut addresses = self.addresses();
@@ -156,23 +156,23 @@ impl ConnectionSlots {
     pub(super) fn take(self: Arc<Self>, from: IpAddr) -> SlotResult {
         let (audience, limit) = (self.audience, self.limit);
         if self.descriptors.is_over() {
-            info!("connections of {audience} can be accepted again");
+            info!("file descriptors available: connections from {audience} can be accepted again");
         }
         if let Some(slot) = Arc::clone(&self).try_take(from) {
             if self.full.is_over() {
-                info!("there are places for connections of {audience} again");
+                info!("below the connection limit; accepting new {audience} again");
             }
             return SlotResult::Served(slot);
         }
         self.refused.fetch_add(1, Ordering::Relaxed);
         if self.full.record() {
-            warn!(limit, "as many {audience} are connected as may be: more are turned away");
+            warn!(limit, "connection limit reached; rejecting new {audience}");
         }
         match Arc::clone(&self.turned_away).try_acquire_owned() {
             Ok(permit) => {
                 let message = format!(
-                    "not applied: this node has {limit} connections of {audience} and takes no more (--max-connections): ask \
-                     another node, or try again later"
+                    "not applied: this node is at its limit of {limit} connections from {audience} \
+                     (--max-connections): use another node, or try again later"
                 );
                 SlotResult::TurnedAway(permit, Error::rejected(Reason::TooManyConnections, message))
             }
@@ -180,20 +180,20 @@ impl ConnectionSlots {
         }
     }
 
-    /// The system has no descriptor for a connection.
+    /// Logs that `accept` failed for lack of file descriptors, once per shortage.
     pub(super) fn no_descriptor(&self, error: &std::io::Error) {
         if self.descriptors.record() {
-            warn!(%error, "no connection of {} can be accepted: waiting until one ends", self.audience);
+            warn!(%error, "no connections from {} can be accepted: waiting for a free file descriptor", self.audience);
         }
     }
 }
 
-/// Tracks whether a resource is used up, so that the log says when a shortage begins and when it is over.
+/// Tracks whether a resource is exhausted, so that only the start and the end of a shortage are logged.
 #[derive(Debug, Default)]
 struct Shortage(Mutex<Option<Instant>>);
 
 impl Shortage {
-    /// Notes that the resource is used up. Returns whether a shortage begins with that.
+    /// Records that the resource is exhausted. Returns whether this starts a new shortage.
     fn record(&self) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).replace(Instant::now()).is_none()
     }
@@ -241,8 +241,8 @@ mod tests {
         let take = |from| Arc::clone(&slots).try_take(from);
         let mut taken: Vec<_> = (0..100).map_while(|_| take(greedy)).collect();
         assert_eq!(taken.len(), 90);
-        let few: Vec<_> = (0..FEW_CONNECTIONS).map(|_| take(modest).expect("a place is kept")).collect();
-        assert!(take(modest).is_none(), "they are not few any more");
+        let few: Vec<_> = (0..FEW_CONNECTIONS).map(|_| take(modest).expect("slots are reserved")).collect();
+        assert!(take(modest).is_none(), "the address has used its reserved slots");
         drop(few);
         assert_eq!(slots.taken(), 90);
         taken.truncate(1);
@@ -254,10 +254,10 @@ mod tests {
     #[test]
     fn a_shortage_is_reported_when_it_begins() {
         let shortage = Shortage::default();
-        assert!(!shortage.is_over(), "there is none");
+        assert!(!shortage.is_over(), "no shortage has begun");
         assert!(shortage.record());
-        assert!(!shortage.record(), "it goes on");
-        assert!(!shortage.is_over(), "it has shown a moment ago");
-        assert!(!shortage.record(), "it comes and goes");
+        assert!(!shortage.record(), "the shortage continues");
+        assert!(!shortage.is_over(), "the cooldown has not passed");
+        assert!(!shortage.record(), "a recurrence is the same shortage");
     }
 }

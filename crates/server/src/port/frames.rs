@@ -1,22 +1,23 @@
 //! Counts the frames of an HTTP/2 connection, from its bytes (RFC 9113 §4.1).
 //!
-//! Each frame costs time, however small it is. The library answers some kinds by itself, so nobody else hears of them.
+//! Each frame costs CPU time, however small it is. The HTTP library handles some frame types internally, so they can
+//! only be counted in the byte stream.
 
 /// The bytes of a frame's head after its length: the type, the flags and the stream.
 const REST_OF_HEAD: usize = 6;
 
-/// Where in the frames the connection is.
+/// The parser's position within a stream of HTTP/2 frames.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
-    /// What is known of the next frame's length, and how many of its three bytes that were.
+    /// The next frame's length as parsed so far. `known` counts how many of its three bytes were read.
     length: usize,
     known: usize,
-    /// Bytes of the present frame that are still to come.
+    /// The remaining bytes of the current frame.
     left: usize,
 }
 
 impl Frames {
-    /// Reads on. Returns how many frames begin there.
+    /// Consumes `bytes`, and returns how many frames begin in them.
     pub(super) fn count(&mut self, mut bytes: &[u8]) -> usize {
         let mut begun = 0;
         while let Some(first) = bytes.first() {

@@ -1,4 +1,4 @@
-//! TLS handshakes: a flood of them holds up no request, and those that fail are counted, and logged now and then.
+//! Schedules TLS handshakes so that a flood of them delays no request. Failures are counted and logged (rate-limited).
 
 use std::fmt::Display;
 use std::future::poll_fn;
@@ -13,16 +13,16 @@ use tracing::warn;
 
 use lograft_actor::rate_limited_log::RateLimitedLog;
 
-/// So many handshakes compute before everything else has its turn.
+/// How many handshakes may compute before other tasks get to run.
 ///
-/// 4: beside 200 connections that only make handshakes, an open one then waits 45 ms, and without turns for seconds
-/// (measured with an unoptimised program).
+/// 4: beside 200 connections that only perform handshakes, an open connection then waits 45 ms, against seconds
+/// without a limit (measured in a debug build).
 const MAX_CONCURRENT: usize = 4;
 
 /// The handshakes of one port.
 #[derive(Debug)]
 pub(crate) struct Handshakes {
-    /// Clients or peers.
+    /// The port's name in logs: `clients`, `peers` or `observers`.
     audience: &'static str,
     turns: Semaphore,
     failures: RateLimitedLog,
@@ -33,10 +33,10 @@ impl Handshakes {
         Self { audience, turns: Semaphore::new(MAX_CONCURRENT), failures: RateLimitedLog::default() }
     }
 
-    /// Makes a handshake. It waits for its turn whenever it could go on, and holds up no other while it waits for its client,
-    /// which has this much time for all its parts. `None`: the client took too long.
+    /// Drives a handshake, holding a permit only while polling it, so that a slow client delays no other handshake.
+    /// Returns `None` if the total wait for the client exceeds `remaining`.
     ///
-    /// The time until a turn is not the client's. Otherwise, a busy node would end the handshakes of everybody in a flood.
+    /// Waiting for a permit does not count against the timeout. Otherwise every handshake would time out in a flood.
     pub(super) async fn make<T>(
         &self,
         mut remaining: Duration,
@@ -53,7 +53,7 @@ impl Handshakes {
                 return Some(made);
             }
             let begun = Instant::now();
-            // Whether it was woken in time or not: the rest of the time says it.
+            // Ignore the result: the remaining time shows whether the client has timed out.
             drop(timeout(remaining, woken()).await);
             remaining = remaining.saturating_sub(begun.elapsed());
             if remaining.is_zero() {
@@ -62,18 +62,18 @@ impl Handshakes {
         }
     }
 
-    /// How many have failed.
+    /// The number of failed handshakes.
     pub(super) fn failures(&self) -> u64 {
         self.failures.total()
     }
 
-    /// A handshake has failed, or did not begin where it should have.
+    /// Counts and logs a failed handshake, or a mismatch between TLS and plaintext.
     pub(super) fn failed(&self, why: impl Display) {
         self.failures.record(|others| warn!(port = self.audience, others, "a TLS handshake failed: {why}"));
     }
 }
 
-/// Waits until something wakes the task: what it has just polled can go on.
+/// Waits until the task is woken, which signals that the future it has just polled can make progress.
 async fn woken() {
     let mut waits = true;
     poll_fn(|_| if std::mem::take(&mut waits) { Poll::Pending } else { Poll::Ready(()) }).await;

@@ -1,14 +1,14 @@
-//! By which names a node may be reached: the check against DNS rebinding.
+//! Validates the `Host` header, to prevent DNS rebinding.
 //!
-//! A web page can make its own name lead to the address of a node. To the browser, the node is then a part of the page's
-//! site, and the page may read and change what anybody may there. Only the header `Host` gives it away: it holds the
-//! page's name, and no page can change it.
+//! An attacker's web page can make its own host name resolve to a node's address. The browser then treats the node as
+//! same-origin, and the page has the access of any unauthenticated client. Only the `Host` header reveals the attack:
+//! it holds the page's host name, and a page cannot change it.
 //!
-//! So a request must name the node by something that no site on the internet can have: an address, a name that nobody can
-//! register, or one of the node's own. Browsers speak HTTP/2 only over TLS, and over TLS the certificate proves the name.
-//! So only HTTP/1.1 without TLS is checked, and gRPC clients may use any name.
+//! So `Host` must be something that no public site can have: an IP address, an unregistrable name, or one of the node's
+//! own names. Browsers use HTTP/2 only over TLS, and with TLS the certificate proves the name. So only plaintext
+//! HTTP/1.1 is checked, and gRPC clients may use any name.
 //!
-//! Caveat: whoever answers the DNS queries of the browser's own network can give out names without a dot, too.
+//! Caveat: the DNS server of the browser's own network can also resolve names without a dot, which are allowed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use axum::http::{Request, Version};
 use lograft_config::{HttpUrl, ServerConfig};
 use lograft_service::{Error, Reason, quote};
 
-/// What balancers and kubelets ask, by whatever name they have. The response is a word or two.
+/// The probe paths of load balancers and kubelets. They are exempt from the check: responses are a word or two.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/health"];
 
-/// A longer name is not quoted a second time in the advice.
+/// A host name longer than this is not repeated in the error's `--allowed-host` suggestion.
 const MAX_SUGGESTED_BYTES: usize = 100;
 
 /// Top-level domains that no site on the internet can have. The last one is that of services in Kubernetes.
 const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "local", "internal", "svc"];
 
-/// The names of a node that a site on the internet could have, too: those that it advertises, and those that it was told
-/// (`--allowed-host`). One that begins with a dot stands for all names below it.
+/// The node's own public host names: those it advertises, and those from `--allowed-host`. An entry with a leading dot
+/// matches all subdomains.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hosts(Arc<BTreeSet<String>>);
 
@@ -43,10 +43,10 @@ impl Hosts {
         Self(Arc::new(names.into_iter().map(|name| comparable(&name)).collect()))
     }
 
-    /// Checks that no web page has sent this request by its own name.
+    /// Checks the request's host name against DNS rebinding.
     ///
     /// # Errors
-    /// The name that it uses is none of the node's.
+    /// [`Reason::ForbiddenOrigin`] if the host name is not allowed.
     pub(super) fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
         let uri = request.uri();
         let is_probe = PROBES.contains(&uri.path()) && uri.query().is_none();
@@ -60,8 +60,8 @@ impl Hosts {
             Some(host) => {
                 let host = quote(without_port(&host));
                 let message = format!(
-                    "this node is not known as {host}: use its address, or start it with --allowed-host {} if it may be \
-                     reached by that name",
+                    "host name {host} is not allowed: use the node's IP address, or start the node with \
+                     --allowed-host {}",
                     if host.len() <= MAX_SUGGESTED_BYTES { host.trim_matches('"') } else { "NAME" }
                 );
                 Err(Error::rejected(Reason::ForbiddenOrigin, message))
@@ -70,20 +70,20 @@ impl Hosts {
         }
     }
 
-    /// Whether `host`, which may have a port, is the node and no site.
+    /// Whether `host`, which may include a port, is an IP address, a private name or one of the node's own names.
     fn allows(&self, host: &str) -> bool {
         let host = comparable(without_port(host));
         let Some((_, domain)) = host.rsplit_once('.').filter(|_| !host.starts_with('[')) else {
             return true;
         };
-        // No domain is a number: this is an address.
+        // No top-level domain is numeric, so a numeric last label means an IPv4 address.
         domain.bytes().all(|byte| byte.is_ascii_digit())
             || PRIVATE_DOMAINS.contains(&domain)
             || self.0.iter().any(|own| *own == host || (own.starts_with('.') && host.ends_with(own)))
     }
 }
 
-/// A name as it is compared: neither capitals nor a dot at its end make another one.
+/// Normalizes a host name for comparison: lowercase, without a trailing dot.
 fn comparable(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
 }

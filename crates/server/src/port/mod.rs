@@ -1,18 +1,18 @@
-//! From socket to request: the server that accepts connections, and what keeps each of them within bounds.
+//! From socket to request: the accept loop, and the resource limits of each connection.
 //!
 //! A port speaks HTTP/2 (gRPC, or curl with prior knowledge) and HTTP/1.1, distinguished by their first bytes, with TLS
 //! or without. The gRPC library's own server does not fit: it ends a request at the client's deadline without reporting a
 //! write's outcome, and it hides the accept loop, which must survive whatever a connection does.
 //!
-//! A connection can use up three things, and each has one guard:
+//! A connection can exhaust three resources, and each has one guard:
 //!
-//! | What | Guard | When it is used up |
+//! | Resource | Guard | When it is exhausted |
 //! |---|---|---|
-//! | file descriptors | [`connection_limit`]; [`connection`] ends those that are idle | the connection is told why, and closed |
-//! | memory | [`lograft_service::admission`]; [`body`] keeps the reservation | the request is refused |
-//! | time of the thread | [`handshakes`] before the first byte, [`paced_stream`] after it | the connection waits for its turn |
+//! | file descriptors | [`connection_limit`]; [`connection`] closes idle ones | the connection gets an error and is closed |
+//! | memory | [`lograft_service::admission`]; [`body`] keeps the reservation | the request is rejected |
+//! | CPU time | [`handshakes`] before the first byte, [`paced_stream`] after it | the connection yields to others |
 //!
-//! Each port has its own guards, so that a flood of clients keeps no peer out.
+//! Each port has its own guards, so that a flood of clients cannot lock out peers.
 
 mod body;
 pub(crate) mod connection;
@@ -59,16 +59,15 @@ use lograft_net::HttpUrl;
 use lograft_net::{Listener, Stream};
 use lograft_proto::CLUSTER_ID;
 
-/// A listener, and where it listens according to the settings.
+/// A bound listener, with its configured URL.
 pub(crate) type Bound = (Listener, HttpUrl);
 
 /// How long the accept loop pauses when the system has no file descriptor left, unless a connection ends first.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a connection of an observer may be idle, and may leave a response unread. Whoever holds connections without need
-/// must not keep out the probes.
+/// The idle and unread-response timeout of the metrics port, so that unused connections cannot lock out health probes.
 ///
-/// 10 s: a probe makes a connection each time, and Prometheus connects again.
+/// 10 s: a probe opens a new connection each time, and Prometheus reconnects.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a server waits for its open requests when it shuts down.
@@ -78,11 +77,11 @@ pub(crate) struct Grace(pub(crate) Duration);
 /// Who connects to a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
-    /// Whoever reads and writes keys.
+    /// Clients that read and write keys.
     Clients,
     /// The other nodes.
     Peers,
-    /// Whoever watches over the node.
+    /// Monitoring systems and health probes, on the metrics port.
     Observers,
 }
 
@@ -95,12 +94,12 @@ impl Audience {
         }
     }
 
-    /// Concurrent requests on one connection, streams among them; more wait in the client.
+    /// The limit of concurrent requests and streams on one HTTP/2 connection. Further requests wait in the client.
     const fn max_streams(self) -> u32 {
         match self {
-            // A client may have all watches of a node, and still be served.
+            // One connection may hold all watches of a node, and still make ordinary calls.
             Self::Clients => (MAX_WATCHES + MAX_EXECUTING) as u32,
-            // A link has two streams and a few single calls.
+            // A peer link has two streams and a few unary calls.
             Self::Peers | Self::Observers => 64,
         }
     }
@@ -126,18 +125,18 @@ pub(crate) struct Port {
     tls: Option<Arc<Tls>>,
     handshakes: Arc<Handshakes>,
     audit: Option<Arc<AuditLog>>,
-    /// Requests that are meant for another cluster are refused. `None`: the node does not know its own yet.
+    /// Requests addressed to another cluster are rejected. `None` while the node does not know its cluster id.
     cluster: Option<ClusterId>,
-    /// The cluster whose backup this one began with.
+    /// The id of the cluster whose backup this cluster was restored from.
     replaced: Option<ClusterId>,
-    /// By which names it may be reached.
+    /// The allowed values of the `Host` header.
     hosts: Hosts,
     slots: Arc<ConnectionSlots>,
     grace: Grace,
 }
 
 impl Port {
-    /// A port for at most `connections`.
+    /// Creates a port with a limit of `connections` open connections.
     pub(crate) fn new(audience: Audience, routes: Routes, connections: usize, grace: Grace) -> Self {
         let timeouts = match audience {
             Audience::Clients | Audience::Peers => Timeouts::default(),
@@ -161,27 +160,27 @@ impl Port {
         }
     }
 
-    /// Exports the metrics of its connections and its memory.
+    /// Registers the port's connection and memory metrics.
     pub(crate) fn with_metrics(self, metrics: &Arc<Metrics>) -> Self {
         let (slots, handshakes) = (Arc::clone(&self.slots), Arc::clone(&self.handshakes));
-        metrics.register_gauge("lograft_client_connections", "Connections of clients.", move || {
+        metrics.register_gauge("lograft_client_connections", "Open client connections.", move || {
             slots.taken() as f64
         });
         let slots = Arc::clone(&self.slots);
         metrics.register_counter(
             "lograft_refused_connections_total",
-            "Connections of clients that got no place.",
+            "Client connections rejected at the connection limit.",
             move || slots.refused() as f64,
         );
         let throttled = Arc::clone(&self.throttled);
         metrics.register_counter(
             "lograft_throttled_connections_total",
-            "How often a connection sent much and asked for nothing.",
+            "Times a client connection was throttled for an HTTP/2 frame flood.",
             move || throttled.total() as f64,
         );
         metrics.register_counter(
             "lograft_tls_failures_total",
-            "TLS handshakes of clients that failed.",
+            "Failed TLS handshakes on the client port.",
             move || handshakes.failures() as f64,
         );
         if let Routes::Api(front_end) = &self.routes {
@@ -190,27 +189,27 @@ impl Port {
         self
     }
 
-    /// The same for a restored cluster, which also takes requests that are meant for this one.
+    /// Also accepts requests addressed to `replaced`, the cluster whose backup this cluster was restored from.
     pub(crate) fn with_replaced_cluster(self, replaced: Option<ClusterId>) -> Self {
         Self { replaced, ..self }
     }
 
-    /// The same for a node that notes what clients do.
+    /// Records certificate logins in this audit log.
     pub(crate) fn with_audit_log(self, audit: Option<Arc<AuditLog>>) -> Self {
         Self { audit, ..self }
     }
 
-    /// The same for a node of this cluster.
+    /// Sets the node's cluster id, so that requests addressed to other clusters are rejected.
     pub(crate) fn with_cluster(self, cluster: ClusterId) -> Self {
         Self { cluster: Some(cluster), ..self }
     }
 
-    /// The same for a node that may be reached by these names.
+    /// Sets the allowed values of the `Host` header.
     pub(crate) fn with_hosts(self, hosts: Hosts) -> Self {
         Self { hosts, ..self }
     }
 
-    /// Checks that a request is not meant for another cluster, and that no web page has sent it by a name of its own.
+    /// Rejects requests for another cluster, DNS rebinding attempts, and cross-origin gRPC calls.
     fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
         if self.tls.is_none() {
             self.hosts.check(request)?;
@@ -228,14 +227,14 @@ impl Port {
             return Ok(());
         }
         let message = format!(
-            "not applied: this node is of cluster {own}, and the request is for cluster {}: give a client the endpoints of \
-             one cluster only",
+            "not applied: this node belongs to cluster {own}, but the request is for cluster {}: configure the client \
+             with the endpoints of one cluster only",
             parsed.map_or_else(|| quote(meant), |meant| meant.to_string())
         );
         Err(Error::rejected(Reason::WrongCluster, message).with_detail(Detail::Cluster(own)))
     }
 
-    /// The tasks that serve this port on these listeners until the node stops, with TLS where the URL says so.
+    /// Returns one server task per listener, with TLS for `https://` URLs. The tasks run until the node stops.
     pub(crate) fn servers(
         self,
         bound: Vec<Bound>,
@@ -247,19 +246,19 @@ impl Port {
             let port = self.clone().with_tls(tls.clone().filter(|_| url.is_tls()));
             let mut stopping = stopping.clone();
             serve(listener, port, async move {
-                // A dropped server has stopped.
+                // A dropped sender also means that the server has stopped.
                 let _ = stopping.wait_for(|stop| *stop).await;
             })
             .boxed()
         })
     }
 
-    /// The same with TLS, or without.
+    /// Sets the port's TLS configuration; `None` means plaintext.
     pub(crate) fn with_tls(self, tls: Option<Arc<Tls>>) -> Self {
         Self { tls, ..self }
     }
 
-    /// The same with other time limits.
+    /// Overrides the connection timeouts.
     #[cfg(test)]
     pub(crate) fn with_timeouts(self, timeouts: Timeouts) -> Self {
         Self { timeouts, ..self }
@@ -304,7 +303,7 @@ pub(crate) async fn serve(listener: Listener, port: Port, shutdown: impl Future<
     }
 }
 
-/// Returns the task that serves a new connection or turns it away, or `None` if it is closed at once.
+/// Returns the task that serves or rejects a new connection, or `None` if the connection is closed at once.
 fn admit(
     port: &Port,
     stream: Stream,

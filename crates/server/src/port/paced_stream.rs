@@ -1,5 +1,5 @@
-//! A connection that sends what was written to it in one piece, and lets others go first once it has read a lot. One that
-//! only makes noise is read slowly.
+//! A connection's stream that batches writes, and yields to other connections after a turn's worth of I/O. A connection
+//! that floods the node with frames is throttled.
 
 use std::io;
 use std::pin::Pin;
@@ -13,41 +13,41 @@ use tokio::time::{Sleep, sleep};
 
 use super::usage::ConnectionUsage;
 
-/// More than this is sent before anything else is written.
+/// Once this many bytes are buffered, they are sent before another write is accepted.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
 
-/// After this much was read, the other connections have their turn.
+/// A connection yields to the others after reading this many bytes.
 ///
-/// 32 KiB: a flood of the smallest frames takes a millisecond of this.
+/// 32 KiB: processing that much in the smallest frames takes a millisecond.
 const TURN_BYTES: usize = 32 << 10;
 
-/// After this many frames of which nothing came, each further [`TURN_FRAMES`] cost a [`PAUSE`].
+/// After this many frames without useful work, the connection waits for a [`PAUSE`] per [`TURN_FRAMES`] further frames.
 ///
-/// 4096: the rest of a large body whose request was refused is 64 MiB of them.
+/// 4096: allows for 64 MiB that remain of a large body whose request was rejected.
 const FLOOD_FRAMES: usize = 4096;
 
-/// They take a tenth of a millisecond.
+/// How many frames a throttled connection may send per pause. Processing them takes 0.1 ms.
 const TURN_FRAMES: usize = 512;
 
-/// 100 ms: twenty connections that flood then take a hundredth of a processor.
+/// The pause of a throttled connection. 100 ms: twenty flooding connections then use 1 % of a CPU.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// After this much was sent, the other connections have their turn, too. It takes as long as a turn of reading.
+/// A connection yields to the others after sending this many bytes, which takes as long as a turn of reading.
 const TURN_SENT_BYTES: usize = 256 << 10;
 
-/// So many requests are a turn, too: each costs as much as a hundred small frames.
+/// A connection yields to the others after starting this many requests. Each costs as much as a hundred small frames.
 const TURN_REQUESTS: usize = 32;
 
-/// If a connection sends many small requests, it has read enough after this much: the library takes in all that can be read
-/// before any request begins, and all of those begin before others have their turn.
+/// The shorter turn of a connection that sends many small requests. The HTTP library reads all available bytes before
+/// it starts any request, and then starts all of them before other connections run.
 ///
 /// 8 KiB: some seventy requests without a body.
 const CROWDED_TURN_BYTES: usize = 8 << 10;
 
-/// A larger buffer is not kept for the next time: most connections are idle.
+/// A send buffer larger than this is freed once it is empty, because most connections are idle.
 const KEPT_BYTES: usize = 4 << 10;
 
-/// A stream that keeps what is written until [`PacedStream::send`].
+/// A stream that buffers writes until [`PacedStream::send`].
 ///
 /// The HTTP/2 library flushes after almost every response. So a connection with many open requests would spend most of
 /// its time in system calls, with a few hundred bytes in each.
@@ -59,26 +59,26 @@ struct Inner<S> {
     stream: S,
     unsent: BytesMut,
     usage: Arc<ConnectionUsage>,
-    /// What was read in this turn.
+    /// Bytes read in the current turn.
     read_bytes: usize,
-    /// What was sent in this turn.
+    /// Bytes sent in the current turn.
     sent_bytes: usize,
-    /// The requests that were there when the turn began.
+    /// How many requests the connection had started when the current turn began.
     begun: usize,
-    /// The last turn was full of small ones.
+    /// Whether the previous turn consisted mostly of small requests.
     is_crowded: bool,
     turn: Turn,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
-/// Whose turn it is.
+/// Whether a connection may read, or must yield to the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
-    /// This connection's.
+    /// The connection may read.
     Own,
-    /// It has ended. The library asks for more again and again before its task lets others run.
+    /// The turn is over. Reads stay pending, because the HTTP library polls repeatedly before its task yields.
     Ended,
-    /// The others have had theirs.
+    /// The task has yielded, so the next read starts a new turn.
     Next,
 }
 
@@ -97,14 +97,14 @@ impl<S: AsyncWrite + Unpin> PacedStream<S> {
             read_bytes: 0,
             sent_bytes: 0,
             begun: 0,
-            // A flood may begin at once.
+            // Start with the short turn: a new connection may flood at once.
             is_crowded: true,
             turn: Turn::Own,
             pause: None,
         })))
     }
 
-    /// Sends everything. The task that serves the connection must call this whenever it has written something.
+    /// Sends all buffered bytes. The task that serves the connection must call this after writing.
     pub(super) fn send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.inner();
         if inner.turn == Turn::Ended {
@@ -138,7 +138,7 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
         if self.unsent.capacity() > KEPT_BYTES {
             self.unsent = BytesMut::new();
         }
-        // With TLS, the stream itself may still hold something.
+        // The TLS layer may have buffered bytes of its own.
         Pin::new(&mut self.stream).poll_flush(context)
     }
 }
@@ -161,7 +161,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
 }
 
 impl<S> Inner<S> {
-    /// Ready if this connection may read.
+    /// Returns `Ready` if the connection may read: it is not throttled, and its turn is not over.
     fn wait(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
@@ -239,7 +239,7 @@ mod tests {
         assert_eq!(slowed(FLOOD_FRAMES).await, 0);
         assert_eq!(slowed(1).await, 1);
         usage.reset_flood_counter();
-        assert_eq!(slowed(FLOOD_FRAMES).await, 0, "something has come of it");
+        assert_eq!(slowed(FLOOD_FRAMES).await, 0, "useful work resets the flood counter");
     }
 
     #[tokio::test]
@@ -300,7 +300,7 @@ mod tests {
             gathered.shutdown().await.unwrap();
         });
         tokio::task::yield_now().await;
-        assert!(!more.is_finished(), "it waits for the client");
+        assert!(!more.is_finished(), "the write waits for the client");
         let mut received = Vec::new();
         client.read_to_end(&mut received).await.unwrap();
         assert_eq!(received.len(), MAX_UNSENT_BYTES + "more".len());

@@ -1,4 +1,4 @@
-//! Passes the requests of a connection to what its port serves.
+//! Dispatches the requests of a connection to its port's routes.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -28,11 +28,11 @@ use crate::tls::Certificate;
 
 /// A request that is rejected, or has to wait for others of its connection, counts as this many frames of a flood.
 ///
-/// 128: a connection that only opens requests is soon read slowly. One response lifts that.
+/// 128: a connection that only opens requests is soon throttled. One response to an admitted request resets the count.
 const WAITING_FRAMES: usize = 128;
 
-/// No reservation covers the response to a request that was not admitted. It has no body if its connection has more than this
-/// many unread bytes.
+/// No reservation covers the response to a request that was not admitted. So that response is sent without a body if
+/// its connection has more than this many unread bytes.
 const MAX_UNRESERVED_BYTES: usize = 64 << 10;
 
 /// What serves the requests of one connection.
@@ -49,7 +49,7 @@ pub(super) enum Target {
 pub(super) struct Handler {
     pub(super) target: Target,
     pub(super) usage: Arc<ConnectionUsage>,
-    /// An HTTP/1.1 connection ends with its next response.
+    /// When set, an HTTP/1.1 connection closes after its next response.
     pub(super) is_closing: Arc<AtomicBool>,
 }
 
@@ -97,7 +97,7 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
             request: Some(self.usage.begin()),
             is_admitted,
             is_closing: (!is_http_2).then(|| Arc::clone(&self.is_closing)),
-            // The library adds it only over HTTP/1.1, and gRPC has no use for it.
+            // The HTTP library adds `Date` only over HTTP/1.1, and gRPC does not need it.
             needs_date: is_http_2 && !is_grpc,
         }
     }
@@ -107,9 +107,9 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
 pub(super) struct Responding {
     served: BoxFuture<'static, Served>,
     request: Option<OpenRequest>,
-    /// It needs no reservation: the peer port bounds its streams instead.
+    /// Set for peer requests, which need no reservation: the peer port limits its streams instead.
     is_admitted: bool,
-    /// `None` over HTTP/2, which has its own way to end a connection.
+    /// Whether to send `connection: close`. `None` over HTTP/2, which uses GOAWAY instead.
     is_closing: Option<Arc<AtomicBool>>,
     needs_date: bool,
 }

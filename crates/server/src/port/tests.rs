@@ -73,7 +73,7 @@ async fn change_auth(port: &Port, change: AccessChange) {
     port.handle.request(ClientRequest::Write(command), RequestOptions::default()).await.unwrap();
 }
 
-/// Enables auth, and returns the token of the user `root`, who may do everything.
+/// Enables auth, and returns the token of the user `root`, who has all permissions.
 async fn enable_auth(port: &Port) -> String {
     let (root, secret) = (|| "root".to_owned(), token::new());
     let keys = vec![KeyPermission { prefix: Default::default(), read: true, write: true }];
@@ -160,13 +160,13 @@ async fn a_file_is_written_and_streamed() {
     }
     assert_eq!(bytes, std::fs::read(file.path()).unwrap());
 
-    // A client with a deadline hears that the file is not there yet.
+    // A client whose deadline passes gets an error that the snapshot is still being written.
     port.script.hold();
     let mut request = Request::new(v1::SnapshotRequest {});
     request.set_timeout(Duration::from_millis(200));
     let late = cluster.snapshot(request).await.unwrap_err();
     assert_eq!(late.code(), Code::Unavailable);
-    assert!(late.message().contains("the node goes on with it"), "{late}");
+    assert!(late.message().contains("the node keeps writing it"), "{late}");
 }
 
 #[tokio::test]
@@ -194,7 +194,7 @@ async fn values_over_the_limit_are_invalid_and_exactly_the_limit_works() {
     assert_eq!(stored.value.len(), MIB);
     let message = "value is 1048577 bytes, the limit is 1048576 (--max-value-bytes)";
     assert_invalid(&kv.set(set("k", "v".repeat(MIB + 1))).await.unwrap_err(), message);
-    // Bytes count, not characters.
+    // The limit is in bytes, not characters.
     let message = "value is 1048578 bytes, the limit is 1048576 (--max-value-bytes)";
     assert_invalid(&kv.set(set("k", "ä".repeat(MIB / 2 + 1))).await.unwrap_err(), message);
 }
@@ -245,7 +245,7 @@ async fn list_limits_are_checked_and_zero_is_the_servers_own_bound() {
     assert_invalid(&kv.list(start_after).await.unwrap_err(), message);
 }
 
-/// The node has other things to do than to look at every key.
+/// A scan over many keys must run on a view of the store, so that it does not block the actor.
 #[tokio::test]
 async fn a_search_is_not_made_by_the_node() {
     let (port, mut kv) = port().await;
@@ -390,7 +390,7 @@ async fn deadlines_and_consistency_reach_the_node() {
     ];
     assert_eq!(seen.len(), expected.len());
     for ((consistency, timeout_ms), (expected, max_ms)) in seen.into_iter().zip(expected) {
-        // The node gets what is left of the deadline.
+        // The node receives the remaining time until the deadline.
         assert_eq!(consistency, expected);
         assert!(timeout_ms <= max_ms && (max_ms == 800 || timeout_ms > 800), "{timeout_ms} of {max_ms}");
     }
@@ -410,7 +410,7 @@ async fn without_a_permit_the_answer_comes_at_once() {
     }
     let refused = kv.set(set("k", "v")).await.unwrap_err();
     assert_eq!(reason(&refused), Reason::Overloaded);
-    assert!(refused.message().contains("max-pending-requests is used up (limit 1)"), "{refused:?}");
+    assert!(refused.message().contains("max-pending-requests is exhausted (limit 1)"), "{refused:?}");
     port.script.release();
     waiting.await.unwrap().unwrap();
     kv.set(set("k", "v")).await.expect("the permit is free again");
@@ -465,7 +465,7 @@ async fn a_stream_keeps_many_leases_alive_and_ends_with_its_node() {
     assert_eq!(
         kept.message().await.unwrap_err().code(),
         Code::Unavailable,
-        "the client goes on at another node"
+        "the client should continue on another node"
     );
 }
 
@@ -486,7 +486,8 @@ async fn a_silent_stream_of_keep_alives_ends_when_its_token_is_revoked() {
     silent.metadata_mut().insert("authorization", format!("Bearer {secret}").parse().unwrap());
     let mut stream = LeaseClient::new(port.channel().await).keep_alive(silent).await.unwrap().into_inner();
     revoke_token(&port, &secret).await;
-    let ended = tokio::time::timeout(Duration::from_secs(60), stream.message()).await.expect("it ends");
+    let ended =
+        tokio::time::timeout(Duration::from_secs(60), stream.message()).await.expect("the stream ends");
     assert_eq!(ended.unwrap_err().code(), Code::Unauthenticated);
 }
 

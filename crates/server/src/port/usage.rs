@@ -1,4 +1,4 @@
-//! What a connection does, as far as its time limits and its pacing depend on it.
+//! Per-connection activity counters, which drive timeouts and throttling.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl ConnectionUsage {
         OpenRequest(Arc::clone(self))
     }
 
-    /// The requests that are open now, and all that were ever begun.
+    /// Returns the number of open requests, and the total number ever started.
     pub(super) fn requests(&self) -> (usize, usize) {
         (self.open.load(Ordering::Relaxed), self.begun.load(Ordering::Relaxed))
     }
@@ -54,7 +54,7 @@ impl ConnectionUsage {
         self.idle_frames.fetch_add(frames, Ordering::Relaxed);
     }
 
-    /// The connection did useful work.
+    /// Resets the flood counter after the connection did useful work.
     pub(super) fn reset_flood_counter(&self) {
         self.idle_frames.store(0, Ordering::Relaxed);
     }
@@ -80,7 +80,7 @@ impl ConnectionUsage {
         self.unread_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
     }
 
-    /// Ends a period. Returns whether bytes from before it are still unread.
+    /// Starts the next period. Returns whether response bytes have stayed unread for a whole period.
     pub(super) fn next_period(&self) -> bool {
         let next = self.period.load(Ordering::Relaxed) + 1;
         // Read before the next period begins, because that one uses the same counter.

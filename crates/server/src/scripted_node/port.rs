@@ -30,30 +30,30 @@ use crate::server::routes::peer_router;
 use crate::tls::Tls;
 use lograft_net::Listener;
 
-/// A free port of this machine.
+/// The loopback address with an ephemeral port.
 const ANY_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-/// Longer than any request of a test takes.
+/// The shutdown grace period: longer than any request of a test takes.
 const GRACE: Grace = Grace(Duration::from_secs(30));
 
-/// More than any test opens.
+/// The connection limit: higher than any test needs.
 const MAX_CONNECTIONS: usize = 1000;
 
 /// The client port of a scripted node.
 pub struct Port {
-    /// Where it listens.
+    /// The address that the port listens on.
     pub address: SocketAddr,
     /// How the node behaves.
     pub script: Script,
     pub(crate) handle: NodeHandle,
-    /// `None` on the peer port.
+    /// The client API; `None` on the peer port.
     front_end: Option<Arc<FrontEnd>>,
     stop: Option<oneshot::Sender<()>>,
     server: JoinHandle<()>,
 }
 
 impl Port {
-    /// Opens a free port.
+    /// Opens a client port on an ephemeral port number.
     pub async fn open(limits: Limits) -> Self {
         Self::open_client(limits, ANY_ADDRESS, MAX_CONNECTIONS, |port| port).await
     }
@@ -175,7 +175,7 @@ impl Port {
     }
 }
 
-/// Takes the place of the service `Raft`.
+/// A stub for the `Raft` gRPC service that answers every call with `Unimplemented`.
 #[derive(Clone)]
 struct NoRaft;
 

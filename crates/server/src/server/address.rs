@@ -1,12 +1,12 @@
-//! A member makes sure that its cluster knows where it is, so that the others find it.
+//! Keeps this member's peer URL in the cluster configuration up to date, so that the other members can reach it.
 //!
-//! At every start, because the configuration may say something else by now: the member has moved, or an operator has
-//! changed its address meanwhile. The settings say where the member is: `--initial-advertise-peer-urls`, or the member's URL
-//! in `--initial-cluster`. That list may have been out of date for years, so it counts only if the member is reached there,
-//! and not where the cluster looks for it.
+//! This runs at every start, because the member may have moved, or an operator may have changed its URL meanwhile. The
+//! current URL comes from `--initial-advertise-peer-urls`, or from the member's entry in `--initial-cluster`. That list
+//! may be years out of date, so it is used only if the member is reachable there and not at its URL in the cluster
+//! configuration.
 //!
-//! If the member has a leader, it asks that one. If not, perhaps no leader can reach it, and it asks the members one after
-//! another to pass the change on.
+//! A member that has a leader sends the change to it. Without one, the leader may be unable to reach the member, so it
+//! asks the other members in turn to forward the change.
 
 use std::time::Duration;
 
@@ -29,13 +29,12 @@ use lograft_types::MemberChange;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(500);
-/// The member says so in its log if nobody finds it after this many rounds without a leader, and after each further
-/// [`ROUNDS_TO_REMINDER`].
+/// The member warns after this many failed rounds of announcing its address, and again every [`ROUNDS_TO_REMINDER`].
 const ROUNDS_TO_WARNING: usize = 2;
-/// The member logs every so many rounds that its cluster does not know its address yet.
+/// The number of rounds between repeated warnings that the cluster has not confirmed this member's address.
 const ROUNDS_TO_REMINDER: usize = 20;
 
-/// Where the settings and the directory say that the members are.
+/// Returns the members' names and peer URLs, from the settings and from the data directory.
 pub(super) fn listed_peers(config: &ServerConfig, meta: &Meta) -> Vec<(String, String)> {
     let first = meta.members.iter().flat_map(|member| {
         let urls = member.peer_urls.iter();
@@ -44,29 +43,29 @@ pub(super) fn listed_peers(config: &ServerConfig, meta: &Meta) -> Vec<(String, S
     config.others().into_iter().chain(first).collect()
 }
 
-/// The URLs at which the cluster knows this member, as far as its directory tells.
+/// Returns this member's peer URLs in the cluster configuration, as recorded in the data directory.
 fn known_peer_urls(meta: &Meta) -> Vec<String> {
     let first = meta.members.iter().find(|member| member.id == meta.node_id);
     let first = first.map(|member| member.peer_urls.clone()).unwrap_or_default();
     meta.peer_url.clone().map_or(first, |url| vec![url])
 }
 
-/// Where this member was reached before this start, as far as its directory tells.
+/// Returns the URL at which peers reached this member before this start, as recorded in the data directory.
 pub(super) fn reached_at(meta: &Meta) -> Option<String> {
     meta.reached_at.clone().or_else(|| known_peer_urls(meta).pop())
 }
 
-/// Where a member is, according to its settings.
+/// This member's peer address, according to its settings.
 #[derive(Clone, Debug)]
 pub(super) struct OwnAddress {
     name: String,
     /// Identifies this process.
     pub(super) run_id: u64,
-    /// This member at the URL that a setting names, if there is one.
+    /// The peer URL that the settings claim for this member, if any.
     stated: Option<AddressClaim>,
-    /// Where it listens for its peers.
+    /// The peer listen URLs, comma-separated.
     listens: String,
-    /// Where others may find it: what it says in handshakes.
+    /// The peer URLs that this member advertises in handshakes.
     pub(super) peer_urls: Vec<String>,
 }
 
@@ -76,24 +75,24 @@ struct AddressClaim {
     source: Source,
 }
 
-/// What says where a member is.
+/// The setting that a member's peer URL comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     /// `--initial-advertise-peer-urls`.
     Flag,
-    /// `--initial-cluster`: it counts if the others do not find the member elsewhere.
+    /// `--initial-cluster`: used only if the member is not reachable at its URL in the cluster configuration.
     List,
-    /// Where it listens: it counts if nobody finds the member at all.
+    /// The listen URL: used only if no leader can reach the member at all.
     Listener,
 }
 
 impl OwnAddress {
-    /// A default address never moves a member that others can reach. A displaced member has always moved: it could not start
-    /// otherwise.
+    /// Derives the address from the settings. A default address never replaces one that peers can reach. A displaced
+    /// member has always moved, because it could not have started otherwise.
     pub(super) fn from_config(config: &ServerConfig, meta: &Meta) -> Self {
         let displaced = (meta.member_state == MemberState::Displaced).then_some(&config.peer_url);
         let given = config.given_peer_url().or(displaced);
-        // Without either, it may be where it listens, if others can mean this machine by that.
+        // The listen URL is a fallback, but only if it identifies this machine to the peers.
         let is_local = |url: &String| HttpUrl::parse(url).is_ok_and(|url| url.is_loopback());
         let means_this = |url: &&HttpUrl| {
             !url.is_unspecified() && (!url.is_loopback() || known_peer_urls(meta).iter().all(is_local))
@@ -104,7 +103,7 @@ impl OwnAddress {
             let listens_there = config.listen_peer_urls.iter().any(|url| url.port() == known.port());
             (known.is_tls() != is_tls && listens_there).then(|| known.with_tls(is_tls))
         };
-        // Without a list, it may only have begun to speak TLS.
+        // Without `--initial-cluster`, the only detectable change is a switch to or from TLS at the same address.
         let listed = config.listed_peer_url().cloned().or_else(same_address);
         let listed = listed.as_ref();
         let url = given.or(listed).or(Some(&config.peer_url).filter(means_this));
@@ -134,7 +133,7 @@ impl OwnAddress {
         Self { name: meta.name.clone(), run_id, stated, listens: listens.join(","), peer_urls }
     }
 
-    /// Asks until the cluster knows where this member is, and returns that URL.
+    /// Retries until the cluster configuration has this member's current peer URL, and returns that URL.
     pub(super) async fn announce(self, handle: NodeHandle, dialer: Dialer) -> String {
         let mut rounds = 0_usize;
         loop {
@@ -149,7 +148,7 @@ impl OwnAddress {
             let header = status.header;
             let (own, others): (Vec<_>, Vec<_>) =
                 status.members.into_iter().partition(|member| member.id == header.node);
-            // Any setting may be out of date. Where this member cannot reach itself, the others try what its handshakes say.
+            // Any setting may be stale. If this member cannot reach itself, peers try the URLs from its handshakes.
             if let Some(AddressClaim { moved, .. }) = &self.stated
                 && self.is_only_at(&dialer, header, &own, &moved.peer_url).await
             {
@@ -157,7 +156,7 @@ impl OwnAddress {
                     let Some(url) = peer_urls.first() else { continue };
                     match moved.send(&dialer, &name, url).await {
                         Ok(()) => {
-                            info!(peer_url = moved.peer_url, "the cluster knows the new address");
+                            info!(peer_url = moved.peer_url, "peer URL updated in the cluster configuration");
                             return moved.peer_url.clone();
                         }
                         Err(why) => refusals.push(format!("{url}: {why}")),
@@ -181,7 +180,7 @@ impl OwnAddress {
         }
     }
 
-    /// Through the leader, makes the configuration say where this member is, unless it does already. Returns that URL.
+    /// Updates this member's peer URL through the leader, if it has changed. Returns the URL now in the configuration.
     async fn ask_the_leader(&self, handle: &NodeHandle, dialer: &Dialer) -> Result<String, RequestError> {
         handle.request(ClientRequest::Barrier, RequestOptions::with_timeout(LEADER_TIMEOUT)).await?;
         let status = handle.status().await.map_err(|_| RequestError::ShuttingDown)?;
@@ -201,25 +200,26 @@ impl OwnAddress {
                     warn!(
                         configured = url,
                         ignored = peer_url,
-                        "--initial-advertise-peer-urls is out of date: this member is where its cluster looks for it"
+                        "--initial-advertise-peer-urls is out of date and is ignored: this member is reachable at its \
+                         URL in the cluster configuration"
                     );
                 }
                 return Ok(url.clone());
             }
         }
         if *source == Source::List && !self.is_here(dialer, status.header, &peer_url).await {
-            // The leader has found it, perhaps through a network that does not lead from here to here.
+            // Keep the configured URL: the leader reaches it, even if this member cannot connect to itself there.
             return Ok(configured.into_iter().next().unwrap_or_default());
         }
-        info!(peer_url, "this member has moved: it tells its cluster");
+        info!(peer_url, "this member has moved: updating its peer URL in the cluster configuration");
         let peer_urls = vec![peer_url.clone()];
         let change = MemberChange::Update { member: status.header.node.to_string(), peer_urls };
         handle.request(ClientRequest::ChangeMembers(vec![change]), RequestOptions::default()).await?;
-        info!(peer_url, "the cluster knows the new address");
+        info!(peer_url, "peer URL updated in the cluster configuration");
         Ok(peer_url)
     }
 
-    /// A member without a leader may be somewhere else than the others look for it.
+    /// Warns if this member has no leader and is not reachable at any of its known peer URLs.
     async fn warn_if_unreachable(
         &self,
         dialer: &Dialer,
@@ -232,7 +232,8 @@ impl OwnAddress {
             warn!(
                 looked_for = own.peer_urls.join(","),
                 listens = self.listens,
-                "the cluster knows this member at https://: start it with that in --listen-peer-urls again, and with its certificates"
+                "the cluster configuration has an https:// peer URL for this member: restart it with https:// in \
+                 --listen-peer-urls and with its peer certificates"
             );
             return;
         }
@@ -246,8 +247,8 @@ impl OwnAddress {
                 Some(Occupant::Copy) => {
                     warn!(
                         url,
-                        "another process runs there with a copy of this data directory, and the cluster goes on with that one: \
-                         stop this one for good, and delete its directory"
+                        "another process runs with a copy of this data directory, and the cluster uses that process: \
+                         stop this process permanently and delete its data directory"
                     );
                     return;
                 }
@@ -257,13 +258,13 @@ impl OwnAddress {
         warn!(
             looked_for = looked_for.join(","),
             listens = self.listens,
-            "no leader finds this member: it is not reached where the others look for it; let --listen-peer-urls agree with \
-             that, or say where the member is now with --initial-advertise-peer-urls; if all members have moved, list \
-             their current peer URLs in --initial-cluster"
+            "no leader can reach this member at its known peer URLs: make --listen-peer-urls match them, or set the \
+             new URL with --initial-advertise-peer-urls; if all members have moved, list their current peer URLs in \
+             --initial-cluster"
         );
     }
 
-    /// Whether this member is at this URL, and nowhere that the cluster looks for it.
+    /// Whether this member is reachable at `url`, and at none of its URLs in the cluster configuration.
     async fn is_only_at(&self, dialer: &Dialer, header: Header, own: &[MemberStatus], url: &str) -> bool {
         for configured in own.iter().flat_map(|own| &own.peer_urls) {
             if self.is_here(dialer, header, configured).await {
@@ -277,7 +278,8 @@ impl OwnAddress {
         self.who_is_at(dialer, own, url).await == Some(Occupant::This)
     }
 
-    /// Whether this member is at this URL, which refuses a message that says it is from itself.
+    /// Finds out whether this process or a copy of this member listens at `url`. It sends a request with the member's
+    /// own id as the sender, which the two reject with different errors.
     async fn who_is_at(&self, dialer: &Dialer, own: Header, url: &str) -> Option<Occupant> {
         let channel = dialer.connect(&self.name, url).await.ok()?;
         let asked = async {
@@ -302,15 +304,15 @@ impl OwnAddress {
 /// Which process of a member is at a URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Occupant {
-    /// The one that asks.
+    /// This process.
     This,
-    /// One with a copy of its data directory.
+    /// Another process, running with a copy of this member's data directory.
     Copy,
 }
 
-/// Records for later starts where the cluster knows this member, and where it is first reached. Never returns.
+/// Persists this member's confirmed peer URL, and the URL at which a peer first reaches it. Never returns.
 ///
-/// Each is written once at most, and only after a move: the thread of the actor waits for it.
+/// Each is written at most once, and only after a move, because the write blocks the actor's thread.
 pub(super) async fn remember(
     moving: &mut JoinSet<String>,
     reached_at: &mut watch::Receiver<Option<String>>,
@@ -334,17 +336,17 @@ pub(super) async fn remember(
         if meta != before
             && let Err(error) = directory.update(meta)
         {
-            warn!(%error, "the data directory does not say where the cluster finds this member");
+            warn!(%error, "cannot record this member's peer URL in the data directory");
         }
     }
 }
 
-/// What the directory says once the cluster knows the member at this URL.
+/// Returns the metadata updated for a cluster configuration that lists this member at `peer_url`.
 fn known_at(peer_url: String, meta: Meta) -> Meta {
     if peer_url.is_empty() || known_peer_urls(&meta) == [peer_url.clone()] {
         return meta;
     }
-    // Away from the other cluster's address, a displaced node is a member of its own cluster again, and on probation anew.
+    // A displaced node that has left the other cluster's address is a member again, and restarts its probation.
     let meta = match meta.member_state {
         MemberState::Displaced => mark_bootstrapped_alone(Meta { member_state: MemberState::Member, ..meta }),
         _ => meta,

@@ -1,4 +1,4 @@
-//! The data directory at a start: whose it is, how a new one becomes a member's, and what it holds.
+//! The data directory at startup: checking its identity, bootstrapping or joining with a new one, and recovery.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,14 +26,14 @@ use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
 use lograft_net::HttpUrl;
 
-/// A node that founded a cluster by itself gives way to another cluster's member for so long, in seconds.
+/// How long a node that bootstrapped a cluster alone still stops if its address belongs to another cluster's member.
 ///
-/// A day: by then, the members that were away are back. Later, a wrong address in another cluster is more likely, and must
-/// not stop this one.
+/// One day: by then, absent members have reconnected. Later, the likelier cause is a wrong address in the other
+/// cluster, which must not stop this node.
 const PROBATION_S: u64 = 24 * 3600;
 
-/// Locks the data directory and checks that it belongs to this node. An empty directory becomes this node's, which must
-/// then ask the others what it is.
+/// Locks the data directory and checks that it belongs to this node. An empty directory is initialized, and the node
+/// must then ask the other members whether to bootstrap or to join.
 ///
 /// # Errors
 /// [`StartError`]: the directory cannot be used, or belongs to another node.
@@ -43,7 +43,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
     if is_alone && !config.may_bootstrap() && !Directory::is_initialized(&config.data_dir) {
         // Checked before anything is created: if the directory was only moved away, nothing may take its place.
         return Err(ConfigError::Contradiction(
-            "--initial-cluster-state existing: there is nobody to ask: list the members of the cluster in --initial-cluster"
+            "--initial-cluster-state existing: no member to contact: list the cluster's members in --initial-cluster"
                 .to_owned(),
         )
         .into());
@@ -53,7 +53,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
         Some(meta) => {
             let has_moved = meta.peer_url.as_ref() != Some(&config.peer_url.to_string());
             match check_member_state(directory.path(), meta) {
-                // Elsewhere it is a cluster of its own.
+                // At another peer URL, a displaced node may run as a separate cluster.
                 Err(StartError::Displaced { .. }) if has_moved => {}
                 checked => checked?,
             }
@@ -74,10 +74,10 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
     Ok(directory)
 }
 
-/// Checks that the node of this directory has not stopped for good.
+/// Checks that the node of this directory has not stopped permanently.
 ///
 /// # Errors
-/// [`StartError::Removed`], [`StartError::Outdated`] and [`StartError::Displaced`].
+/// [`StartError::Removed`], [`StartError::Outdated`] or [`StartError::Displaced`], according to the member state.
 pub(crate) fn check_member_state(path: &Path, meta: &Meta) -> Result<(), StartError> {
     let (path, name) = (path.to_owned(), meta.name.clone());
     match meta.member_state {
@@ -88,8 +88,8 @@ pub(crate) fn check_member_state(path: &Path, meta: &Meta) -> Result<(), StartEr
     }
 }
 
-/// Creates the data directory of one of the first members, for a caller that creates those of all of them. An existing
-/// directory stays as it is.
+/// Creates the data directory of an initial member without contacting the others, for a caller that creates the
+/// directories of all initial members. An existing directory is left unchanged.
 ///
 /// # Errors
 /// [`StartError`]: the directory cannot be used, or belongs to another node.
@@ -101,8 +101,7 @@ pub fn bootstrap_directory(config: &ServerConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The metadata of a node that is one of the first members of a new cluster. `others`: what they have said about
-/// themselves.
+/// Returns the metadata of an initial member of a new cluster. `others` holds what the other initial members reported.
 fn initial_member_meta(
     config: &ServerConfig,
     meta: Meta,
@@ -130,30 +129,30 @@ fn initial_member_meta(
     Ok(if is_alone { mark_bootstrapped_alone(meta) } else { meta })
 }
 
-/// From now on, the node may turn out to be at the address of another cluster's member: see [`probation_left`].
+/// Starts the probation of a node that bootstrapped a cluster alone: see [`probation_left`].
 pub(super) fn mark_bootstrapped_alone(meta: Meta) -> Meta {
     Meta { bootstrapped_alone_s: Some(seconds_since_1970()), ..meta }
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the directory tells when it was made; a wrong clock only ends the probation early"
+    reason = "the bootstrap time must survive restarts; a wrong clock only ends the probation early"
 )]
 fn seconds_since_1970() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// For how long the address of a node that founded its cluster by itself may still turn out to be a member's.
+/// Returns how much longer a node that bootstrapped alone stops if its address belongs to another cluster's member.
 pub(super) fn probation_left(meta: &Meta) -> Option<Duration> {
     let lasted_s = seconds_since_1970().saturating_sub(meta.bootstrapped_alone_s?);
     PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
 }
 
-/// Asks the other members what this node with its new directory is, and answers those that ask the same. Clients are told
-/// what the node waits for.
+/// Asks the other members whether this new node should bootstrap or join, and answers the same question from them.
+/// Meanwhile, clients get an error that names the members still awaited.
 ///
 /// # Errors
-/// The cluster exists and does not wait for this directory, or a port is taken.
+/// Fails if the cluster exists and does not expect this data directory, or if a port is in use.
 pub(super) async fn become_member(
     config: &ServerConfig,
     directory: &mut Directory,
@@ -172,7 +171,7 @@ pub(super) async fn become_member(
         feature_level: config.feature_level,
         bootstrap_cluster,
         others: if is_restored { restored_with(config, &new)? } else { config.others() },
-        // Members of the cluster that is lost may still look for this one.
+        // For a restored node, members of the old cluster may still try to connect to this address.
         has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
         is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
         is_restored,
@@ -203,7 +202,7 @@ pub(super) async fn become_member(
     Ok(())
 }
 
-/// What the new directory at `path` says about its node once the others have answered.
+/// Returns the metadata for the new directory at `path`, given the outcome of bootstrapping or joining.
 fn member_meta(
     config: &ServerConfig,
     new: Meta,
@@ -213,12 +212,12 @@ fn member_meta(
     let is_restored = new.member_state == MemberState::Restored;
     Ok(match outcome {
         JoinResult::Bootstrap(others) => initial_member_meta(config, new, &others)?,
-        // The others have counted on this directory, and have begun.
+        // The other restored members have already bootstrapped, with this directory as an initial member.
         JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => {
             initial_member_meta(config, new, &BTreeMap::new())?
         }
         JoinResult::Joined(_) if is_restored => {
-            let why = "its cluster exists already: a node that joins it needs an empty directory";
+            let why = "the restored cluster already exists: a joining node needs an empty data directory";
             return Err(ConfigError::OtherDirectory(format!("{}: {why}", path.display())).into());
         }
         JoinResult::Joined(JoinedMember {
@@ -234,7 +233,7 @@ fn member_meta(
                 added_index,
                 members,
                 initial_members,
-                // Whoever added the member has said where it is.
+                // The operator gave the peer URL when adding the member, so the cluster already has it.
                 peer_url: Some(config.peer_url.to_string()),
                 cluster_token: config.given_cluster_token().map(str::to_owned),
                 ..new
@@ -243,10 +242,10 @@ fn member_meta(
     })
 }
 
-/// The other members of a restored cluster by name: where the settings list them, or where the restore was told.
+/// Returns the names and peer URLs of a restored cluster's other members. URLs in the settings override restored ones.
 ///
 /// # Errors
-/// The settings list a node that the restore did not know of. Each would begin a cluster of its own, with the same keys.
+/// Fails if the settings list a node that the restore did not: each would bootstrap its own cluster with the same keys.
 fn restored_with(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, String)>, ConfigError> {
     let listed: BTreeMap<String, String> = config.others().into_iter().collect();
     if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
@@ -260,10 +259,10 @@ fn restored_with(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, Stri
     Ok(others.filter_map(|member| Some((member.name.clone(), url(member)?))).collect())
 }
 
-/// Checks that a restored directory still has its backup. Without it, the node would begin as an empty one.
+/// Checks that a restored directory still has its snapshot. Without it, the node would start with an empty state.
 ///
 /// # Errors
-/// [`StartError::BackupLost`], and any I/O error.
+/// [`StartError::BackupLost`] if the snapshot is missing or corrupt; also any I/O error.
 pub(crate) fn check_backup(directory: &Directory) -> Result<(), StartError> {
     let path = directory.path();
     let is_new = |meta: &&Meta| meta.restored_from.is_some() && !meta.has_log && !Directory::is_begun(path);
@@ -273,7 +272,7 @@ pub(crate) fn check_backup(directory: &Directory) -> Result<(), StartError> {
     if newest.found.is_some() {
         return Ok(());
     }
-    let why = newest.refused.first().map_or_else(|| "it is gone".to_owned(), ToString::to_string);
+    let why = newest.refused.first().map_or_else(|| "the file is missing".to_owned(), ToString::to_string);
     Err(StartError::BackupLost { path: path.to_owned(), why })
 }
 
@@ -288,7 +287,7 @@ pub fn in_memory_warning(dir: &Path) -> Option<String> {
     })
 }
 
-/// The `meta` of a new directory, which is of no cluster yet. Its incarnation is random, and never 0.
+/// Returns the metadata of a new directory that belongs to no cluster yet. Its incarnation is random, and never 0.
 pub(crate) fn new_meta(config: &ServerConfig) -> Meta {
     Meta {
         format_version: FORMAT_VERSION,
@@ -310,7 +309,7 @@ pub(crate) fn new_meta(config: &ServerConfig) -> Meta {
     }
 }
 
-/// Adds to an error of the log what to do if the damage cannot be repaired.
+/// Adds recovery advice to a log error that indicates corruption.
 fn with_corruption_advice(dir: &Path, name: &str, start_state: &StartState, error: LogError) -> StartError {
     let is_corruption =
         matches!(error, LogError::Corrupt { .. } | LogError::Gap { .. } | LogError::Contradiction { .. });
@@ -321,17 +320,17 @@ fn with_corruption_advice(dir: &Path, name: &str, start_state: &StartState, erro
         format!("move the directory away, and give the node a new one with `lograft member replace {name}`");
     let restore = match start_state.files.first() {
         Some(file) => format!(
-            "{} is whole: a copy of it is a backup for `lograft restore`, unless you have a newer one",
+            "the snapshot {} is intact: run `lograft restore` on a copy of it, unless you have a newer backup",
             snapshot_path(dir, file.last.index).display()
         ),
         None => "restore your newest backup".to_owned(),
     };
     let advice = if start_state.membership.voters.len() > 1 {
-        format!("If the damage cannot be repaired, and the other members are a majority, {replace}")
+        format!("If the corruption cannot be repaired, and the other members are a majority, {replace}")
     } else {
-        // The cluster may have grown since.
+        // The snapshot lists one voter, but the cluster may have grown since.
         format!(
-            "If the damage cannot be repaired, and the cluster has other members, {replace}; if it has none, {restore}"
+            "If the corruption cannot be repaired, and the cluster has other members, {replace}; if it has none, {restore}"
         )
     };
     StartError::CorruptLog { error, advice }
@@ -346,13 +345,13 @@ pub(super) struct OpenDirectory {
     pub(super) recovered: RecoveredLog,
 }
 
-/// Opens the directory, loads the newest database file, and recovers and flushes the log.
+/// Opens the directory, loads the newest snapshot, and recovers and flushes the log.
 pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<OpenDirectory, StartError> {
     let meta = directory.meta().expect("the directory has an identity");
     let identity = meta.identity();
     directory.check_log()?;
     let files = SnapshotFiles::new(directory.path(), identity.cluster);
-    // The disk reads the log while the processor loads the database file.
+    // Read the log from disk in the background while the CPU loads the snapshot.
     let fresh = Log::refresh(HostOs, directory.path());
     let mut start_state = files.open(&meta.members)?;
     start_state.membership = start_state.membership.with_initial_members(&meta.initial_members);
@@ -370,10 +369,10 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
             file = %repair.file.display(),
             offset = repair.offset,
             bytes = repair.bytes_cut,
-            "cut a torn write at the end of the log; it was never acknowledged"
+            "truncated a torn write at the end of the log; it was never acknowledged"
         );
     }
-    // The log may not reach back to an older file, as after an install.
+    // Drop snapshots that the log does not reach back to, as after installing a snapshot from the leader.
     start_state.files.retain(|file| file.last.index >= recovered.log_start.index);
     info!(
         entries = recovered.entries.len(),

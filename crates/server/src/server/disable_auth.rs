@@ -1,6 +1,6 @@
-//! `--disable-auth`: the way back in for those who have lost the tokens and certificates of all operators.
+//! `--disable-auth`: recovers access after the tokens and certificates of all operators are lost.
 //!
-//! Whoever can start a member has its disk, and all keys on it. So the node may speak for an operator.
+//! A person who can start a member can read its disk, and so all keys. So the node may act as an operator.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use tracing::warn;
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Lets everybody do everything, as soon as the cluster serves. Never returns.
+/// Disables authentication as soon as the cluster accepts writes. Never returns.
 pub(super) async fn disable(service: Service) -> Infallible {
     let mut last = None;
     while let Err(error) = try_to_disable(&service).await {
         let error = error.to_string();
         if last.as_ref() != Some(&error) {
-            warn!(error, "--disable-auth: rights are still checked; trying again");
+            warn!(error, "--disable-auth: authentication is still enabled; retrying");
             last = Some(error);
         }
         tokio::time::sleep(PAUSE).await;
@@ -37,8 +37,8 @@ async fn try_to_disable(service: &Service) -> Result<(), Error> {
     let context = service.admit(&Admission::new(service.limits()).connect(Remote::default()), head).await?;
     if service.force_disable_auth(&context).await? {
         warn!(
-            "--disable-auth: rights are not checked any more, and everybody may do everything. Make new tokens, enable \
-             rights again, and start this node without the flag"
+            "--disable-auth: authentication is now disabled, and every client has full access. Create new tokens, \
+             enable authentication again, and restart this node without the flag"
         );
     }
     Ok(())

@@ -15,7 +15,7 @@ use lograft_proto::v1::write_blocker::Reason;
 use lograft_service::{Environment, PortStatus, Service};
 use tonic::Status;
 
-/// The server around a service.
+/// The server's implementation of the service layer's `Environment`.
 #[derive(Debug)]
 pub(super) struct ServerEnvironment {
     pub(super) exposure: Exposure,
@@ -79,16 +79,16 @@ impl StatusSource for Service {
     }
 }
 
-/// The ports of a node.
+/// The listen URLs and TLS settings of a node's ports, for status and security warnings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exposure {
     ports: Vec<AddressGroup>,
 }
 
-/// The addresses for clients, or those for peers.
+/// The listen URLs and TLS settings of one port.
 #[derive(Clone, Debug)]
 struct AddressGroup {
-    /// Clients or peers.
+    /// The port's name: `clients` or `peers`.
     audience: &'static str,
     urls: Vec<HttpUrl>,
     tls: Option<Arc<Tls>>,
@@ -112,14 +112,15 @@ impl Exposure {
         self.ports.iter().map(status).collect()
     }
 
-    /// What is unsafe, or will soon not work any more.
+    /// Returns warnings about exposed plaintext ports and about TLS files, such as expiring certificates.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let port_warnings = |port: &AddressGroup| {
             let audience = port.audience;
             let despite = if audience == Audience::Peers.as_str() { ", even with auth enabled" } else { "" };
             let open = port.urls.iter().find(|url| !url.is_tls() && !url.is_loopback()).map(|url| {
                 format!(
-                    "{url} for {audience} has no TLS: whoever reaches that port can read and change everything{despite}; use https://"
+                    "{url} for {audience} has no TLS: anyone who can reach the port can read and modify all \
+                     data{despite}; use https://"
                 )
             });
             let file_warnings = port.tls.as_ref().map(|tls| tls.warnings()).unwrap_or_default();

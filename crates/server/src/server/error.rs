@@ -1,4 +1,4 @@
-//! Why a node does not start, and what its operator can do.
+//! Startup errors, each with a remedy for the operator.
 
 use std::path::PathBuf;
 
@@ -20,88 +20,89 @@ pub enum StartError {
     /// The data directory belongs to another node, cluster or configuration.
     #[error(transparent)]
     Identity(#[from] ConfigError),
-    /// The database files cannot be used.
+    /// The snapshots cannot be loaded.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The log is damaged.
-    #[error("{error}. {advice} (docs/OPERATIONS.md, \"A log is damaged\")")]
+    /// The log is corrupt.
+    #[error("{error}. {advice} (docs/OPERATIONS.md, \"A log is corrupt\")")]
     CorruptLog {
-        /// What is wrong, and where.
+        /// The kind and location of the corruption.
         error: LogError,
-        /// What to do if it cannot be repaired.
+        /// How to recover if the log cannot be repaired.
         advice: String,
     },
-    /// The cluster exists, and does not wait for this data directory.
+    /// The cluster already exists, and does not expect a node with this data directory.
     #[error(transparent)]
     NotAwaited(#[from] JoinRefusal),
-    /// A restored directory has lost its backup before the first start.
+    /// The snapshot of a restored directory was lost or corrupted before the first start.
     #[error(
-        "{path} was restored from a backup, and the database file with it cannot be used: {why}: move the directory away, and \
-         restore the backup again"
+        "{path} was restored from a backup, but its snapshot is unusable: {why}: move the directory away, and restore \
+         the backup again"
     )]
     BackupLost {
         /// The data directory.
         path: PathBuf,
-        /// What is wrong with the file.
+        /// Why the snapshot is unusable.
         why: String,
     },
     /// The node was removed from its cluster.
     #[error(
-        "the node of {path} was removed from its cluster: delete the directory. If it was replaced, start the node with a new \
-         one; otherwise `lograft member add` makes room for a new node"
+        "the node of {path} was removed from its cluster: delete the directory. If the member was replaced, start the \
+         node with an empty directory; otherwise add a new member with `lograft member add`"
     )]
     Removed {
         /// The data directory.
         path: PathBuf,
     },
-    /// The directory is an older copy.
+    /// The data directory is a stale copy: the node has acknowledged more than it contains.
     #[error(
-        "{path} is older than its node, which has promised more: if the newer directory still exists, start that one, and \
-         delete this copy; only if it is lost, `lograft member replace {name}` makes room for a new one"
+        "{path} is an outdated copy that lacks votes or entries which the node has acknowledged: if the newer \
+         directory still exists, start the node with it and delete this copy; only if it is lost, run `lograft member \
+         replace {name}` and start with an empty directory"
     )]
     Outdated {
         /// The data directory.
         path: PathBuf,
-        /// The node.
+        /// The member's name.
         name: String,
     },
-    /// The node founded a cluster by itself in the place of a member.
+    /// The node bootstrapped a cluster alone, at the address of another cluster's member.
     #[error(
-        "{path} is of a cluster that its node founded by itself, at the address of {name} of another cluster: move it away, and \
-         follow the advice of that cluster (`lograft member replace {name}`); if it is meant to be a cluster of its own, \
-         start it at another peer URL"
+        "{path} belongs to a cluster that its node bootstrapped alone, at the address of member {name} of another \
+         cluster: to join that cluster, move the directory away and run `lograft member replace {name}`; to keep a \
+         separate cluster, start the node at another peer URL"
     )]
     Displaced {
         /// The data directory.
         path: PathBuf,
-        /// The node.
+        /// The member's name.
         name: String,
     },
     /// The files for TLS cannot be used.
     #[error("TLS for {audience}: {why}")]
     Tls {
-        /// Clients or peers.
+        /// The port's name: `clients`, `peers` or `observers`.
         audience: &'static str,
         /// Which file, and what is wrong with it.
         why: String,
     },
-    /// The file for the audit lines cannot be opened.
-    #[error("cannot open {path}, which --audit-log names: {source}")]
+    /// The audit log cannot be opened.
+    #[error("cannot open the audit log {path} (--audit-log): {source}")]
     AuditLog {
-        /// The file.
+        /// The path from `--audit-log`.
         path: PathBuf,
         /// The error of the operating system.
         source: std::io::Error,
     },
     /// Traces cannot be sent.
-    #[error("cannot send traces to {url}, which --otlp-endpoint names: {why}")]
+    #[error("cannot send traces to {url} (--otlp-endpoint): {why}")]
     Collector {
-        /// The collector.
+        /// The collector's URL, from `--otlp-endpoint`.
         url: String,
-        /// What is wrong with it.
+        /// Why the exporter could not be created.
         why: String,
     },
     /// An address cannot be listened on.
@@ -109,11 +110,11 @@ pub enum StartError {
         "cannot listen on {address} for {what}: {source}: is another program using the port? Choose another with {flag}"
     )]
     Listen {
-        /// The address.
+        /// The socket address that could not be bound.
         address: String,
-        /// Clients or peers.
+        /// The port's name: `clients`, `peers` or `observers`.
         what: &'static str,
-        /// The flag that sets it.
+        /// The flag that sets the address.
         flag: &'static str,
         /// The error of the operating system.
         source: std::io::Error,

@@ -52,7 +52,7 @@ pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
 pub(crate) use directory::{check_backup, check_member_state, new_meta};
 pub use error::StartError;
 
-/// How long a stop may take, beyond an election timeout, before the server warns that the disk holds it up. Handing
+/// How long shutdown may take, beyond an election timeout, before the server warns that the disk delays it. Handing
 /// over leadership takes an election timeout at most, and the actor then answers requests for two seconds at most.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -68,16 +68,16 @@ pub struct Server {
     stop_actor: Option<oneshot::Sender<()>>,
     stop_ports: watch::Sender<bool>,
     ports: JoinSet<()>,
-    /// What runs for as long as the server: the links, and the files for TLS.
+    /// Tasks that run for the server's lifetime, such as the peer links and the reloading of TLS files.
     background: JoinSet<()>,
-    /// The task that makes sure that the cluster knows where this member is. It returns that peer URL.
+    /// The task that announces this member's peer URL to the cluster. It returns the confirmed URL.
     moving: JoinSet<String>,
-    /// Where a peer has reached this member last.
+    /// The URL at which a peer last reached this member.
     reached_at: watch::Receiver<Option<String>>,
     /// The threads that serve clients, if clients have threads of their own.
     client_runtime: Option<Runtime>,
     stop_timeout: Duration,
-    /// Where its peers reach it, according to the settings.
+    /// This node's peer URL, according to the settings.
     peer_url: String,
     directory: Directory,
 }
@@ -86,7 +86,7 @@ impl Server {
     /// Starts a node: recovers its log, opens its ports, links it to its peers.
     ///
     /// # Errors
-    /// [`StartError`]: what is wrong, where, and what to do. Nothing is left running.
+    /// Fails if the data directory, a TLS file, the audit log or a listen address is unusable. Nothing is left running.
     pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
         // Boxed, so that the node's tasks are compiled in this crate, and not in the caller's less optimised one.
         Box::pin(Self::assemble(config))
@@ -167,7 +167,7 @@ impl Server {
         let mut moving = JoinSet::new();
         moving.spawn(own_address.announce(handle.clone(), dialer));
         let (stop_actor, stop) = oneshot::channel();
-        // A dropped sender means stop, too.
+        // Dropping the sender also stops the actor.
         let actor = tokio::spawn(actor.run(stop.map(drop)));
         info!(node = %config.name, clients = %joined(&client_addresses), peers = %joined(&peer_addresses), "listening");
         Ok(Self {
@@ -192,39 +192,39 @@ impl Server {
         &self.handle
     }
 
-    /// The addresses for clients.
+    /// The bound addresses of the client port.
     pub fn client_addresses(&self) -> &[SocketAddr] {
         &self.client_addresses
     }
 
-    /// Runs until `stop` completes, then answers what it can, flushes and ends. Ends earlier if the node must
-    /// not go on.
+    /// Runs until `stop` completes, then finishes the requests that it can, flushes the log and returns. Returns earlier
+    /// if the node halts or is removed from the cluster.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> ActorEnd {
         let mut stop = std::pin::pin!(stop);
         let end = tokio::select! {
             () = &mut stop => {
                 info!("shutting down");
                 if let Some(stop_actor) = self.stop_actor.take() {
-                    // An actor that has ended needs no signal.
+                    // The send fails only if the actor has already exited.
                     let _ = stop_actor.send(());
                 }
                 match tokio::time::timeout(self.stop_timeout, &mut self.actor).await {
                     Ok(end) => end,
                     Err(_) => {
                         warn!(
-                            "still stopping: the disk has not finished the last flush of the log; another SIGTERM or \
-                             Ctrl-C ends the process at once, and no acknowledged write is lost with it"
+                            "still stopping: the disk has not finished the last flush of the log; a second SIGTERM or \
+                             Ctrl-C exits immediately, without losing acknowledged writes"
                         );
                         (&mut self.actor).await
                     }
                 }
             }
             end = &mut self.actor => end,
-            // Without one of these the node would stay up but unreachable, and nothing would report it.
-            () = raise_panics(&mut self.background) => unreachable!("it ends only by a panic"),
-            () = raise_panics(&mut self.ports) => unreachable!("it ends only by a panic"),
+            // If one of these tasks panicked unnoticed, the node would stay up but be unreachable.
+            () = raise_panics(&mut self.background) => unreachable!("raise_panics never returns"),
+            () = raise_panics(&mut self.ports) => unreachable!("raise_panics never returns"),
             () = address::remember(&mut self.moving, &mut self.reached_at, &mut self.directory) => {
-                unreachable!("it never ends")
+                unreachable!("address::remember never returns")
             }
         };
         let end = end.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
@@ -238,23 +238,23 @@ impl Server {
             self.stop_ports.send_replace(true);
             while self.ports.join_next().await.is_some() {}
             let metrics = Arc::clone(self.handle.metrics());
-            // A thread of its own: the connection to the collector needs this one.
+            // Flush traces on another thread: the connection to the collector needs this thread to keep running.
             blocking(move || metrics.traces().map(Traces::end)).await;
         }
         end
     }
 
-    /// Records in the directory why its node has stopped for good, so that every later start is refused at once.
+    /// Records in the directory why its node has stopped permanently, so that every later start is refused at once.
     fn record_final_state(&mut self, member_state: MemberState) {
         let Some(meta) = self.directory.meta().cloned() else { return };
-        // A displaced node may go on at another address.
+        // Record the URL, because a displaced node may restart at another one.
         let peer_url = if member_state == MemberState::Displaced {
             Some(self.peer_url.clone())
         } else {
             meta.peer_url.clone()
         };
         if let Err(error) = self.directory.update(Meta { member_state, peer_url, ..meta }) {
-            warn!(%error, ?member_state, "the data directory does not say that it must not be used any more");
+            warn!(%error, ?member_state, "cannot mark the data directory as no longer usable");
         }
     }
 }
@@ -280,11 +280,11 @@ fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
     (threads > 0).then(|| {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         runtime.worker_threads(threads).thread_name("lograft-clients").enable_all();
-        runtime.build().expect("threads for clients")
+        runtime.build().expect("the client runtime can be started")
     })
 }
 
-/// Locks the data directory. If it is new, finds out with the other members what it is.
+/// Locks the data directory. If it is new or restored, bootstraps or joins the cluster.
 async fn members_directory(config: &ServerConfig, tls: &PortsTls) -> Result<Directory, StartError> {
     let mut directory = open_directory(config)?;
     check_backup(&directory)?;
@@ -308,7 +308,7 @@ fn open_audit(config: &ServerConfig) -> Result<Option<Arc<AuditLog>>, StartError
 
 fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
     let traces = config.otlp_endpoint.as_ref().map(|collector| {
-        // The runtime in which the exporter is built carries its connection.
+        // The exporter's connection runs on the runtime in which the exporter is built.
         let exporter = SpanExporter::builder().with_tonic().with_endpoint(collector.to_string()).build();
         exporter
             .map(|exporter| Traces::new(exporter, &config.name))
@@ -333,7 +333,7 @@ fn startup_warnings(config: &ServerConfig) -> Vec<String> {
     warnings
 }
 
-/// How the node is reached. Logs what an operator should know about that.
+/// Collects the ports' URLs and TLS settings, and logs security warnings about them.
 fn exposure(config: &ServerConfig, tls: &PortsTls) -> Exposure {
     let exposure = Exposure::default()
         .with(Audience::Clients.as_str(), &config.listen_client_urls, tls.clients.clone())
@@ -344,7 +344,7 @@ fn exposure(config: &ServerConfig, tls: &PortsTls) -> Exposure {
     exposure
 }
 
-/// Lets the service for peers ask others about those whom it does not know.
+/// Lets the peer service ask other members about senders that it does not know.
 fn with_registry(
     raft: RaftService,
     config: &ServerConfig,
@@ -364,7 +364,7 @@ fn with_registry(
     }
 }
 
-/// What a member serves on its ports.
+/// Builds the client, peer and metrics ports of a running member.
 fn member_ports(
     config: &ServerConfig,
     meta: &Meta,
@@ -382,7 +382,7 @@ fn member_ports(
     ports
 }
 
-/// Starts the thread of the log. Returns what it reports, too, beginning with how the log was opened.
+/// Starts the log thread. Also returns a channel of its reports, whose initial value describes the recovered log.
 fn spawn_log(log: Log<HostOs>, metrics: Arc<Metrics>) -> (LogThread, watch::Receiver<LogReport>) {
     let (reports, log_reports) = watch::channel(LogReport::from_log(&log));
     let log = LogThread::spawn(log, move |report| {
@@ -427,7 +427,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
     }
 }
 
-/// What a node says about itself to others.
+/// Builds the information that this node sends in peer handshakes.
 fn handshake_info(node: &NodeConfig, own_address: &OwnAddress) -> HandshakeInfo {
     HandshakeInfo {
         name: node.name.clone(),
@@ -446,7 +446,7 @@ fn joined(addresses: &[SocketAddr]) -> String {
     each.join(",")
 }
 
-/// Waits for a task to panic, and panics with it.
+/// Waits for a task to panic, and propagates the panic.
 async fn raise_panics(tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
         raise(ended);

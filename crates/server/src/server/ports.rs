@@ -1,5 +1,5 @@
-//! The three ports of a node: for clients, for peers, and for those who watch over it. A node with a new directory opens
-//! them twice: first to find out what it is, and then to serve.
+//! The three ports of a node: client, peer and metrics. A node with a new data directory opens them twice: first to
+//! bootstrap or join, and then to serve.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -20,10 +20,10 @@ use crate::tls::{self, Tls, Verifier};
 use lograft_config::{HttpUrl, PortTls, ServerConfig};
 use lograft_net::Listener;
 
-/// How long clients may take to receive their last responses, and peers those to the requests that they forwarded.
+/// How long clients, and peers that forwarded requests, may take to receive their last responses at shutdown.
 const GRACE: Grace = Grace(Duration::from_secs(1));
 
-/// The TLS of each port; `None`: it has no files for that.
+/// The TLS configuration of each port; `None` for a port without TLS files.
 pub(super) struct PortsTls {
     pub(super) clients: Option<Arc<Tls>>,
     pub(super) peers: Option<Arc<Tls>>,
@@ -43,7 +43,7 @@ impl PortsTls {
         })
     }
 
-    /// The task that reads the files again when they change; `None`: there are none.
+    /// Returns the task that reloads TLS files when they change, or `None` if no port uses TLS.
     pub(super) fn keep_fresh(&self) -> Option<BoxFuture<'static, ()>> {
         let in_use: Vec<_> =
             [&self.clients, &self.peers, &self.observers].into_iter().flatten().cloned().collect();
@@ -70,12 +70,12 @@ pub(super) struct Listeners {
     pub(super) clients: Vec<Bound>,
     pub(super) peers: Vec<Bound>,
     observers: Vec<Bound>,
-    /// Where clients and observers are served.
+    /// The runtime that serves the client and metrics ports.
     client_runtime: Handle,
 }
 
 impl Listeners {
-    /// Listens where the settings say. `client_runtime`: the threads of clients, if they have their own.
+    /// Binds the configured listen URLs. `client_runtime` is the dedicated runtime for clients, if there is one.
     pub(super) async fn bind(
         config: &ServerConfig,
         client_runtime: Option<&Runtime>,
@@ -83,7 +83,7 @@ impl Listeners {
         let client_runtime = client_runtime.map_or_else(Handle::current, |own| own.handle().clone());
         // A socket belongs to the runtime in which it was made.
         let there = async |urls: &[HttpUrl], what, flag| {
-            client_runtime.spawn(bind(urls.to_vec(), what, flag)).await.expect("nothing there panics")
+            client_runtime.spawn(bind(urls.to_vec(), what, flag)).await.expect("binding does not panic")
         };
         let clients = there(&config.listen_client_urls, "clients", "--listen-client-urls").await?;
         let peers = bind(config.listen_peer_urls.clone(), "peers", "--listen-peer-urls").await?;
@@ -92,7 +92,7 @@ impl Listeners {
     }
 }
 
-/// What each port serves, within the limits of the settings.
+/// The routes and connection limits of the three ports.
 pub(super) struct Ports {
     pub(super) clients: Port,
     peers: Port,

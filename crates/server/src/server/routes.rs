@@ -22,26 +22,24 @@ use crate::peer::MAX_UNAUTHENTICATED_BYTES;
 use crate::peer::join::JoiningNodeService;
 use crate::port::Routes;
 
-/// The error of a node that asks others whether their cluster exists. `missing`: those that have not responded yet, each with
-/// the reason in brackets if it is known.
+/// The error that clients get while the node is bootstrapping. `missing` lists the members that have not responded yet,
+/// each with the reason in brackets if it is known.
 pub(super) fn bootstrapping(missing: &[String]) -> Error {
     let names = match missing {
         [] => {
             return Error::rejected(
                 Reason::Bootstrapping,
-                "this node is new, and begins in a moment: try again",
+                "bootstrapping: this node is about to start; try again",
             );
         }
         [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
         names => names.concat(),
     };
-    let message = format!(
-        "this node is new, and waits for word from {names} whether the cluster exists: start those that do not run"
-    );
+    let message = format!("bootstrapping: waiting for {names}; start all initial members");
     Error::rejected(Reason::Bootstrapping, message)
 }
 
-/// The client port of a bootstrapping node: the process is alive, and every other request learns what it waits for.
+/// The client port of a bootstrapping node: `/livez` succeeds, and other requests fail with the members still awaited.
 pub(crate) fn bootstrap_client_router(awaited: watch::Receiver<Vec<String>>) -> Routes {
     Routes::Router(Router::new().fallback(async move |request: Request| match request.uri().path() {
         "/livez" if !is_grpc(&request) => "ok\n".into_response(),
@@ -65,7 +63,7 @@ where
 }
 
 fn for_peers(services: tonic::service::Routes) -> Routes {
-    // tonic takes any content type, and a browser sends some of them across sites without asking.
+    // tonic accepts any content type, and browsers send some of them cross-origin without a CORS preflight.
     let only_grpc = async |request: Request, next: Next| match is_grpc(&request) {
         true => {
             let uri = request.uri().clone();

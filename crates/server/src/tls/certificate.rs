@@ -1,4 +1,4 @@
-//! What a certificate says about its owner.
+//! Parses X.509 certificates, and checks which member they identify.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,19 +19,19 @@ const MEMBER_SCHEME: &str = "lograft://";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Certificate {
     common_name: Option<String>,
-    /// Its distinguished name.
+    /// The subject's distinguished name.
     pub(super) subject: String,
-    /// Its SubjectPublicKeyInfo, in DER.
+    /// The SubjectPublicKeyInfo, in DER.
     pub(super) public_key: Vec<u8>,
-    /// The name of its authority.
+    /// The distinguished name of the issuing CA.
     pub(super) issuer: String,
-    /// The number that its authority has given it, in hexadecimal.
+    /// The serial number, in hexadecimal.
     serial: String,
-    /// Its DNS names and its URIs.
+    /// The DNS names and URIs among the subject alternative names.
     names: Vec<String>,
-    /// It may be used by a server, as a node's must.
+    /// Whether the extended key usage allows serverAuth, which a node's certificate needs.
     pub(super) has_server_auth: bool,
-    /// It may be used by a client, as a peer's must.
+    /// Whether the extended key usage allows clientAuth, which a peer certificate needs.
     pub(super) has_client_auth: bool,
     pub(super) is_ca: bool,
     pub(super) not_before: SystemTime,
@@ -39,10 +39,10 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
-    /// Reads it from its binary form.
+    /// Parses a DER-encoded certificate.
     ///
     /// # Errors
-    /// A sentence that says what is wrong.
+    /// Fails with a message for the operator if the certificate is malformed.
     pub(crate) fn read(der: &[u8]) -> Result<Self, String> {
         let unreadable = |error: &dyn fmt::Display| format!("a certificate cannot be read: {error}");
         let (_, read) = X509Certificate::from_der(der).map_err(|error| unreadable(&error))?;
@@ -71,7 +71,7 @@ impl Certificate {
         })
     }
 
-    /// Whether this CA has signed the certificate `der`. Names do not tell: a CA may keep its name when it gets a new key.
+    /// Whether this CA has signed the certificate `der`. Checks the signature, because a CA may be rekeyed under one name.
     pub(super) fn has_issued(&self, der: &[u8]) -> bool {
         let Ok((_, key)) = SubjectPublicKeyInfo::from_der(&self.public_key) else { return false };
         X509Certificate::from_der(der).is_ok_and(|(_, issued)| {
@@ -79,23 +79,23 @@ impl Certificate {
         })
     }
 
-    /// Its common name.
+    /// The subject's common name.
     pub(crate) fn common_name(&self) -> Option<&str> {
         self.common_name.as_deref()
     }
 
-    /// What tells it from all others: its number, and the authority that has given it.
+    /// A unique id for the certificate: its serial number and its issuer.
     pub(crate) fn id(&self) -> String {
         format!("{} of {}", self.serial, self.issuer)
     }
 
-    /// Whether it is of this member: one of its URIs is `lograft://CLUSTER/NAME`, or, if it has no such URI, one of its DNS
-    /// names is the member's name. `cluster`: `None` while the cluster is not known.
+    /// Whether the certificate identifies `member`: it allows serverAuth, and has the URI `lograft://CLUSTER/NAME` or,
+    /// without such a URI, the member's name as a DNS name. `cluster` is `None` while the cluster id is unknown.
     pub(crate) fn identifies(&self, member: &str, cluster: Option<ClusterId>) -> bool {
         self.has_server_auth && self.names(member, cluster)
     }
 
-    /// Whether it has the name that [`Self::identifies`] asks for, whatever it may be used for.
+    /// Whether the certificate has the name that [`Self::identifies`] requires, regardless of its key usage.
     pub(super) fn names(&self, member: &str, cluster: Option<ClusterId>) -> bool {
         if self.bound_to().next().is_some() {
             let is_here =
@@ -106,7 +106,7 @@ impl Certificate {
         }
     }
 
-    /// What to do if it is of this member of another cluster, as after a restore; empty if it is not.
+    /// Returns advice if the certificate names `member` in another cluster, as after a restore; otherwise an empty string.
     pub(crate) fn advice(&self, member: &str, cluster: Option<ClusterId>) -> String {
         match cluster {
             Some(cluster) if self.bound_to().any(|(_, name)| name == member) => format!(
@@ -116,29 +116,29 @@ impl Certificate {
         }
     }
 
-    /// Whether its authority has made it for a member of this cluster, whichever.
+    /// Whether the certificate was issued for any member of this cluster.
     pub(crate) fn is_bound_to(&self, cluster: ClusterId) -> bool {
         self.has_server_auth && self.bound_to().any(|(bound_cluster, _)| bound_cluster == cluster.to_string())
     }
 
-    /// The clusters and names in its URIs.
+    /// The cluster ids and member names in the certificate's `lograft://` URIs.
     fn bound_to(&self) -> impl Iterator<Item = (&str, &str)> {
         let uris = self.names.iter().filter_map(|name| name.strip_prefix(MEMBER_SCHEME));
         uris.map(|uri| uri.split_once('/').unwrap_or((uri, "")))
     }
 
-    /// Whether it can be of a node at all: a client's certificate is not good for servers.
+    /// Whether the certificate could belong to a node: it allows serverAuth and has a DNS name or URI.
     pub(crate) fn is_node_certificate(&self) -> bool {
         self.has_server_auth && !self.names.is_empty()
     }
 
-    /// The last moment at which it is valid.
+    /// The last moment at which the certificate is valid (`notAfter`).
     pub(crate) fn expires(&self) -> SystemTime {
         self.expires
     }
 }
 
-/// Whose it is, for people.
+/// Shows the certificate's alternative names, or else its common name, for messages.
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let owner = match (self.names.as_slice(), &self.common_name) {

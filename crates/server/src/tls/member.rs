@@ -10,8 +10,8 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName,
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-/// For connections to nodes with a certificate of these authorities. Whoever uses it must check whose certificate the
-/// node has shown.
+/// Builds the TLS configuration for connecting to peers whose certificates chain to `ca_roots`. It verifies no names:
+/// the caller must check which member the certificate identifies.
 pub(super) fn client(
     ca_roots: Arc<RootCertStore>,
     cert: Vec<CertificateDer<'static>>,
@@ -20,16 +20,21 @@ pub(super) fn client(
     let provider = tls::provider();
     let verifier = Arc::new(CaVerifier { ca_roots, provider: Arc::clone(&provider) });
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config =
-        config.expect("the provider has them").dangerous().with_custom_certificate_verifier(verifier);
+    let config = config
+        .expect(
+            "the provider supports the default TLS \
+            versions",
+        )
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
     let mut config = config.with_client_auth_cert(cert, key)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
-/// Checks that a certificate is a server's, valid now, and of one of the authorities. The library's own verifier would
-/// also look for the address in it, while a member is known by its name.
+/// Checks that a certificate allows serverAuth, is currently valid, and chains to a trusted CA. The default verifier
+/// would also require the dialed address in the certificate, but members are identified by name.
 #[derive(Debug)]
 struct CaVerifier {
     ca_roots: Arc<RootCertStore>,

@@ -1,13 +1,14 @@
 //! TLS: on both ports, and from one node to another.
 //!
-//! Certificates and keys come from files, which may be replaced while the node runs ([`keep_fresh`]). New connections use
-//! the new files, and open ones go on. The node first checks the new files as its peers and clients would ([`verify`]). If
-//! they fail, it keeps the old ones, warns, and tries again every second: the files may be half-written, or not valid yet.
+//! Certificates and keys come from files, which may be replaced while the node runs ([`keep_fresh`]). New connections
+//! use the new files, and open ones continue. The node first checks the new files as its peers and clients would
+//! ([`verify`]). If they fail, it keeps the old ones, warns, and retries every second: the files may be half-written,
+//! or not valid yet.
 //!
-//! Between nodes, both sides show a certificate that names a member ([`Certificate::identifies`]). So neither a client's
-//! certificate nor another member's opens a peer port. The address at which a member is reached need not be in it.
+//! Between nodes, both sides present a certificate that names a member ([`Certificate::identifies`]). So neither a
+//! client's certificate nor another member's can impersonate a peer. The certificate need not contain the address.
 //!
-//! No session is resumed: each connection needs a certificate that is valid at that moment. It ends with that certificate
+//! Session resumption is disabled: each connection needs a currently valid certificate, and is closed when it expires
 //! ([`Tls::wait_until_invalid`]).
 
 mod certificate;
@@ -47,37 +48,37 @@ use lograft_actor::tasks::blocking;
 use lograft_config::PortTls;
 use lograft_net::Stream;
 
-/// How often the files are looked at.
+/// How often the TLS files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long to rely on the clock that says when a certificate expires.
+/// The longest sleep while waiting for a certificate to expire, because the wall clock may be adjusted.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A certificate that expires within this time is reported.
 const WARNING: Duration = Duration::from_secs(30 * DAY.as_secs());
 
-/// How often it is reported, after the start.
+/// How often the warning about an expiring certificate is repeated.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// When there are other authorities, or a certificate has expired that many have shown, the certificates of all these
-/// connections are verified again within this time.
+/// After the trusted CAs change, or a certificate shared by many connections expires, the affected connections are
+/// verified again, spread randomly over this time.
 ///
-/// 2 s: that of ten thousand connections takes some 0.7 s.
+/// 2 s: verifying ten thousand connections takes about 0.7 s.
 const VERIFIED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The right of a file's mode that lets everybody read it.
+/// The file mode bit that makes a file world-readable.
 const READABLE_BY_OTHERS: u32 = 0o004;
 
-/// The type of the first record of a handshake.
+/// The TLS record type of a handshake, and so the first byte of every TLS connection.
 pub(crate) const HANDSHAKE: u8 = 22;
 
-/// How a port speaks TLS, and the peer port's node with other nodes.
+/// The TLS configuration of a port. That of the peer port is also used to connect to other nodes.
 #[derive(Debug)]
 pub(crate) struct Tls {
     files: PortTls,
     verifier: Verifier,
     current: Mutex<Current>,
-    /// Told when there are new files.
+    /// Notified when new TLS files have been loaded.
     replaced: watch::Sender<()>,
 }
 
@@ -91,34 +92,34 @@ struct Current {
     defects: Vec<String>,
 }
 
-/// What the files say.
+/// The parsed contents of a port's TLS files.
 #[derive(Debug)]
 struct Credentials {
     server: Arc<ServerConfig>,
-    /// For connections to other nodes; `None`: no authority is trusted.
+    /// The configuration for connecting to other nodes; `None` without a CA file.
     client: Option<Arc<ClientConfig>>,
-    /// Whose certificates are taken; `None`: nobody needs one.
+    /// The CAs trusted for client certificates; `None` if no client certificate is required.
     ca_roots: Option<Arc<RootCertStore>>,
     /// The certificates in the CA file. First the one that issued `chain`, or else the one that expires last. Of those with
     /// the same name and key, only the one that expires last.
     cas: Vec<Certificate>,
     /// The node's certificate, followed by its intermediates.
     chain: Vec<CertificateDer<'static>>,
-    /// The contents of `chain`.
+    /// The certificates of `chain`, parsed.
     parsed: Vec<Certificate>,
-    /// Everybody on this machine can read the key.
+    /// Whether the key file is world-readable.
     is_key_public: bool,
 }
 
-/// When a file was written, how long it is, and who may read it; `None`: it is not there.
+/// A file's modification time, size and mode, to detect changes; `None` if it is missing or not a regular file.
 type Version = Option<(SystemTime, u64, u32)>;
 
-/// The certificate that the other side has shown, and why it was taken.
+/// The certificate that the remote side presented, with the chain and the CAs that it was verified against.
 pub(crate) struct PeerCertificate {
     pub(crate) certificate: Arc<Certificate>,
-    /// With those between it and its authority.
+    /// The leaf certificate, followed by its intermediates.
     chain: Vec<CertificateDer<'static>>,
-    /// When each of them ceases to be valid. Some may not be needed: the root, or one between other authorities.
+    /// The expiry times of the chain's certificates. Some may be irrelevant: a root, or an intermediate of another CA.
     ends: BTreeSet<SystemTime>,
     ca_roots: Option<Arc<RootCertStore>>,
 }
@@ -129,7 +130,7 @@ impl PeerCertificate {
         ca_roots: Option<Arc<RootCertStore>>,
     ) -> Result<Option<Self>, String> {
         let read = chain.iter().map(|der| Certificate::read(der)).collect::<Result<Vec<_>, _>>()?;
-        // They count seconds, and the last one is a part of it.
+        // `notAfter` has a resolution of one second, and is inclusive.
         let ends = read.iter().map(|certificate| certificate.expires() + Duration::from_secs(1)).collect();
         let certificate = read.into_iter().next().map(Arc::new);
         Ok(certificate.map(|certificate| Self { certificate, chain: chain.to_vec(), ends, ca_roots }))
@@ -138,17 +139,17 @@ impl PeerCertificate {
 
 /// A new connection.
 pub(crate) enum AcceptedStream {
-    /// With the certificate that the other side has shown.
+    /// A TLS connection, with the certificate that the remote side presented, if any.
     Tls(Box<server::TlsStream<Stream>>, Option<PeerCertificate>),
-    /// The other side does not speak TLS.
+    /// A plaintext connection: the first byte was not a TLS handshake.
     Plain(Stream),
 }
 
 impl Tls {
-    /// Reads the files. `verifier`: whose checks the port's certificate has to pass.
+    /// Loads a port's TLS files. `verifier` selects the checks that the port's certificate has to pass.
     ///
     /// # Errors
-    /// A sentence that names the file.
+    /// Fails with a message that names the file if one is unreadable or invalid, or the key does not match.
     pub(crate) fn open(files: PortTls, verifier: Verifier) -> Result<Self, String> {
         let versions = versions(&files);
         let loaded = Arc::new(load(&files)?);
@@ -165,7 +166,7 @@ impl Tls {
         }
     }
 
-    /// Makes the handshake with whoever has connected.
+    /// Performs the server side of the TLS handshake, unless the connection is plaintext.
     pub(crate) async fn accept(&self, mut stream: Stream) -> io::Result<AcceptedStream> {
         let mut first = [0];
         let mut buffer = ReadBuf::new(&mut first);
@@ -185,7 +186,7 @@ impl Tls {
         Ok(AcceptedStream::Tls(Box::new(stream), shown))
     }
 
-    /// Waits until a certificate is no longer valid: it has expired, or its authority was withdrawn.
+    /// Waits until a certificate is no longer valid: it has expired, or its CA is no longer trusted.
     pub(crate) async fn wait_until_invalid(self: Arc<Self>, shown: PeerCertificate) {
         let PeerCertificate { chain, mut ends, mut ca_roots, .. } = shown;
         let mut replaced = self.replaced.subscribe();
@@ -195,7 +196,7 @@ impl Tls {
         loop {
             let has_one_ended = ends.first().is_some_and(|end| *end < system_time());
             if has_one_ended || !are_same(&self.loaded().ca_roots, &ca_roots) {
-                // Thousands of connections at once would hold up everything else.
+                // Add jitter: verifying thousands of connections at once would stall all other work.
                 sleep(VERIFIED_WITHIN.mul_f64(rand::random_range(0.0..1.0))).await;
                 ca_roots = self.loaded().ca_roots.clone();
                 ends = ends.split_off(&system_time());
@@ -205,7 +206,7 @@ impl Tls {
             }
             let left =
                 ends.first().and_then(|end| end.duration_since(system_time()).ok()).unwrap_or_default();
-            // Somebody may set the clock. And at the very moment of an end, that is not over yet.
+            // Wake up regularly, because the clock may be adjusted. Sleep at least 1 ms, to get past the expiry time.
             let left = left.clamp(Duration::from_millis(1), CLOCK_CHECK_INTERVAL);
             tokio::select! {
                 () = sleep(left) => {}
@@ -214,40 +215,41 @@ impl Tls {
         }
     }
 
-    /// Returns once there are new files: connections to other nodes should be made with them.
+    /// Waits until new TLS files are loaded, after which connections to other nodes should be re-established.
     pub(crate) async fn replaced(&self) {
-        // The sender is a part of this.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.replaced.subscribe().changed().await;
     }
 
-    /// Makes the handshake with a member to which this node has connected. `cluster`: `None` while this node does not
-    /// know its cluster.
+    /// Performs the client side of the TLS handshake with `member`. `cluster` is `None` while this node does not know
+    /// its cluster id.
     ///
     /// # Errors
-    /// The handshake fails, or somebody else is there.
+    /// Fails if the handshake fails, or the presented certificate does not identify `member`.
     pub(crate) async fn connect(
         &self,
         stream: Stream,
         member: &str,
         cluster: Option<ClusterId>,
     ) -> io::Result<client::TlsStream<Stream>> {
-        let config = self.loaded().client.clone().expect("the files of a peer port name an authority");
-        // The verifier does not look at the name: an address is not sent, either.
+        let config = self.loaded().client.clone().expect("a peer port has a CA file");
+        // The verifier ignores the server name, and an IP address is not sent as SNI.
         let name = stream.peer_addr()?.ip().into();
         let stream =
             TlsConnector::from(config).connect(name, stream).await.map_err(tls::client_handshake_error)?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let shown = Certificate::read(shown.expect("it was verified")).map_err(io::Error::other)?;
+        let shown =
+            Certificate::read(shown.expect("a verified peer has a certificate")).map_err(io::Error::other)?;
         if !shown.identifies(member, cluster) {
             return Err(io::Error::other(format!(
-                "the certificate there is of {shown}, and not of {member}{}",
+                "the peer's certificate is for {shown}, not for {member}{}",
                 shown.advice(member, cluster)
             )));
         }
         Ok(stream)
     }
 
-    /// When the certificate expires, or one between it and its authority.
+    /// The earliest expiry of the port's certificate and its intermediates.
     pub(crate) fn expires(&self) -> SystemTime {
         self.loaded().expires()
     }
@@ -262,7 +264,7 @@ impl Tls {
         self.loaded().own().identifies(member, Some(cluster))
     }
 
-    /// What an operator should know about the files.
+    /// Returns warnings about the TLS files: a rejected reload, expiry, defects, and a world-readable key.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let (loaded, cert, key) = (self.loaded(), self.files.cert.display(), self.files.key.display());
         let mut warnings: Vec<_> = self.current().rejection.iter().cloned().collect();
@@ -272,7 +274,7 @@ impl Tls {
         warnings.extend(self.files.trusted_ca.iter().flat_map(|file| loaded.ca_warnings(file)));
         if loaded.is_key_public {
             warnings.push(format!(
-                "everybody on this machine can read the key {key}: take that right away (chmod o-r; for a secret in \
+                "the private key {key} is world-readable: restrict its permissions (chmod o-r; for a secret in \
                  Kubernetes, defaultMode: 0440)"
             ));
         }
@@ -298,11 +300,11 @@ impl Tls {
         Arc::clone(&self.current().loaded)
     }
 
-    /// Reads the files again if they have changed or were rejected, or in any case.
+    /// Reloads the TLS files if they have changed or were rejected before, or unconditionally if `in_any_case`.
     fn refresh(&self, in_any_case: bool) {
-        // A certificate that was not valid yet may be by now.
+        // A certificate that was not valid yet may have become valid.
         self.update_defects();
-        // Before they are read: a file that changes meanwhile is read again.
+        // Record the versions before reading, so that a file that changes meanwhile is read again.
         let versions = versions(&self.files);
         let are_new = {
             let mut current = self.current();
@@ -324,7 +326,7 @@ impl Tls {
                 (current.loaded, current.rejection) = (Arc::new(loaded), None);
                 drop(current);
                 self.update_defects();
-                info!(%cert, "new connections use the new files for TLS");
+                info!(%cert, "reloaded the TLS files; new connections use them");
                 self.log_warnings();
                 if are_new {
                     self.replaced.send_replace(());
@@ -332,7 +334,8 @@ impl Tls {
             }
             Err(error) => {
                 let rejection = format!(
-                    "the new TLS files cannot be used, so the old ones still are; fix them before the node restarts: {error}"
+                    "the new TLS files cannot be used, so the old ones stay in use; fix them before the node \
+                     restarts: {error}"
                 );
                 if self.current().rejection.replace(rejection.clone()).as_ref() != Some(&rejection)
                     || in_any_case
@@ -358,7 +361,7 @@ impl Credentials {
     /// Warns of CAs that have expired or will soon. Lograft ignores the dates of a CA, but OpenSSL and Go do not.
     fn ca_warnings(&self, file: &Path) -> impl Iterator<Item = String> {
         let (file, main) = (file.display(), self.cas.first());
-        // It may be left over from a rotation, or still sign for clients or peers.
+        // Any other CA in the file may be left over from a rotation, or still sign for clients or peers.
         let other = self.cas.iter().skip(1).min_by_key(|ca| ca.expires());
         let other = other.filter(|ca| ca.expires() <= system_time() + WARNING).map(|ca| {
             let tense = if ca.expires() < system_time() { "expired" } else { "expires" };
@@ -416,11 +419,12 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
     let (ca_roots, cas) = files.trusted_ca.as_deref().map(|file| load_cas(file, &cert)).transpose()?.unzip();
 
     let server = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
-    let server = server.expect("the provider has them");
+    let server = server.expect("the provider supports the default TLS versions");
     let server = match &ca_roots {
         Some(ca_roots) => {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(ca_roots), tls::provider());
-            server.with_client_cert_verifier(verifier.build().expect("there are authorities"))
+            server
+                .with_client_cert_verifier(verifier.build().expect("a CA file has at least one certificate"))
         }
         None => server.with_no_client_auth(),
     };

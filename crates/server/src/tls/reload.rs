@@ -1,4 +1,4 @@
-//! SIGHUP tells a node to read its files for TLS again, which others may have replaced.
+//! Broadcasts requests to reload the TLS files, which SIGHUP triggers.
 
 use std::sync::LazyLock;
 
@@ -6,12 +6,12 @@ use tokio::sync::watch;
 
 static RELOAD: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender::new(()));
 
-/// Tells everybody who has such a file.
+/// Asks all subscribers to reload their files.
 pub fn trigger() {
     RELOAD.send_replace(());
 }
 
-/// Hears of the next times.
+/// Subscribes to future reload requests.
 pub fn subscribe() -> watch::Receiver<()> {
     RELOAD.subscribe()
 }

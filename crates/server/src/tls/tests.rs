@@ -18,7 +18,7 @@ use lograft::cli::ca::{CertificateAuthority, Folders, Pair, alternative_names, p
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const HERE: &str = "127.0.0.1";
 
-/// An authority with a directory for its files.
+/// A CA with a temporary directory for its files.
 struct Ca {
     issuer: CertificateAuthority,
     dir: TempDir,
@@ -30,7 +30,7 @@ impl Ca {
         Self { issuer: CertificateAuthority::create(dir.path(), YEAR).unwrap(), dir }
     }
 
-    /// With the certificate of a node that clients reach at this host.
+    /// Creates a CA, and issues a node certificate that is valid for `host`.
     fn with_node(host: &str) -> Self {
         let ca = Self::new();
         ca.issuer.issue_node("node", &[host.to_owned()], YEAR).unwrap();
@@ -46,7 +46,7 @@ impl Ca {
         PortTls { cert, key, trusted_ca: trusted.map(Self::cert) }
     }
 
-    /// The files of a client that trusts this authority.
+    /// The TLS files of a client that trusts this CA.
     fn client_files(&self, own: Option<(&Self, &str)>) -> TlsFiles {
         let own = own.map(|(issuer, name)| Pair::at(issuer.dir.path(), name));
         let (cert, key) = own.map(|Pair { cert, key }| (cert, key)).unzip();
@@ -54,7 +54,7 @@ impl Ca {
     }
 }
 
-/// Opens the files of a port about whose clients nothing is known.
+/// Loads a client port's TLS files, without checks of host names or CAs.
 fn load_port(files: PortTls) -> Result<Tls, String> {
     Tls::open(files, Verifier::Clients { hosts: Vec::new(), ca_files: Vec::new() })
 }
@@ -81,10 +81,7 @@ async fn a_client_trusts_only_the_ca_that_it_was_given() {
     let (port, _) = open(ours.port_files("node", None)).await;
     let endpoint = || format!("https://{}", port.address);
     get(endpoint(), ours.client_files(None)).await.unwrap();
-    assert_error_contains(
-        get(endpoint(), Ca::new().client_files(None)).await,
-        "an authority that is not trusted",
-    );
+    assert_error_contains(get(endpoint(), Ca::new().client_files(None)).await, "an untrusted CA");
     assert_error_contains(get(endpoint(), TlsFiles::default()).await, "--cacert");
     let other = Ca::new();
     let mut elsewhere = params("node", YEAR);
@@ -126,13 +123,13 @@ async fn a_port_that_requires_certificates_accepts_only_valid_ones_from_its_ca()
         get(endpoint(), ours.client_files(Some((&clients, "server")))).await,
         "extended key usage",
     );
-    // The client looks at its own file, if it knows the authority.
+    // The client detects that its own certificate has expired, if it trusts the issuing CA.
     let old = TlsFiles { cacert: Some(both(&ours, &clients)), ..ours.client_files(Some((&clients, "old"))) };
     assert_error_contains(get(endpoint(), old).await, "old.crt (--cert) has expired");
     assert_eq!(port.script.seen().len(), 1);
 }
 
-/// A file with the certificates of two authorities.
+/// Writes a file with the certificates of two CAs.
 fn both(one: &Ca, other: &Ca) -> PathBuf {
     let path = one.dir.path().join("both.crt");
     let read = |ca: &Ca| std::fs::read_to_string(ca.cert()).unwrap();
@@ -175,8 +172,8 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_never() {
     std::fs::copy(better.key, files.key).unwrap();
     tls.refresh(false);
     get(endpoint(), new.client_files(None)).await.unwrap();
-    assert_error_contains(get(endpoint(), old.client_files(None)).await, "an authority that is not trusted");
-    read().await.expect("the connection from before goes on");
+    assert_error_contains(get(endpoint(), old.client_files(None)).await, "an untrusted CA");
+    read().await.expect("the existing connection stays open");
 }
 
 #[test]
@@ -200,8 +197,8 @@ fn files_that_cannot_be_used_are_named() {
     fails(PortTls { cert: ours.dir.path().to_owned(), ..good() }, &["Is a directory"]);
 }
 
-/// One node connects to another one. Returns what each side says: the first, whom it looks for and does not find; the
-/// second, whether the certificate that it sees is of `n1`.
+/// Connects one node to another, expecting the member `wanted`. Returns the connecting side's result, and whether the
+/// accepting side received a certificate of `n1`.
 async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, Option<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -210,7 +207,7 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
         let (stream, _) = listener.accept().await.unwrap();
         match to.accept(Box::new(stream)).await {
             Ok(AcceptedStream::Tls(mut stream, shown)) => {
-                // The other side may have gone.
+                // The connecting side may have disconnected.
                 let _ = stream.write_all(b"!").await;
                 shown.map(|shown| shown.certificate.identifies("n1", Some(ClusterId::new(7))))
             }
@@ -231,7 +228,7 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
 async fn nodes_know_each_other_by_name() {
     let (ca, untrusted) = (Ca::new(), Ca::new());
     for name in ["n1", "n2", "n3"] {
-        // No node is reached here.
+        // The host name is irrelevant between nodes: the test never connects to it.
         ca.issuer.issue_node(name, &["elsewhere.example".to_owned()], YEAR).unwrap();
     }
     untrusted.issuer.issue_node("n1", &[], YEAR).unwrap();
@@ -246,7 +243,7 @@ async fn nodes_know_each_other_by_name() {
     let (elsewhere, _) = meet(files_for("n1"), files_for("n3"), "n2").await;
     assert_eq!(
         elsewhere.unwrap_err(),
-        "the certificate there is of n3, localhost, elsewhere.example, and not of n2"
+        "the peer's certificate is for n3, localhost, elsewhere.example, not for n2"
     );
     let (client_there, _) = meet(files_for("n1"), files_for("ann"), "ann").await;
     assert!(client_there.is_err(), "a client's certificate is not good for a node");
@@ -330,7 +327,7 @@ fn a_ca_signs_only_with_the_key_of_its_own_certificate() {
 
 #[test]
 fn a_uri_names_a_member_of_one_cluster() {
-    let mut params = params("whoever", YEAR);
+    let mut params = params("any", YEAR);
     let cluster = ClusterId::new(0xab);
     params.subject_alt_names = vec![SanType::URI(format!("lograft://{cluster}/n1").try_into().unwrap())];
     let shown = certificate(&params);
@@ -340,7 +337,7 @@ fn a_uri_names_a_member_of_one_cluster() {
     assert!(!certificate(&params).identifies("n1", Some(ClusterId::new(1))), "the URI binds it");
     assert!(
         !certificate(&lograft::cli::ca::params("n1", YEAR)).identifies("n1", None),
-        "the common name is for people"
+        "the common name does not identify a member"
     );
 }
 
@@ -356,7 +353,7 @@ fn a_world_readable_key_is_reported_until_it_is_fixed() {
     let ca = Ca::with_node(HERE);
     let files = ca.port_files("node", None);
     let allow = |mode| std::fs::set_permissions(&files.key, Permissions::from_mode(mode)).unwrap();
-    // A group may be meant to read it: that of a pod, for example.
+    // A group-readable key may be intended, for example in a Kubernetes pod.
     allow(0o640);
     let tls = load_port(files.clone()).unwrap();
     assert!(tls.warnings().is_empty(), "{:?}", tls.warnings());
@@ -369,7 +366,7 @@ fn a_world_readable_key_is_reported_until_it_is_fixed() {
     assert!(tls.warnings().is_empty(), "{:?}", tls.warnings());
 }
 
-/// What a node has seen of a client with this certificate.
+/// Performs a handshake with the `client` certificate, and returns that certificate as the port received it.
 async fn shown(port: &Arc<Tls>, client: PortTls) -> PeerCertificate {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -394,9 +391,9 @@ async fn a_certificate_is_valid_until_it_expires_or_its_ca_is_withdrawn() {
     let begun = Instant::now();
     let expires = Arc::clone(&port).wait_until_invalid(shown(&port, ca.port_files("short", Some(&ca))).await);
     tokio::time::timeout(Duration::from_secs(20), expires).await.expect("it expires");
-    assert!(begun.elapsed() < Duration::from_secs(15), "and no later");
+    assert!(begun.elapsed() < Duration::from_secs(15), "the expiry is detected promptly");
 
-    // One that nobody needs may have expired long ago.
+    // An expired certificate that the chain does not need must not close the connection.
     let mut spare = params("spare", YEAR);
     spare.not_after = (system_time() - Duration::from_secs(60)).into();
     let spare = spare.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
@@ -410,6 +407,6 @@ async fn a_certificate_is_valid_until_it_expires_or_its_ca_is_withdrawn() {
         std::fs::write(&trusted, ca_roots).unwrap();
         port.refresh(false);
         let ended = tokio::time::timeout(VERIFIED_WITHIN + Duration::from_secs(2), &mut counts).await;
-        assert_eq!(ended.is_ok(), ends, "its authority is still among them: {}", !ends);
+        assert_eq!(ended.is_ok(), ends, "the issuing CA is still trusted: {}", !ends);
     }
 }

@@ -17,7 +17,7 @@ use super::{Credentials, system_time};
 /// Who verifies the certificate of a port.
 #[derive(Debug)]
 pub(crate) enum Verifier {
-    /// Clients. The node does not know which CAs they trust, or which names they use, and goes by its own settings.
+    /// Clients. The node does not know which CAs they trust or which names they use, so it assumes its own settings.
     Clients {
         /// The hosts that the node advertises.
         hosts: Vec<String>,
@@ -57,7 +57,7 @@ impl Verifier {
         let (old_roots, new_roots) = match self {
             Self::Peers { .. } => (old.ca_roots.clone(), new.ca_roots.clone()),
             Self::Clients { ca_files, .. } => {
-                // Both against today's files: withdrawing a CA for client certificates must always take effect.
+                // Check old and new against the current CA files: withdrawing a client CA must always take effect.
                 let stores = ca_files.iter().filter_map(|file| tls::load_ca_roots(file).ok());
                 let roots = Arc::new(RootCertStore { roots: stores.flat_map(|store| store.roots).collect() });
                 (Some(Arc::clone(&roots)), Some(roots))
@@ -75,7 +75,7 @@ impl Verifier {
     /// Why the certificate in use is certain to be refused. Expiry has a warning of its own.
     pub(super) fn certain_defects(&self, current: &Credentials) -> Vec<String> {
         let (mut defects, is_peer) = (self.defects(current), matches!(self, Self::Peers { .. }));
-        // The library stops at the first defect, and would only repeat one that is known already.
+        // rustls stops at the first defect, so it would only repeat one that is known already.
         let checks_chain = is_peer && defects.keys().all(|check| matches!(check, Check::Name(_)));
         let chain = self.chain_defect(current, current.ca_roots.clone().filter(|_| checks_chain));
         defects.retain(|check, _| match check {

@@ -1,34 +1,34 @@
-//! What one line of the audit log says about a request. It never contains a value or a token.
+//! The contents of one audit log line. A line never contains a value or a token.
 
 use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Txn};
 use lograft_types::MemberChange;
 use serde::Serialize;
 
-/// The line of a refusal has at most so many characters of the path, and of each key: strangers must not fill the disk.
+/// A denial's path and keys are truncated to this length, so that unauthenticated clients cannot fill the disk.
 const MAX_REFUSED_CHARS: usize = 200;
 
-/// It names at most so many keys, and as many ranges.
+/// A denial lists at most this many keys, and as many ranges.
 const MAX_REFUSED_KEYS: usize = 4;
 
-/// What a client does.
+/// One audited action of a client.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct AuditEvent {
     pub(super) user: Option<String>,
     pub(super) change: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) keys: Vec<String>,
-    /// The first key, and the first one after them.
+    /// Key ranges, each as its inclusive start and its exclusive end (`None` if unbounded).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) ranges: Vec<(String, Option<String>)>,
-    /// A lease, a role, a user, a member, a certificate or a request.
+    /// The action's object, if not a key: a lease, a role, a user, a member, a certificate or a denied request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) request: Option<String>,
-    /// So many refusals of this user have no line of their own since the last one.
+    /// How many denials of this user were not logged since the previous line, because of rate limiting.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) omitted: u64,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
 const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -38,19 +38,19 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl AuditEvent {
-    /// Another member is to lead: this one, or any.
+    /// The event for a leadership transfer to the member `name`, or to any member if `name` is empty.
     pub(crate) fn leader_transfer(name: &str) -> Self {
         Self { change: "move leader", request: Some(name.to_owned()), ..Self::default() }
     }
 
-    /// What a request changes about the members.
+    /// The event for a membership change.
     pub(crate) fn member_change(changes: &[MemberChange]) -> Self {
         let descriptions = changes.iter().filter_map(|change| match change {
             MemberChange::Add { name, .. } => Some(format!("add {name}")),
             MemberChange::Promote { member } => Some(format!("promote {member}")),
             MemberChange::Remove { member } => Some(format!("remove {member}")),
             MemberChange::Update { member, .. } => Some(format!("update {member}")),
-            // No client asks for it.
+            // Only the leader pins members, never a client.
             MemberChange::Pin { .. } => None,
         });
         Self {
@@ -60,17 +60,17 @@ impl AuditEvent {
         }
     }
 
-    /// Nobody's rights are checked any more, because a node was started with `--disable-auth`.
+    /// The event for disabling authentication by starting a node with `--disable-auth`.
     pub(crate) fn auth_force_disabled() -> Self {
         Self { change: "auth disable", request: Some("--disable-auth".to_owned()), ..Self::default() }
     }
 
-    /// Somebody takes a backup.
+    /// The event for taking a backup.
     pub(crate) fn backup() -> Self {
         Self { change: "backup", ..Self::default() }
     }
 
-    /// Somebody reads these keys.
+    /// The event for a read of `range`.
     pub(crate) fn read(range: &KeyRange) -> Self {
         let mut event = Self::default();
         if *range == KeyRange::only(&range.start) {
@@ -81,7 +81,7 @@ impl AuditEvent {
         event
     }
 
-    /// Turns the event into the denial of the request `line`, with only the beginnings of its first keys.
+    /// Turns the event into a denial of the request `line`, and limits the number and length of its keys.
     pub(crate) fn denied(mut self, user: Option<String>, line: Option<&str>) -> Self {
         (self.user, self.change, self.request) = (user, "refused", line.map(str::to_owned));
         self.keys.truncate(MAX_REFUSED_KEYS);
@@ -95,13 +95,13 @@ impl AuditEvent {
         self
     }
 
-    /// The same on behalf of this user, unless it names one.
+    /// Attributes the event to `user`, unless it already has a user.
     pub(crate) fn by(self, user: impl FnOnce() -> Option<String>) -> Self {
         Self { user: self.user.or_else(user), ..self }
     }
 
-    /// What a command has changed; `None`: nothing. `effect`: unknown if `None`, and then it may have changed everything that
-    /// it can.
+    /// The event for a write, or `None` if it changed nothing. If `effect` is unknown (`None`), the event lists
+    /// everything that the command could have changed.
     pub(crate) fn write(command: &Command, effect: Option<&Effect>) -> Option<Self> {
         if let Some(Effect::ConditionFailed { .. } | Effect::Refused(_)) = effect {
             return None;
@@ -149,7 +149,7 @@ impl AuditEvent {
         Some(change)
     }
 
-    /// The keys that a transaction has changed, or may have.
+    /// Adds the keys that a transaction has changed, or may have changed if `succeeded` is `None`.
     fn add(&mut self, txn: &Txn, succeeded: Option<bool>) {
         let success = txn.success.iter().filter(|_| succeeded != Some(false));
         let failure = txn.failure.iter().filter(|_| succeeded != Some(true));
@@ -160,7 +160,7 @@ impl AuditEvent {
                     self.ranges.push((text(start), end.as_deref().map(text)));
                 }
                 Op::Get { .. } | Op::List(_) => {}
-                // Which half of it was carried out is not told apart.
+                // For a nested transaction, record both branches, whichever was executed.
                 Op::Txn(txn) => self.add(txn, None),
             }
         }

@@ -1,13 +1,13 @@
-//! One line for every act of a client, when asked for: who, what, which keys, at which revision, from where. Never a value,
-//! and never a token.
+//! The optional audit log: one line per event, with the user, action, keys, revision and client address. It never
+//! contains a value or a token.
 //!
-//! Acts are changes, backups, requests that the rights refuse, and the first login with each certificate. The node that was
-//! asked writes the line, before the client has its response. A change whose outcome is unknown is there, too.
+//! Events are changes, backups, denied requests, and the first login with each certificate. The node that received the
+//! request writes the line before it responds. A change whose outcome is unknown is recorded, too.
 //!
-//! If the log is required (`--audit-log-required`), a change is noted before it is made, too, and refused if that fails.
+//! With `--audit-log-required`, a change is also recorded before it is submitted, and rejected if that fails.
 //!
-//! Caveat: a flood of refusals is not told one by one ([`RecentLines`]). The next refusal of the same user that has a
-//! line says how many there were. If none follows within [`OMITTED_REPORT_DELAY`], or the node stops, a line says only that.
+//! Caveat: denials are rate-limited ([`RecentLines`]). The user's next logged denial reports how many were omitted. If
+//! none follows within [`OMITTED_REPORT_DELAY`], or the node stops, a separate line reports the count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata, OpenOptions};
@@ -29,13 +29,13 @@ use tracing::error;
 
 use super::AuditEvent;
 
-/// So many certificates are told apart. After more, each of them is news again.
+/// How many certificates are remembered. Beyond that the set is cleared, and each login is recorded again.
 const MAX_CERTIFICATES: usize = 10_000;
 
-/// Refusals without a line of their own are counted in the log after this time at the latest.
+/// The longest delay before the number of omitted denials is written to the audit log.
 const OMITTED_REPORT_DELAY: Duration = Duration::from_secs(10);
 
-/// The file. It may be renamed, removed, or copied and emptied at any time: the next line is in the file of its name.
+/// The audit log file. It may be renamed, removed or truncated at any time: the next line goes to the configured path.
 #[derive(Debug)]
 pub struct AuditLog {
     path: PathBuf,
@@ -44,33 +44,33 @@ pub struct AuditLog {
     /// Whether the last attempt to write a line failed.
     is_failing: AtomicBool,
     failures: RateLimitedLog,
-    /// The refusals of each user. So nobody uses up the lines of others.
+    /// Denials are rate-limited per user, so that one user cannot suppress the lines of others.
     refusals: Mutex<BTreeMap<Option<String>, Refusals>>,
     /// [`OMITTED_REPORT_DELAY`], except in tests.
     omitted_report_delay: Duration,
-    /// What is wrong with the file.
+    /// Rate-limits the errors about reopening the file.
     problems: RecentLines,
-    /// The certificates that were shown since the start, by their ids.
+    /// The ids of the certificates that clients have presented since startup.
     certificates: Mutex<BTreeSet<String>>,
 }
 
-/// What the rights have refused one user.
+/// The rate-limiting state for one user's denials.
 #[derive(Debug, Default)]
 struct Refusals {
     lines: RecentLines,
-    /// Those without a line since the last one.
+    /// How many denials were omitted since the last logged one.
     omitted: u64,
-    /// A task waits to tell their number.
+    /// Whether a task is scheduled to report the number of omitted denials.
     is_timed: bool,
 }
 
-/// The file that is open.
+/// The currently open audit log file.
 #[derive(Debug)]
 struct LogFile {
     file: File,
-    /// Its device and its number there.
+    /// The file's device and inode numbers.
     id: (u64, u64),
-    /// The last line is not whole.
+    /// Whether the last line was only partially written.
     is_torn: bool,
 }
 
@@ -80,18 +80,18 @@ struct Line<'a> {
     from: Option<IpAddr>,
     #[serde(flatten)]
     change: &'a AuditEvent,
-    /// `None`: it was not made, or nobody knows.
+    /// The change's revision; `None` if the change was not applied or its outcome is unknown.
     revision: Option<Revision>,
-    /// The change is about to be made: another line tells its revision.
+    /// Set on the line written before a change is submitted. A later line has its revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     begins: bool,
 }
 
 impl AuditLog {
-    /// Opens the file, or creates it for its owner only. `is_required`: changes that cannot be noted are refused.
+    /// Opens the audit log, or creates it with mode 0600. If `is_required`, changes that cannot be recorded are rejected.
     ///
     /// # Errors
-    /// The file cannot be opened.
+    /// Fails if the file cannot be opened or created.
     pub fn open(path: &Path, is_required: bool) -> io::Result<Self> {
         let file = Mutex::new(LogFile::open(path)?);
         Ok(Self {
@@ -107,21 +107,21 @@ impl AuditLog {
         })
     }
 
-    /// How many lines are missing.
+    /// How many lines could not be written.
     pub(crate) fn missing(&self) -> u64 {
         self.failures.total()
     }
 
-    /// Notes an act.
+    /// Records an event.
     pub(crate) fn record(&self, from: Option<IpAddr>, change: &AuditEvent, revision: Option<Revision>) {
         // A failure is logged and counted.
         let _ = self.write(from, change, revision, false);
     }
 
-    /// Notes a change that is about to be made, if that is required.
+    /// Records a change before it is submitted, if the audit log is required.
     ///
     /// # Errors
-    /// It could not be noted, and must not be made.
+    /// Fails if the line cannot be written. The caller must then reject the change.
     pub(crate) fn announce(&self, from: Option<IpAddr>, change: &AuditEvent) -> Result<(), WriteBlocker> {
         if self.is_required { self.write(from, change, None, true).map_err(blocker) } else { Ok(()) }
     }
@@ -165,7 +165,7 @@ impl AuditLog {
         self.record(from, &AuditEvent { omitted, ..event }, None);
     }
 
-    /// Notes how many refusals of a user have had no line, if any.
+    /// Records how many denials of a user were omitted, if any.
     fn record_omitted(&self, user: Option<String>) {
         let mut refusals = self.refusals();
         let own = refusals.entry(user.clone()).or_default();
@@ -185,7 +185,7 @@ impl AuditLog {
         self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the first use of a certificate. `id` distinguishes it from all others, and `common_name` is its subject's.
+    /// Records the first use of a client certificate, given its unique `id` and its subject's common name.
     pub fn login(&self, from: Option<IpAddr>, id: &str, common_name: Option<&str>) {
         let mut known = self.certificates.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= MAX_CERTIFICATES {
@@ -211,7 +211,7 @@ impl AuditLog {
         self.append(from, change, revision, begins).inspect_err(|error| {
             let path = self.path.display();
             self.failures
-                .record(|others| error!(%path, %error, others, "a line is missing in the audit log"));
+                .record(|others| error!(%path, %error, others, "cannot write a line to the audit log"));
         })
     }
 
@@ -224,7 +224,7 @@ impl AuditLog {
     ) -> io::Result<()> {
         let time = humantime::format_rfc3339_millis(system_time()).to_string();
         let line = Line { time, from, change, revision, begins };
-        let line = serde_json::to_string(&line).expect("its parts are text and numbers");
+        let line = serde_json::to_string(&line).expect("an audit line has only strings and numbers");
         let mut file = self.file();
         self.follow(&mut file);
         let written = file.write(&line);
@@ -236,7 +236,7 @@ impl AuditLog {
         self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens the file of its name if that is another one by now: whoever rotates the log renames it.
+    /// Reopens the audit log if its path now refers to another file, as after log rotation.
     fn follow(&self, open: &mut LogFile) {
         if std::fs::metadata(&self.path).is_ok_and(|there| LogFile::id(&there) == open.id) {
             return;
@@ -245,7 +245,7 @@ impl AuditLog {
             Ok(file) => *open = file,
             Err(error) if self.problems.should_log(error.to_string()) => {
                 let path = self.path.display();
-                error!(%path, %error, "the audit log cannot be opened again: the old file is used");
+                error!(%path, %error, "cannot reopen the audit log; still writing to the old file");
             }
             Err(_) => {}
         }
@@ -262,7 +262,7 @@ impl Drop for AuditLog {
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path);
-        // Only after a failure: opening a dangling link creates its target.
+        // Check symbolic links only after a failure: opening a dangling link usually creates its target.
         let file = file.or_else(|error| lograft_types::file::check_symlinks(path).and(Err(error)))?;
         let metadata = file.metadata()?;
         Ok(Self { file, id: Self::id(&metadata), is_torn: Self::ends_torn(path, &metadata) })
@@ -273,7 +273,7 @@ impl LogFile {
         let Some(last) = metadata.len().checked_sub(1).filter(|_| metadata.is_file()) else { return false };
         let mut byte = [0];
         let read = File::open(path).and_then(|file| file.read_exact_at(&mut byte, last));
-        // Who writes the log may not be allowed to read it.
+        // The process may lack read permission on the audit log.
         read.is_ok() && byte != *b"\n"
     }
 
@@ -281,7 +281,7 @@ impl LogFile {
         (metadata.dev(), metadata.ino())
     }
 
-    /// Writes a line, after the end of the one before it if that was cut off.
+    /// Appends a line, first terminating the previous one if it was torn.
     fn write(&mut self, line: &str) -> io::Result<()> {
         let line = format!("{}{line}\n", if self.is_torn { "\n" } else { "" });
         let mut rest = line.as_bytes();

@@ -1,6 +1,6 @@
-//! The data directory: who may open it, and what the errors say.
+//! Tests of data directory locking, validation and error messages.
 
-#![expect(clippy::disallowed_methods, reason = "these tests make the files that others leave")]
+#![expect(clippy::disallowed_methods, reason = "these tests create leftover and foreign files directly")]
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -286,7 +286,7 @@ fn a_restore_requires_an_empty_directory() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("a/b");
     Directory::check_for_restore(&path).unwrap();
-    assert!(!path.exists(), "it only looks");
+    assert!(!path.exists(), "the check must not create the directory");
     let open = Directory::open_for_restore(&path).unwrap();
     assert!(matches!(Directory::open_for_restore(&path), Err(DirectoryError::InUse { .. })));
     drop(open);
@@ -309,7 +309,7 @@ fn a_restore_that_lost_power_at_its_end_can_be_repeated_until_a_node_starts() {
         let mut directory = Directory::open_for_restore(path).unwrap();
         assert!(directory.meta().is_none());
         directory.initialize(meta()).unwrap();
-        // That the mark is gone was not on the disk yet.
+        // Simulate a power failure before the removal of the restore marker was durable.
         fs::write(path.join(RESTORE_FILE), "").unwrap();
     }
     drop(Directory::open(path).unwrap());

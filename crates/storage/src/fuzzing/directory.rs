@@ -1,5 +1,4 @@
-//! Histories of a data directory: writes by the log itself, power cuts at any moment, and at the end any
-//! damage to the files at rest.
+//! Fuzzes data directory histories: log writes, power failures at any moment, and finally corruption at rest.
 
 use lograft_os::Os;
 use lograft_types::{EntryId, LogIndex, LogWrite, Term, WriteSeq};
@@ -14,8 +13,8 @@ const MAX_BATCH: u64 = 6;
 /// The bound on a payload's length: a few of them fill a segment.
 const MAX_PAYLOAD_BYTES: u64 = 1500;
 
-/// Any history of a data directory. Power cuts lose nothing that was flushed and invent nothing. A directory
-/// that was damaged at rest is refused, or is still a log.
+/// Fuzz target: runs a random history of a data directory. A power failure must neither lose flushed data nor invent
+/// any. A directory corrupted at rest must be rejected or yield a consistent log.
 pub fn directory(bytes: &[u8]) -> &'static str {
     let mut input = Unstructured::new(bytes);
     let mut harness = Harness::begin();
@@ -30,7 +29,7 @@ pub fn directory(bytes: &[u8]) -> &'static str {
     }
     let os = harness.os.kill();
     os.set_free_bytes(u64::MAX);
-    let (found, _) = open_and_append(&os, harness.snapshot).expect("what the log wrote opens again");
+    let (found, _) = open_and_append(&os, harness.snapshot).expect("the log should reopen after a kill");
     assert!(harness.log.is_none() || harness.now().is_kept_by(&found), "a killed process loses nothing");
     "whole"
 }
@@ -40,24 +39,24 @@ struct Harness {
     /// `None` after a disk failure.
     log: Option<Log<MemOs>>,
     next_write: WriteSeq,
-    /// A durable database file covers the entries up to this one.
+    /// The last entry covered by a durable snapshot.
     snapshot: EntryId,
-    /// The commit index that the log was told.
+    /// The commit index last passed to the log.
     committed: LogIndex,
-    /// The states that a power cut may leave: the durable one and each later one, record by record. They ignore
+    /// The states that a power failure may leave: the durable one and each later one, record by record. They ignore
     /// compaction.
     states: Vec<Content>,
 }
 
 impl Content {
-    /// Whether a log that was found is this one. Compaction may have dropped its first entries.
+    /// Whether the recovered log matches this state, allowing for a compacted prefix.
     fn is_kept_by(&self, found: &Self) -> bool {
         let Some(dropped) = found.log_start.index.distance_from(self.log_start.index) else { return false };
         let kept = usize::try_from(dropped).ok().and_then(|dropped| self.entries.get(dropped..));
         self.hard_state == found.hard_state && kept == Some(&found.entries[..])
     }
 
-    /// What a start makes of this state after a database file was installed.
+    /// The state that recovery produces from this one after a snapshot was installed.
     fn after_reset_to(self, snapshot: EntryId) -> Self {
         let has_it = self.log_start == snapshot || self.entries.iter().any(|entry| entry.id == snapshot);
         if has_it {
@@ -96,7 +95,7 @@ impl Harness {
             9 => self.make_durable(Log::write_sync_marker),
             10 => self.prepare(),
             11 => self.reset(input),
-            // A power cut, perhaps another one during recovery.
+            // A power failure, perhaps another one during recovery.
             12 => self.reopen(&self.os.crash(input.u64())),
             13 => {
                 let os = self.os.crash(input.u64());
@@ -121,7 +120,7 @@ impl Harness {
         let Some(log) = &mut self.log else { return };
         let last = log.last();
         let shape = input.byte();
-        // What is committed is never replaced.
+        // Committed entries are never replaced.
         let back = if shape < 64 { input.below(last.index.get() - self.committed.get() + 1) } else { 0 };
         let first = last.index.get() + 1 - back;
         let term = self.states.last().map_or(0, |state| state.hard_state.term.get()).max(last.term.get());
@@ -162,7 +161,7 @@ impl Harness {
         }
     }
 
-    /// The states that a write goes through, record by record.
+    /// Records each intermediate state of a write, record by record.
     fn remember(&mut self, write: &LogWrite) {
         let mut state = self.now().clone();
         if let Some(hard_state) = write.hard_state {
@@ -198,7 +197,7 @@ impl Harness {
         let last = log.last();
         let log_start = EntryId::new(
             Term::new(last.term.get().max(1)),
-            // A database file covers an entry.
+            // A snapshot covers at least one entry.
             LogIndex::new((last.index.get() + u64::from(input.byte())).max(1)),
         );
         let write = LogWrite { seq: self.next_write, reset: Some(log_start), ..LogWrite::default() };
@@ -207,7 +206,7 @@ impl Harness {
             Err(LogError::NoSpace { .. }) => return,
             Err(_) => self.log = None,
         }
-        // The database file was durable before.
+        // The snapshot was durable before the reset, so it affects every state that a crash may leave.
         let hard_state = self.now().hard_state;
         self.snapshot = log_start;
         self.committed = log_start.index;
@@ -216,7 +215,7 @@ impl Harness {
         self.states.push(Content { hard_state, log_start, entries: Vec::new() });
     }
 
-    /// Some of what is durable is committed, and a database file covers it.
+    /// Commits some durable entries, simulates a snapshot of them, and compacts the log.
     fn compact(&mut self, input: &mut Unstructured<'_>) {
         self.make_durable(|log| log.flush().map(drop));
         let now = self.now().clone();
@@ -235,21 +234,22 @@ impl Harness {
                 let _ = removal.run();
                 self.reopen(&self.os.crash(input.u64()));
             } else {
-                removal.run().expect("a disk that works");
+                removal.run().expect("no disk fault was injected");
                 log.removed();
             }
         }
     }
 
-    /// Another process opens what a crash has left.
+    /// Reopens the log after a crash and checks the recovered state.
     fn reopen(&mut self, after: &MemOs) {
         after.set_free_bytes(u64::MAX);
         self.log = None;
-        let (log, recovered) = open_after(after, self.snapshot).expect("a power cut is no damage");
+        let (log, recovered) =
+            open_after(after, self.snapshot).expect("a power failure must not corrupt the log");
         let found = Content::from_log(&log, &recovered);
         let is_known = self.states.iter().any(|state| state.is_kept_by(&found));
         assert!(is_known, "nothing durable is lost, nothing is invented: {recovered:?}");
-        assert!(recovered.committed <= self.committed, "nobody said that more is committed");
+        assert!(recovered.committed <= self.committed, "recovery must not raise the commit index");
         self.committed = recovered.committed;
         self.os = after.clone();
         self.log = Some(log);
@@ -257,13 +257,13 @@ impl Harness {
         self.states = vec![found];
     }
 
-    /// The node is stopped, and its files are damaged.
+    /// Stops the node, corrupts its files, and reopens the log.
     fn corrupt(self, input: &mut Unstructured<'_>) -> &'static str {
         let os = self.os.kill();
         let snapshot = self.snapshot;
         drop(self.log);
         while !input.is_empty() {
-            let names = os.list(dir()).expect("a disk that works");
+            let names = os.list(dir()).expect("no disk fault was injected");
             let Some(name) = names.get(usize::from(input.byte()) % names.len().max(1)) else { break };
             let path = dir().join(name);
             let mut contents = os.contents(&path).expect("a file that was listed");
@@ -285,7 +285,7 @@ impl Harness {
                 }
                 5 => {
                     os.remove(&path).expect("a file that was listed");
-                    os.sync_dir(dir()).expect("a disk that works");
+                    os.sync_dir(dir()).expect("no disk fault was injected");
                 }
                 // A copy under another segment's name, or under an unused one.
                 6 => os.put(&segment_path(dir(), input.below(6)), contents),
@@ -294,8 +294,8 @@ impl Harness {
         }
         os.set_free_bytes(u64::MAX);
         match open_and_append(&os, snapshot) {
-            Ok(_) => "damage survived",
-            Err(_) => "damage found",
+            Ok(_) => "corruption survived",
+            Err(_) => "corruption found",
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Segments full of records that no log would write: each is whole, and the fuzzer chooses what it says.
+//! Fuzzes recovery with forged segments: the records have valid checksums and arbitrary contents.
 
 use lograft_os::PAGE_BYTES;
 use lograft_types::{EntryKind, LogIndex, NodeId, Term};
@@ -10,12 +10,12 @@ use super::super::segment::{FIRST_RECORD, FORMAT_VERSION};
 use super::super::testing::IDENTITY;
 use super::*;
 
-/// The most segments: enough for each case of the tables.
+/// The segment limit: enough to reach every row of recovery's decision tables.
 const MAX_SEGMENTS: u64 = 5;
 /// A segment with this many bytes of records gets no more.
 const MAX_BODY_BYTES: u64 = 3 * PAGE_BYTES as u64;
 
-/// Any segments: they are opened or refused, and whatever opens is a log.
+/// Fuzz target: forged segments must be rejected or yield a consistent log.
 pub fn segment(bytes: &[u8]) -> &'static str {
     let os = MemOs::new();
     let mut input = Unstructured::new(bytes);
@@ -31,15 +31,15 @@ pub fn segment(bytes: &[u8]) -> &'static str {
     inspect(&os);
     match open_and_append(&os, EntryId::ORIGIN) {
         Ok((_, recovered)) => recovered.repaired.map_or("whole", |_| "cut"),
-        Err(LogError::Corrupt { .. } | LogError::Gap { .. } | LogError::Contradiction { .. }) => "damaged",
+        Err(LogError::Corrupt { .. } | LogError::Gap { .. } | LogError::Contradiction { .. }) => "corrupt",
         Err(LogError::Newer { .. }) => "newer",
         Err(LogError::Foreign { .. }) => "foreign",
-        Err(error) => panic!("an error from a disk that works: {error}"),
+        Err(error) => panic!("unexpected error without a disk fault: {error}"),
     }
 }
 
-/// Checks what `lograft log` shows: the records end, and they end with a problem exactly if the log cannot be opened
-/// unchanged, or was never begun.
+/// Checks that `lograft log` terminates, and reports a problem exactly if the log cannot be opened unchanged or was
+/// never created.
 fn inspect(os: &MemOs) {
     let problem = records(os.clone(), dir(), IDENTITY, EntryId::ORIGIN).find_map(Result::err);
     match (problem, try_open(&os.kill())) {
@@ -55,7 +55,7 @@ fn inspect(os: &MemOs) {
     }
 }
 
-/// Writes arbitrary records in the place of a log.
+/// Builds segments from arbitrary records.
 #[derive(Default)]
 struct Forger {
     header: Option<SegmentHeader>,
@@ -69,7 +69,7 @@ struct Forger {
 }
 
 impl Forger {
-    /// A segment's header, mostly correct.
+    /// Starts a segment with a header and a start record, both usually valid.
     fn begin(&mut self, id: u64, input: &mut Unstructured<'_>) {
         let mut header = SegmentHeader::new(IDENTITY, id, 0);
         match input.byte() {
@@ -83,7 +83,7 @@ impl Forger {
         let (before, before_crc) = (id - 1, self.last_crc);
         self.last_crc = 0;
         match input.byte() {
-            // Nothing at all, or no start: whatever comes next is the first record.
+            // Omit the start record: the segment stays empty, or begins with some other record.
             255 | 254 => {}
             choice => {
                 let mut start = SegmentStart {
@@ -109,7 +109,7 @@ impl Forger {
         }
     }
 
-    /// The whole file, with records until the input ends them.
+    /// Builds the segment file, adding records until the input ends the segment.
     fn file(&mut self, input: &mut Unstructured<'_>) -> Vec<u8> {
         while !input.is_empty() && (self.body.len() as u64) < MAX_BODY_BYTES {
             if !self.record(input) {
@@ -123,7 +123,7 @@ impl Forger {
         header.size_bytes = size as u64;
         let mut encoded = header.encode();
         match input.byte() {
-            // Another size than when it was prepared, a newer format, or damage.
+            // Inject a size mismatch, a newer format version, or corruption.
             255 => header.size_bytes += 1,
             254 => {
                 encoded[8..12].copy_from_slice(&(FORMAT_VERSION - 1 + u32::from(input.u16())).to_le_bytes())
@@ -230,13 +230,13 @@ impl Forger {
         true
     }
 
-    /// Mostly the next entry's id.
+    /// Picks an entry id, usually the next valid one.
     fn id(&self, input: &mut Unstructured<'_>) -> EntryId {
         let index = input.near(self.last.index.get().wrapping_add(1));
         EntryId::new(self.term(input), LogIndex::new(index))
     }
 
-    /// Mostly the newest term so far.
+    /// Picks a term, usually the latest one.
     fn term(&self, input: &mut Unstructured<'_>) -> Term {
         Term::new(input.near(self.last.term.max(self.hard_state.term).get().max(1)))
     }

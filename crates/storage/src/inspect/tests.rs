@@ -1,4 +1,4 @@
-//! What `lograft log` shows of whole and of damaged logs.
+//! Tests of what `lograft log` shows for intact and corrupt logs.
 
 use lograft_mem_os::MemOs;
 use lograft_types::EntryKind;
@@ -88,5 +88,5 @@ fn a_log_whose_segments_are_missing_is_reported() {
     }
     let (seen, problem) = inspect_all(&os);
     let Some(Problem::Corrupt(corruption)) = problem else { panic!("{problem:?}") };
-    assert!(seen.is_empty() && corruption.to_string().contains("begun once"), "{corruption}");
+    assert!(seen.is_empty() && corruption.to_string().contains("created earlier"), "{corruption}");
 }

@@ -1,7 +1,7 @@
-//! Compaction: dropping the entries that a database file covers, and removing the segments that are left without any.
+//! Compaction: dropping the entries that a snapshot covers, and removing the segments that are left without any.
 //!
-//! Removing a file takes the disk a while, so it is a job for another thread, like preparing one. Segments are
-//! removed oldest first, and each removal is durable before the next, so that no power cut leaves a gap in the ids.
+//! Removing a file is slow, so it is a background job, like preparing a segment. Segments are
+//! removed oldest first, and each removal is durable before the next, so that no power failure leaves a gap in the ids.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,12 +14,12 @@ use lograft_types::{EntryId, LogIndex, mark};
 use super::Log;
 use crate::segment::segment_path;
 
-/// A segment without entries.
+/// A fully compacted segment that awaits removal.
 #[derive(Debug)]
 pub(super) struct Removable<F> {
     id: u32,
     pub(super) size_bytes: u64,
-    /// The job closes it: closing the last handle of a file may free its space, which takes time.
+    /// Closed by the removal job, because closing a file's last handle may free its space, which is slow.
     file: Option<Arc<F>>,
 }
 
@@ -35,14 +35,14 @@ impl<O: Os> Removal<O> {
     /// Removes the segments, oldest first.
     ///
     /// # Errors
-    /// Any I/O error. What is left stays in the job, which may be run again.
+    /// Fails on any I/O error. The remaining segments stay in the job, which may be run again.
     pub fn run(&mut self) -> io::Result<()> {
         while let Some(oldest) = self.segments.front_mut() {
-            // Only a file that nobody has open gives its space back piece by piece.
+            // Close the file first: its space is freed incrementally only if it is not open.
             oldest.file = None;
             match self.os.remove(&segment_path(&self.dir, u64::from(oldest.id))) {
                 Ok(()) => {}
-                // An earlier run removed it, but could not make the removal durable.
+                // An earlier run removed the segment, but could not make the removal durable.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -55,11 +55,11 @@ impl<O: Os> Removal<O> {
 }
 
 impl<O: Os> Log<O> {
-    /// Drops the entries up to `through`: they are committed, covered by a durable database file, and no longer read.
-    /// Does nothing if they are gone already.
+    /// Drops the entries up to `through`: they are committed, covered by a durable snapshot, and no longer read.
+    /// Does nothing if they are already compacted.
     ///
     /// # Panics
-    /// If the log does not know that they are committed.
+    /// Panics if `through` exceeds the log's commit index.
     pub fn compact(&mut self, through: LogIndex) {
         if through <= self.state.start().index {
             return;
@@ -70,9 +70,9 @@ impl<O: Os> Log<O> {
         self.locked().compact(through);
     }
 
-    /// Hands out the job of removing the segments without entries. Returns `None` if there are none, if such a job is
-    /// already out, or if not everything is flushed: until then, a power cut may bring back entries of an older
-    /// segment. The caller reports the end of the job to [`Self::removed`].
+    /// Returns a job that removes the fully compacted segments. Returns `None` if there are none, if such a job is
+    /// outstanding, or if there are unflushed records: a power failure could then revive entries of an older segment.
+    /// The caller reports completion to [`Self::removed`].
     pub fn take_removal(&mut self) -> Option<Removal<O>> {
         let is_flushed = self.active.durable == self.active.tail;
         if self.removing_bytes > 0 || !is_flushed || self.poisoned.is_some() {
@@ -87,7 +87,7 @@ impl<O: Os> Log<O> {
         Some(Removal { os: self.os.clone(), dir: self.dir.clone(), segments })
     }
 
-    /// The removal is done.
+    /// Records that the outstanding [`Removal`] has finished.
     pub fn removed(&mut self) {
         self.removing_bytes = 0;
     }

@@ -1,4 +1,4 @@
-//! Opening a log: recovery, then everything that appending after the recovered records needs.
+//! Opening a log: runs recovery, then prepares the log for appending.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -19,22 +19,22 @@ use crate::segment::{Preparation, PreparedSegment, SegmentSize, is_temporary, se
 use crate::state::State;
 
 impl<O: Os> Log<O> {
-    /// Makes sure that later reads of the log in `dir` return what the disk holds. Also has the disk begin to read
-    /// it, while the caller loads a database file. There may be no log yet. Nothing is changed.
+    /// Flushes the log in `dir` and drops its cached pages, so that later reads come from the disk. Also starts
+    /// read-ahead, which overlaps with loading the snapshot. The log need not exist yet. Changes nothing.
     ///
     /// The directory must be locked for this process ([`super::super::Directory`]).
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] when a segment is missing. Any I/O error.
+    /// Fails with [`LogError::Corrupt`] if a segment is missing, or on any I/O error.
     pub fn refresh(os: O, dir: &Path) -> Result<FreshLog<O>, LogError> {
         recovery::refresh(&os, dir)?;
         Ok(FreshLog { os, dir: dir.to_owned() })
     }
 
-    /// [`Self::refresh`], then [`FreshLog::open`].
+    /// Opens or creates the log: calls [`Self::refresh`], then [`FreshLog::open`].
     ///
     /// # Errors
-    /// Those of both.
+    /// Fails if [`Self::refresh`] or [`FreshLog::open`] fails.
     pub fn open(
         os: O,
         dir: &Path,
@@ -73,7 +73,10 @@ impl<O: Os> Log<O> {
         }
         let recovered = RecoveredLog {
             hard_state: log.state.hard_state,
-            log_start: EntryId::new(log.state.start().term.expect("it was settled"), log.state.start().index),
+            log_start: EntryId::new(
+                log.state.start().term.expect("recovery set the term"),
+                log.state.start().index,
+            ),
             entries,
             replay,
             committed: log.state.committed,
@@ -103,8 +106,7 @@ impl<O: Os> Log<O> {
         if let Some(cut) = &tail.cut {
             fill_with_zeros::<O>(&mut segment, cut).map_err(LogError::io("write", &path))?;
         }
-        // Everything read came from the disk. What was cut must be zeros there before new records are
-        // written.
+        // The recovered records are already durable. The zeros over a torn tail must be too, before new records follow.
         segment.flush().map_err(LogError::io("flush", &path))?;
         let active = ActiveSegment {
             header: tail.header,
@@ -125,7 +127,7 @@ impl<O: Os> Log<O> {
         Ok((log, tail.cut.or(unfinished)))
     }
 
-    /// Begins a log.
+    /// Creates a new, empty log.
     fn begin(
         os: O,
         dir: &Path,
@@ -151,7 +153,7 @@ impl<O: Os> Log<O> {
         Ok((log, unfinished))
     }
 
-    /// Finishes an install that was cut short after its database file got its name: drops all entries.
+    /// Completes a snapshot install that was interrupted after the snapshot was renamed into place: drops all entries.
     fn reset_to_snapshot(&mut self, snapshot: EntryId) -> Result<(), LogError> {
         mark!(InstallFinished);
         let newer = self.state.hard_state.term < snapshot.term;
@@ -198,7 +200,7 @@ impl<O: Os> Log<O> {
     }
 }
 
-/// A log whose page cache shows what the disk holds ([`Log::refresh`]).
+/// An unopened log whose page cache matches the disk ([`Log::refresh`]).
 #[derive(Debug)]
 pub struct FreshLog<O: Os> {
     os: O,
@@ -206,13 +208,13 @@ pub struct FreshLog<O: Os> {
 }
 
 impl<O: Os> FreshLog<O> {
-    /// Opens the log, or begins it. Everything found is durable on return; a torn write at the end is cut, and an
-    /// install that was cut short is finished. A log that is refused is not changed. `snapshot` is the last entry that
-    /// the database file covers, or the origin without a file.
+    /// Opens or creates the log. All recovered data is durable on return. Truncates a torn tail and completes an
+    /// interrupted snapshot install. A rejected log is not changed. `snapshot` is the snapshot's last included entry,
+    /// or the origin if there is no snapshot.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] when durable data is damaged or missing, [`LogError::Gap`] when the log does not reach
-    /// back to the database file, [`LogError::Contradiction`], [`LogError::Newer`], [`LogError::Foreign`],
+    /// [`LogError::Corrupt`] when durable data is corrupt or missing, [`LogError::Gap`] when the log does not reach
+    /// back to the snapshot, [`LogError::Contradiction`], [`LogError::Newer`], [`LogError::Foreign`],
     /// [`LogError::Options`]. Any I/O error.
     pub fn open(
         self,
@@ -224,8 +226,7 @@ impl<O: Os> FreshLog<O> {
     }
 }
 
-/// Maps the segments after the tail. Fills with zeros what a write that never became durable left in them, and
-/// returns the first such cut.
+/// Maps the prepared segments after the tail and zeroes any torn writes in them. Also returns the first such repair.
 fn take_prepared<O: Os>(
     os: &O,
     dir: &Path,

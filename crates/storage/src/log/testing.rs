@@ -10,7 +10,7 @@ impl<O: Os> Log<O> {
     /// Appends an entry after the last one.
     ///
     /// # Errors
-    /// As [`Self::append_write`].
+    /// Fails like [`Self::append_write`].
     pub(crate) fn append(&mut self, entry: &Entry) -> Result<(), LogError> {
         if Some(entry.id.index) != self.state.last().index.checked_add(1) {
             let reason = format!("entry {} appended after {}", entry.id, self.state.last());
@@ -22,7 +22,7 @@ impl<O: Os> Log<O> {
     /// Replaces the entries from an index on. The log then ends with the last of `entries`.
     ///
     /// # Errors
-    /// As [`Self::append_write`].
+    /// Fails like [`Self::append_write`].
     pub(crate) fn replace(&mut self, from: LogIndex, entries: &[Entry]) -> Result<(), LogError> {
         self.check_open()?;
         if entries.first().is_none_or(|entry| entry.id.index != from) {

@@ -1,4 +1,4 @@
-//! The log under every kind of reopen, and under power cuts.
+//! Tests of the log across reopens and power failures.
 
 use lograft_mem_os::MemOs;
 use lograft_types::{EntryKind, NodeId};
@@ -223,7 +223,7 @@ fn the_reader_bounds_what_it_reads_but_reads_one_entry() {
     let past = reader.read(LogIndex::new(201), LogIndex::new(201), 1);
     assert!(matches!(past, Err(ReadError::PastEnd { .. })));
     assert!(matches!(reader.read(LogIndex::ZERO, LogIndex::new(1), 1), Err(ReadError::Gone { .. })));
-    // Replaced entries are gone; the new ones are there before any flush.
+    // Replaced entries are no longer readable; the new ones are readable before any flush.
     log.append_write(&write(2, None, entries(150..=150, 2))).unwrap();
     assert!(matches!(reader.read(LogIndex::new(151), LogIndex::new(160), 9), Err(ReadError::PastEnd { .. })));
     let read = reader.read(LogIndex::new(149), LogIndex::new(150), 1000).unwrap();
@@ -252,7 +252,7 @@ fn the_credit_is_kept_whatever_is_written_beside_it() {
             if chance.next_u64() % 2 == 0 {
                 log.prepare_next().unwrap();
             }
-            // No further segment from here on: what the credit promised must fit.
+            // No further segment can be prepared, but writes within the credit must still fit.
             os.set_free_bytes(0);
             let mut credit = log.credit().credit_bytes;
             loop {
@@ -280,7 +280,7 @@ fn an_entry_larger_than_the_credit_gets_a_segment_with_space_for_two() {
     log.prepare_next().unwrap();
     let large = record_size_bytes(100_000);
     assert!(log.credit().credit_bytes < large);
-    // The usual segment is ready, and stays the next one.
+    // A normal-sized segment is already prepared, and is still used before the enlarged one.
     log.want_credit(large);
     log.prepare_next().unwrap();
     assert!(log.credit().credit_bytes >= 2 * large, "{:?}", log.credit());
@@ -301,7 +301,7 @@ fn a_larger_segment_for_which_there_is_no_space_is_denied_and_no_other() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     let large = record_size_bytes(100_000);
-    // First no usual segment is ready, then one is.
+    // The first round has no normal-sized segment prepared; the second has one.
     for denials in 1..=2 {
         os.set_free_bytes(100_000);
         log.want_credit(large);
@@ -332,7 +332,7 @@ fn pitfall_63_a_full_disk_is_an_error_when_a_segment_is_prepared_and_heals() {
         index += 1;
         log.append(&entry(index, 1, &[b'f'; 200])).unwrap();
     }
-    // The reserve still takes votes and a leader's first entry.
+    // Votes and a leader's no-op entry still fit into the reserve.
     let noop = Entry { kind: EntryKind::NoOp, ..entry(index + 1, 2, b"") };
     log.append_write(&write(1, Some(hard_state(2, 9)), vec![noop])).unwrap();
     let too_large = log.append(&entry(index + 2, 2, &[b'f'; 600]));
@@ -388,7 +388,7 @@ fn pitfall_91_other_errors_are_not_reported_as_a_full_disk() {
         assert_eq!(error.raw_os_error(), Some(errno.raw_os_error()));
         assert_eq!(log.credit().disk_full, is_full, "{error}");
         assert!(log.unprepared.as_ref().is_some_and(|reason| *reason == error.to_string()));
-        // What was promised is taken, and the preparation is tried again.
+        // Writes within the credit still succeed, and the preparation is retried.
         log.append(&entry(1, 1, &[b'e'; 200])).unwrap();
         os.fail_opening(None);
         log.prepare_next().unwrap();
@@ -486,7 +486,7 @@ fn the_credit_is_exact_when_nothing_is_kept_back() {
         log.append(&last).unwrap();
         log.flush().unwrap();
         assert_eq!(log.active.free_bytes(), 0, "not a byte is left");
-        // Completely full, the segment still ends properly and the log goes on.
+        // A completely full segment still gets its end record, and the log continues in the next one.
         os.set_free_bytes(1 << 20);
         log.prepare_next().unwrap();
         let next = entry(before + 2, 1, b"next");

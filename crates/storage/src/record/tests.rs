@@ -1,4 +1,4 @@
-//! Records: whatever was written can be read, and nothing else can.
+//! Tests that records round-trip, and that all other bytes are rejected.
 
 use proptest::prelude::*;
 

@@ -1,11 +1,11 @@
-//! Fits the entries of the log to the database file.
+//! Reconciles the recovered log with the snapshot.
 //!
-//! The log must reach back to the file: where it begins is never guessed from what its oldest segment says about the
-//! removed ones. This node does not need the entries up to the file's index, but its peers may.
+//! There must be no gap between the snapshot and the log: the log's start is never guessed from what its oldest segment
+//! records about removed ones. This node does not need the entries up to the snapshot's index, but its peers may.
 //!
-//! - The log has the file's last entry: it goes on from there.
-//! - The log ends before it, or has another entry in its place: an install was cut short after its file got its name.
-//!   The file was written from committed entries, so the log gives way to it.
+//! - If the log contains the snapshot's last entry, it is kept.
+//! - If the log ends before that entry or conflicts with it, a snapshot install was interrupted after the rename.
+//!   Snapshots cover only committed entries, so the log is discarded.
 
 use std::path::Path;
 
@@ -14,10 +14,11 @@ use lograft_types::EntryId;
 use super::Scan;
 use crate::error::LogError;
 
-/// Fits what was found to the database file. `snapshot` is the last entry that the file covers.
+/// Reconciles the recovered entries with the snapshot, whose last included entry is `snapshot`.
 ///
 /// # Errors
-/// [`LogError::Gap`] and [`LogError::Contradiction`].
+/// Fails with [`LogError::Gap`] if entries are missing after the snapshot, and with [`LogError::Contradiction`] if a
+/// committed entry conflicts with the snapshot.
 pub(super) fn fit<F>(found: &mut Scan<F>, dir: &Path, snapshot: EntryId) -> Result<(), LogError> {
     let state = &found.state;
     let (start, last) = (state.start(), state.last());
@@ -26,7 +27,7 @@ pub(super) fn fit<F>(found: &mut Scan<F>, dir: &Path, snapshot: EntryId) -> Resu
         return Err(LogError::Gap { dir, log_start: start.index, snapshot: snapshot.index });
     }
     let ours = state.term_at(snapshot.index);
-    // If records replaced the entries after a removed one, only the file knows the removed entry's term.
+    // If records replaced the entries after a removed one, only the snapshot has the removed entry's term.
     let is_unknown = snapshot.index == start.index && ours.is_none();
     if snapshot.index <= last.index && (is_unknown || ours == Some(snapshot.term)) {
         begin_after(found, if is_unknown { Some(snapshot) } else { None });
@@ -43,13 +44,13 @@ pub(super) fn fit<F>(found: &mut Scan<F>, dir: &Path, snapshot: EntryId) -> Resu
     Ok(())
 }
 
-/// Settles where the log begins: at a place whose term is known.
+/// Sets the log start to an index whose term is known.
 fn begin_after<F>(found: &mut Scan<F>, known: Option<EntryId>) {
     let start = found.state.start();
     let log_start = match (known, start.term) {
         (Some(known), _) => known,
         (None, Some(term)) => EntryId::new(term, start.index),
-        // The term before the lowest entry is gone with its segment, so the log begins after that entry.
+        // The term before the lowest entry was removed with its segment, so the log starts after that entry.
         (None, None) => {
             let lowest = found.entries.first().expect("a log that reaches back has an entry").id;
             found.entries.remove(0);
@@ -58,5 +59,9 @@ fn begin_after<F>(found: &mut Scan<F>, known: Option<EntryId>) {
         }
     };
     found.state.begin_after(log_start);
-    assert_eq!(found.index.log_start(), log_start.index, "both know where the log begins");
+    assert_eq!(
+        found.index.log_start(),
+        log_start.index,
+        "the index and the state must agree on the log start"
+    );
 }

@@ -1,11 +1,11 @@
 //! The decision tables: what a defect in the log means. They are data, so that every row can be tested and
 //! read.
 //!
-//! The question is always whether the bytes were once durable. If something later proves it, their loss is
-//! damage, and the node refuses to start. If nothing does, a power cut in the middle of a write explains
-//! them: what was never durable was never promised.
+//! The question is always whether the bytes were once durable. If a later record proves that, their loss is
+//! corruption, and the node refuses to start. Otherwise a power failure during a write explains them, and data that was
+//! never durable was never acknowledged.
 //!
-//! Caveat: nothing proves the last flush before a power cut unless a sync marker follows it. A bit flip in it
+//! Caveat: nothing proves the last flush before a power failure unless a sync marker follows it. A bit flip in it
 //! is taken for a torn write; the node reports the cut.
 
 /// How the reading of a started segment ended.
@@ -17,47 +17,47 @@ pub(super) enum Stop {
     Zeros,
     /// Bytes that are not a record.
     Broken,
-    /// A whole record that contradicts what was read before, or is of an unknown kind.
+    /// A valid record that contradicts earlier records, or is of an unknown kind.
     Contradiction,
 }
 
-/// What is known of the next segment.
+/// The state of the segment after the one being read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Next {
-    /// There is no such file.
+    /// The next segment does not exist.
     Missing,
-    /// The file exists, but neither it nor any later one begins with a whole segment start.
+    /// The next segment exists, but neither it nor any later one has a valid start record.
     NotStarted,
-    /// It begins with a segment start that names the last record that was read here.
+    /// The next segment's start record refers to the last record read from this segment.
     Continues,
-    /// It, or a later one, begins with another segment start.
+    /// The next segment, or a later one, has a start record that does not continue this segment.
     Elsewhere,
 }
 
 /// What to do where the reading of a started segment ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// Go on in the next segment.
+    /// Continue in the next segment.
     Advance,
     /// The log ends here.
     End,
     /// The log ends here; start the next segment (again).
     EndAndRoll,
-    /// A torn tail: cut it, fill with zeros, flush, report it.
+    /// A torn tail: zero it, flush, and report the truncation.
     Cut,
-    /// Damage: refuse to start.
+    /// Corruption: refuse to start.
     Refuse(&'static str),
 }
 
-/// What a row of [`STOPS`] requires of the proof in the same segment: a later whole record, written when
-/// these bytes were known to be durable.
+/// Whether a table row requires proof of durability: a later valid record in the same segment, written when the bytes
+/// in question were already durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Proof {
-    /// There is one.
+    /// The row matches only with proof of durability.
     Given,
-    /// There is none.
+    /// The row matches only without proof of durability.
     NotGiven,
-    /// Either way.
+    /// The row matches with or without proof of durability.
     Any,
 }
 
@@ -76,14 +76,14 @@ use Next::{Continues, Elsewhere, Missing, NotStarted};
 use Proof::{Any, Given, NotGiven};
 use Stop::{Broken, Contradiction, SegmentEnd, Zeros};
 
-const LOST: &str = "a record that was durable is damaged: a later one proves it";
+const LOST: &str = "a record is corrupt, and a later record proves that it was durable";
 const GONE: &str = "the next segment is missing";
-const APART: &str = "the next segment does not continue this one: records or a file between them are gone";
+const APART: &str = "the next segment does not continue this one: records or a file between them are missing";
 const UNSEALED: &str = "the next segment was started, but this one has no end record";
-const WRONG: &str = "a whole record contradicts those before it";
+const WRONG: &str = "a record with a valid checksum contradicts earlier records";
 const BEHIND_ZEROS: &str = "there are records after the end of the log";
 
-/// Every combination is in exactly one row.
+/// The decision for each way that reading a segment can stop. Every combination matches exactly one row.
 pub(super) const STOPS: &[(Stop, Next, Proof, Decision)] = &[
     // A segment that ended properly. Nothing after its end is ever read.
     (SegmentEnd, Continues, Any, Advance),
@@ -97,14 +97,14 @@ pub(super) const STOPS: &[(Stop, Next, Proof, Decision)] = &[
     (Zeros, NotStarted, Given, Refuse(BEHIND_ZEROS)),
     (Zeros, Continues, Any, Refuse(UNSEALED)),
     (Zeros, Elsewhere, Any, Refuse(APART)),
-    // Not a record: torn, unless something proves that it was whole.
+    // An invalid record is a torn write, unless a later record proves that it was durable.
     (Broken, Missing, NotGiven, Cut),
     (Broken, NotStarted, NotGiven, Cut),
     (Broken, Missing, Given, Refuse(LOST)),
     (Broken, NotStarted, Given, Refuse(LOST)),
     (Broken, Continues, Any, Refuse(UNSEALED)),
     (Broken, Elsewhere, Any, Refuse(LOST)),
-    // No power cut leaves a whole record that does not fit.
+    // A power failure cannot produce a valid record that contradicts the log.
     (Contradiction, Missing, Any, Refuse(WRONG)),
     (Contradiction, NotStarted, Any, Refuse(WRONG)),
     (Contradiction, Continues, Any, Refuse(WRONG)),
@@ -114,15 +114,15 @@ pub(super) const STOPS: &[(Stop, Next, Proof, Decision)] = &[
 /// What a segment begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Begin {
-    /// A whole segment start.
+    /// A valid segment-start record.
     Started,
     /// Only zeros, up to the end of the file.
     Blank,
-    /// Anything else.
+    /// Nonzero bytes that are not a valid segment-start record.
     Broken,
 }
 
-/// What a segment is.
+/// How recovery treats a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// A part of the log.
@@ -131,12 +131,12 @@ pub(super) enum Role {
     Prepared,
     /// Prepared and written to, but nothing was durable yet: fill it with zeros.
     Unfinished,
-    /// Damaged: refuse to start.
+    /// Corrupt: refuse to start.
     Corrupt(&'static str),
 }
 
-const START_LOST: &str = "the start of the segment is damaged: a later record proves that it was durable";
-const START_SKIPPED: &str = "the segment has no start, but a later one has";
+const START_LOST: &str = "the start of the segment is corrupt: a later record proves that it was durable";
+const START_SKIPPED: &str = "the segment has no start record, but a later one has";
 
 /// The role of a segment, by how it begins, whether a later segment is started, and the proof in the segment
 /// itself.
@@ -157,7 +157,7 @@ pub(super) fn decide(stop: Stop, next: Next, proof: bool) -> Decision {
     row.expect("the table has a row for every case").3
 }
 
-/// What a segment is.
+/// Looks up a segment's role in [`BEGINS`].
 pub(super) fn role(begin: Begin, later_started: bool, proof: bool) -> Role {
     let row = BEGINS.iter().find(|row| row.0 == begin && row.1 == later_started && row.2.covers(proof));
     row.expect("the table has a row for every case").3

@@ -1,4 +1,4 @@
-//! Every row of the tables, on logs that were made for it.
+//! Tests each row of recovery's decision tables on a purpose-built log.
 
 use lograft_mem_os::MemOs;
 use lograft_types::{EntryId, EntryKind, LogWrite, MAX_COUNTER, Term, WriteSeq};
@@ -89,7 +89,7 @@ fn the_end_of_a_segment_and_a_next_one_that_is_not_started_is_rolled_again() {
     zero_from(&os, 2, FIRST_RECORD);
     let count = opened(&os).entries.len();
     assert!(count < 14 && count > 0);
-    // The log has rolled, and goes on.
+    // The log has rolled to the next segment and accepts writes.
     let (mut log, _) = open(&os);
     let next = count as u64 + 1;
     log.append_write(&write(1, None, entries(next..=next, 1))).unwrap();
@@ -114,7 +114,7 @@ fn only_a_prepared_segment_is_left_of_a_log_that_was_begun() {
         remove(&os, id);
     }
     assert!(refusal(&os).2.contains("no started segment is left"));
-    // Even without that file, the segment's number proves that there were earlier ones.
+    // Even without the `log.started` marker, the segment's number proves that there were earlier ones.
     os.remove(&dir().join(STARTED_FILE)).unwrap();
     assert!(refusal(&os).2.contains("no started segment is left"));
 }
@@ -160,7 +160,7 @@ fn a_broken_record_that_nothing_proves_is_cut() {
         if remove_next {
             remove(&os, 2);
         }
-        // The last record's payload.
+        // Corrupt the last record's payload.
         os.overwrite(&path(1), offsets[4] - 100, b"X");
         let recovered = opened(&os);
         assert_eq!(recovered.entries.len(), 1);
@@ -180,7 +180,7 @@ fn a_broken_record_that_a_later_one_proves() {
         os.overwrite(&path(1), offsets[3] + 60, b"X");
         let (file, offset, reason) = refusal(&os);
         assert_eq!((file, offset), (path(1), offsets[3]));
-        assert!(reason.contains("a later one proves it"), "{reason}");
+        assert!(reason.contains("a later record proves"), "{reason}");
     }
 }
 
@@ -188,7 +188,7 @@ fn a_broken_record_that_a_later_one_proves() {
 fn a_broken_record_before_a_started_segment() {
     let os = two_segments(b'a');
     let end = *offsets(&os, 1).last().unwrap();
-    // The record that ends the segment: nothing in its own segment proves it.
+    // Corrupt the segment-end record, whose durability no record in its own segment proves.
     os.overwrite(&path(1), end - 40, b"X");
     assert_eq!(refusal(&os).1, end - 40);
 }
@@ -198,7 +198,7 @@ fn whole_records_that_contradict_those_before() {
     let os = two_segments(b'a');
     let other = two_segments(b'b').contents(&path(1)).unwrap();
     let offsets = offsets(&os, 1);
-    // A record from the same offset in another history: whole, and of the same segment.
+    // Splice in a record from the same offset of a different history; its CRC is valid for this segment.
     let (from, to) = (usize::try_from(offsets[4]).unwrap(), usize::try_from(offsets[5]).unwrap());
     for with_next in [true, false] {
         let disk = os.crash(1);
@@ -241,7 +241,7 @@ fn a_record_of_an_unknown_kind_refuses_the_start() {
 fn a_broken_start_that_its_own_segment_proves() {
     let os = two_segments(b'a');
     os.overwrite(&path(2), FIRST_RECORD + 50, b"X");
-    assert!(refusal(&os).2.contains("the start of the segment is damaged"));
+    assert!(refusal(&os).2.contains("the start of the segment is corrupt"));
 }
 
 #[test]
@@ -326,7 +326,7 @@ fn pitfall_66_a_valid_record_with_an_implausible_term_or_index_is_corrupt() {
         os.overwrite(&path(2), behind, &bytes);
         let (file, offset, reason) = refusal(&os);
         assert_eq!((file, offset), (path(2), behind));
-        assert!(reason.contains("no log reaches"), "{reason}");
+        assert!(reason.contains("implausibly large"), "{reason}");
     }
 }
 

@@ -1,6 +1,6 @@
-//! The bytes of a database file, from its header and the lines of the state.
+//! Encodes a snapshot from its header and the state lines.
 //!
-//! Where a block ends depends only on the lines, not on how many are handed over at a time.
+//! Where a block ends depends only on the lines, not on how many are supplied at a time.
 
 use std::fmt;
 
@@ -10,12 +10,11 @@ use super::format::{BlockEnd, End, SnapshotHeader, SnapshotId, Trailer};
 /// A block ends with the line that brings it to this many bytes.
 pub(super) const BLOCK_BYTES: u64 = 1 << 20;
 
-/// The lines of the state: each call appends the next ones, about 64 KiB of them, or nothing if there are no more. They
-/// always come from a store, even when a file is made from another one, so that lines from outside are checked before
-/// they are written.
+/// A source of state lines: each call appends about 64 KiB, or nothing at the end. The lines always come from a store,
+/// even when a snapshot is rewritten from another one, so that external input is validated before it is written.
 pub type Lines = Box<dyn FnMut(&mut Vec<u8>) -> Result<(), SnapshotError> + Send>;
 
-/// A database file as it is made, from the first byte to the last. The same state always gives the same bytes.
+/// Produces a snapshot's bytes incrementally. The same state always yields the same bytes.
 pub struct SnapshotStream {
     lines: Lines,
     encoder: Encoder,
@@ -28,7 +27,7 @@ impl fmt::Debug for SnapshotStream {
 }
 
 impl SnapshotStream {
-    /// The file of this state.
+    /// Creates a stream that encodes this header and these state lines.
     pub fn new(header: SnapshotHeader, lines: Lines) -> Self {
         Self::with_blocks(header, lines, BLOCK_BYTES)
     }
@@ -37,18 +36,18 @@ impl SnapshotStream {
         Self { lines, encoder: Encoder::new(header, block_bytes) }
     }
 
-    /// How many bytes were made.
+    /// The number of bytes produced so far.
     pub const fn bytes(&self) -> u64 {
         self.encoder.bytes()
     }
 
-    /// Appends the next bytes, about 64 KiB. Returns the id of the file once these were the last.
+    /// Appends the next bytes, about 64 KiB. Returns the snapshot's id together with the last bytes.
     ///
     /// # Errors
-    /// If the state cannot be read.
+    /// Fails if the state cannot be read.
     ///
     /// # Panics
-    /// If the number of keys differs from the header's, or if the header is invalid.
+    /// Panics if the number of keys differs from the header's, or if the header is invalid.
     pub fn next(&mut self, out: &mut Vec<u8>) -> Result<Option<SnapshotId>, SnapshotError> {
         if self.encoder.bytes() == 0 {
             self.encoder.begin(out);
@@ -63,12 +62,12 @@ impl SnapshotStream {
     }
 }
 
-/// Encodes a file, and keeps the totals that its last lines need.
+/// Encodes a snapshot, and tracks the totals for its trailer.
 #[derive(Debug)]
 pub(super) struct Encoder {
     header: SnapshotHeader,
     block_bytes: u64,
-    /// The length of the file.
+    /// The number of bytes encoded so far.
     bytes: u64,
     keys: u64,
     crc32c: u32,
@@ -105,7 +104,7 @@ impl Encoder {
 
     /// Encodes lines of the state, each with its newline.
     pub(super) fn add_lines(&mut self, lines: &[u8], out: &mut Vec<u8>) {
-        assert!(lines.ends_with(b"\n"), "whole lines");
+        assert!(lines.ends_with(b"\n"), "state lines must end with a newline");
         // Checksums are several times as fast over many lines as over one.
         let (mut added, mut start) = (0, 0);
         for end in memchr::memchr_iter(b'\n', lines).map(|newline| newline + 1) {
@@ -118,14 +117,14 @@ impl Encoder {
         }
     }
 
-    /// Encodes the last lines. Returns the id of the file.
+    /// Ends the last block and encodes the trailer. Returns the snapshot's id.
     pub(super) fn end(&mut self, out: &mut Vec<u8>) -> SnapshotId {
         if self.blocks.last().is_some_and(|start| *start < self.bytes) {
             self.end_block(out);
         }
         // Drop the last block, which is empty.
         self.blocks.pop();
-        assert_eq!(self.keys, self.header.keys, "the header has the number of keys that the state has");
+        assert_eq!(self.keys, self.header.keys, "the header's key count must match the state");
         let end = End { keys: self.keys, bytes: self.bytes, blocks: std::mem::take(&mut self.blocks) };
         let (trailer, line) = Trailer::encode(end, self.crc32c);
         self.bytes += line.len() as u64;
@@ -133,7 +132,7 @@ impl Encoder {
         SnapshotId { index: self.header.last.index, crc32c: trailer.crc32c }
     }
 
-    /// Adds lines of which only the last can fill the block.
+    /// Appends lines to the current block. Only the last of them may fill the block.
     fn add(&mut self, lines: &[u8], out: &mut Vec<u8>) {
         if self.blocks.is_empty() {
             self.blocks.push(0);

@@ -1,4 +1,4 @@
-//! What can go wrong with a database file.
+//! Errors in writing, reading and receiving snapshots.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,51 +6,51 @@ use std::path::{Path, PathBuf};
 use lograft_os::{is_disk_full, is_out_of_resources};
 use lograft_types::ClusterId;
 
-/// Why a database file cannot be written or believed.
+/// Why a snapshot cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The disk failed.
+    /// An I/O operation failed.
     #[error("cannot {action} {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed, such as "read" or "sync".
         action: &'static str,
-        /// On which file.
+        /// The file or directory that the operation was applied to.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It is not what was written.
-    #[error("{path} is damaged: {reason}")]
+    /// The snapshot is corrupt.
+    #[error("{path} is corrupt: {reason}")]
     Corrupt {
-        /// The file.
+        /// The path of the affected file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
-    /// A newer version of the program wrote it: its checksums are right, and it says something that this version does not
-    /// know.
+    /// A newer version of Lograft wrote the snapshot: its checksums are valid, but it has a format or field that this
+    /// version does not support.
     #[error("{path} was written by a newer version: {reason}: use {}", version_for(needed))]
     Newer {
-        /// The file.
+        /// The path of the affected file.
         path: PathBuf,
-        /// What this version does not know.
+        /// The unsupported format or field.
         reason: String,
-        /// A version that does, if the file names one.
+        /// A version that can read the snapshot, if the file names one.
         needed: Option<String>,
     },
-    /// It belongs to another cluster.
-    #[error("{path} belongs to cluster {found}, this is cluster {expected}")]
+    /// The snapshot belongs to another cluster.
+    #[error("{path} belongs to cluster {found}, but this is cluster {expected}")]
     Foreign {
-        /// The file.
+        /// The path of the affected file.
         path: PathBuf,
-        /// Whose it is.
+        /// The cluster id in the snapshot's header.
         found: ClusterId,
-        /// Whose it should be.
+        /// This cluster's id.
         expected: ClusterId,
     },
 }
 
-/// What can read a newer file.
+/// Names the Lograft version needed to read a newer snapshot, for the error message.
 fn version_for(needed: &Option<String>) -> String {
     needed.as_ref().map_or_else(
         || "a newer lograft".to_owned(),
@@ -59,12 +59,12 @@ fn version_for(needed: &Option<String>) -> String {
 }
 
 impl SnapshotError {
-    /// For `map_err`: a disk error, with what was tried and on which file.
+    /// Returns a `map_err` closure that adds the operation and the path to an I/O error.
     pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { action, path: path.to_owned(), source }
     }
 
-    /// Whether the file that was read is of no use, now and later: it is damaged, gone, or on a bad sector.
+    /// Whether the snapshot is permanently unusable, for example corrupt, missing or on a bad sector.
     pub fn is_permanent(&self) -> bool {
         match self {
             Self::Io { source, .. } => !is_out_of_resources(source),
@@ -81,42 +81,44 @@ impl SnapshotError {
     }
 }
 
-/// Why a chunk of a database file is rejected.
+/// Why a chunk of a snapshot is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The chunk lies past the offset where the next one must begin. Nothing has changed.
-    #[error("a chunk at offset {offset}, but the next one begins at {next_offset}")]
+    /// The chunk starts past the next expected offset. The receiver's state is unchanged.
+    #[error("snapshot chunk out of order: got offset {offset}, expected {next_offset}")]
     OutOfOrder {
         /// Where the chunk begins.
         offset: u64,
-        /// Where the next one must begin.
+        /// The offset at which the next chunk must begin.
         next_offset: u64,
     },
-    /// Its checksum is wrong. Nothing has changed.
-    #[error("the chunk at offset {offset} is not what was sent: its checksum is wrong")]
+    /// The chunk's checksum does not match. The receiver's state is unchanged.
+    #[error("checksum mismatch in the snapshot chunk at offset {offset}")]
     Crc {
         /// Where the chunk begins.
         offset: u64,
     },
-    /// The file would be longer than announced. Nothing has changed.
-    #[error("a chunk of {bytes} bytes at offset {offset} is past the announced size of {size_bytes} bytes")]
+    /// The chunk extends past the snapshot's announced size. The receiver's state is unchanged.
+    #[error(
+        "snapshot chunk of {bytes} bytes at offset {offset} exceeds the announced size of {size_bytes} bytes"
+    )]
     PastSize {
         /// Where the chunk begins.
         offset: u64,
-        /// Its length.
+        /// The chunk's length.
         bytes: u64,
-        /// What was announced.
+        /// The snapshot's announced size.
         size_bytes: u64,
     },
     /// The disk does not have the space for a file of this size. Nothing was written.
-    #[error("a database file of {size_bytes} bytes does not fit: the disk has {free_bytes} bytes left")]
+    #[error("a snapshot of {size_bytes} bytes does not fit: the disk has {free_bytes} bytes left")]
     NoSpace {
-        /// What was announced.
+        /// The snapshot's announced size.
         size_bytes: u64,
-        /// What the disk has.
+        /// The free space on the disk.
         free_bytes: u64,
     },
-    /// The disk failed. What was received must be given up.
+    /// Storing the snapshot failed. The transfer must be aborted.
     #[error(transparent)]
     Failed(#[from] SnapshotError),
 }

@@ -1,4 +1,4 @@
-//! A database file that is open for reading.
+//! A snapshot that is open for reading.
 //!
 //! Opening checks the frame: the trailer, the last line of every block, the CRC of the whole file as computed from
 //! those of the blocks, and the first block, which holds the header. Every other block is checked when it is read. So
@@ -19,7 +19,7 @@ use super::format::{
 /// The search for the last line begins with this many bytes at the end of the file.
 const TAIL_BYTES: u64 = 4096;
 
-/// A database file whose frame is valid. Clones are the same open file, which can be read even after it was removed.
+/// An open snapshot whose frame is valid. Clones share the open file, which stays readable after its removal.
 #[derive(Debug)]
 pub struct SnapshotFile<O: Os> {
     path: PathBuf,
@@ -38,11 +38,11 @@ struct OpenFile<F> {
     stamp: Option<BackupStamp>,
 }
 
-/// A block of a file.
+/// The position and end line of a snapshot block.
 #[derive(Clone, Copy, Debug)]
 struct Block {
     start: u64,
-    /// Where its last line begins.
+    /// The offset of the block's end line.
     lines_end: u64,
     end: BlockEnd,
 }
@@ -52,7 +52,7 @@ struct Block {
 pub struct SnapshotBlock {
     /// The lines of the state, each with its newline.
     pub lines: Vec<u8>,
-    /// How many of them are keys, as the file says.
+    /// The number of key lines, according to the block's end line.
     pub keys: u64,
 }
 
@@ -60,15 +60,15 @@ impl<O: Os> SnapshotFile<O> {
     /// Opens a file and checks its frame. With `cluster`, the file must belong to that cluster.
     ///
     /// # Errors
-    /// See [`SnapshotError`].
+    /// Fails if the file is unreadable, corrupt, from a newer version, or from another cluster.
     pub fn open(os: &O, path: &Path, cluster: Option<ClusterId>) -> Result<Self, SnapshotError> {
         Self::open_as(os, path, path, cluster)
     }
 
-    /// Like [`Self::open`], for a file that has no name of its own: errors call it `path`.
+    /// Like [`Self::open`], but opens the temporary path `location` and names `path` in errors.
     ///
     /// # Errors
-    /// See [`SnapshotError`].
+    /// Fails if the file is unreadable, corrupt, from a newer version, or from another cluster.
     pub fn open_as(
         os: &O,
         location: &Path,
@@ -85,32 +85,32 @@ impl<O: Os> SnapshotFile<O> {
         }
     }
 
-    /// Where it is.
+    /// Returns the snapshot's path, as used in error messages.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What identifies it.
+    /// Returns the snapshot's id: its last included index and its checksum.
     pub fn id(&self) -> SnapshotId {
         self.opened.id
     }
 
-    /// What it says about itself.
+    /// Returns the header, which was validated when the snapshot was opened.
     pub fn header(&self) -> &SnapshotHeader {
         &self.opened.header
     }
 
-    /// Its size, without the line that a backup has after it.
+    /// Returns the snapshot's size, excluding any trailing backup stamp.
     pub fn size_bytes(&self) -> u64 {
         self.opened.size_bytes
     }
 
-    /// When and by which version it was taken as a backup; `None` if it does not say so.
+    /// Returns the backup stamp (time and version); `None` if the file has none.
     pub fn stamp(&self) -> Option<&BackupStamp> {
         self.opened.stamp.as_ref()
     }
 
-    /// How many blocks it has: at least one.
+    /// Returns the number of blocks, which is at least one.
     pub fn blocks(&self) -> usize {
         self.opened.blocks.len()
     }
@@ -118,10 +118,10 @@ impl<O: Os> SnapshotFile<O> {
     /// Reads a block and checks it. Blocks can be read in any order and by several threads.
     ///
     /// # Errors
-    /// If it cannot be read, or is not what was written.
+    /// Fails if the block cannot be read or is corrupt.
     ///
     /// # Panics
-    /// If there is no such block.
+    /// Panics if there is no such block.
     pub fn read_block(&self, block: usize) -> Result<SnapshotBlock, SnapshotError> {
         let location = &self.opened.blocks[block];
         let mut lines = self.frame().read_lines(location)?;
@@ -134,7 +134,7 @@ impl<O: Os> SnapshotFile<O> {
     /// Reads and checks all blocks. If it succeeds, every bit of the file is as it was written.
     ///
     /// # Errors
-    /// If one cannot be read, or is not what was written.
+    /// Fails if any block cannot be read or is corrupt.
     pub fn verify(&self) -> Result<(), SnapshotError> {
         (0..self.blocks()).try_for_each(|block| self.read_block(block).map(drop))
     }
@@ -143,7 +143,7 @@ impl<O: Os> SnapshotFile<O> {
     /// not checked: the receiver checks the whole file.
     ///
     /// # Errors
-    /// Any I/O error.
+    /// Fails on any I/O error.
     pub fn read_bytes(&self, offset: u64, max_bytes: usize) -> Result<Vec<u8>, SnapshotError> {
         let left = self.size_bytes().saturating_sub(offset);
         let count = usize::try_from(left).unwrap_or(usize::MAX).min(max_bytes);
@@ -153,24 +153,24 @@ impl<O: Os> SnapshotFile<O> {
         self.frame().read(offset, count)
     }
 
-    /// The bytes of the whole file, in order. The last ones come only if all are as they were written.
+    /// Streams the raw snapshot. The final bytes are returned only if the whole file's checksum matches.
     pub fn into_bytes(self) -> SnapshotBytes<O> {
         SnapshotBytes { file: self, offset: 0, crc32c: 0 }
     }
 
-    /// An error that says what is wrong with this file, for the code that parses the lines of the state.
+    /// Builds a [`SnapshotError::Corrupt`] for this file, for the code that parses the state lines.
     pub fn corrupt(&self, reason: impl Into<String>) -> SnapshotError {
         self.frame().corrupt(reason)
     }
 
-    /// An error that says what this version does not know in this file, for the same code. The checksums show that it is no
-    /// damage.
+    /// Builds a [`SnapshotError::Newer`] for this file, for a state line that has a valid checksum but unsupported
+    /// contents.
     pub fn newer(&self, reason: impl Into<String>) -> SnapshotError {
         let needed = self.stamp().map(|stamp| stamp.version.clone());
         SnapshotError::Newer { path: self.path.clone(), reason: reason.into(), needed }
     }
 
-    /// The file after it was renamed.
+    /// Updates the path after a rename.
     pub(super) fn at(self, path: PathBuf) -> Self {
         Self { path, ..self }
     }
@@ -180,20 +180,20 @@ impl<O: Os> SnapshotFile<O> {
     }
 }
 
-/// Reads a whole file for somebody who cannot check it. See [`SnapshotFile::into_bytes`].
+/// Streams and checks a snapshot for a consumer that cannot verify it. See [`SnapshotFile::into_bytes`].
 #[derive(Debug)]
 pub struct SnapshotBytes<O: Os> {
     file: SnapshotFile<O>,
     offset: u64,
-    /// Of the bytes before the offset.
+    /// The running checksum of the bytes before `offset`.
     crc32c: u32,
 }
 
 impl<O: Os> SnapshotBytes<O> {
-    /// The next bytes, at most so many; nothing after the last ones.
+    /// Returns up to `max_bytes` more bytes, or none at the end of the snapshot.
     ///
     /// # Errors
-    /// Any I/O error; and [`SnapshotError::Corrupt`] in place of the last bytes.
+    /// Fails on any I/O error. On a checksum mismatch, returns [`SnapshotError::Corrupt`] instead of the final bytes.
     pub fn next(&mut self, max_bytes: usize) -> Result<Vec<u8>, SnapshotError> {
         let bytes = self.file.read_bytes(self.offset, max_bytes)?;
         self.offset += bytes.len() as u64;
@@ -219,8 +219,8 @@ impl<F: ReadFile> OpenFile<F> {
         let Ends { trailer, trailer_start, stamp, size_bytes } = match frame.read_ends(size_bytes) {
             Ok(ends) => ends,
             Err(error) => {
-                // A newer format may end in any way. If the file ends as one of ours, the number is what is damaged, and a
-                // checksum will show that.
+                // A newer format may have any trailer, so check the format number. With a valid trailer that is not
+                // needed: a higher number may then be corruption, which a checksum will reveal.
                 let count = usize::try_from(size_bytes).unwrap_or(usize::MAX).min(MAX_HEADER_BYTES);
                 let newer = newer_format(&frame.read(0, count)?);
                 return Err(newer.map_or(error, |format| frame.defect(Defect::newer_format_version(format))));
@@ -231,10 +231,10 @@ impl<F: ReadFile> OpenFile<F> {
         let first = frame.read_lines(&blocks[0])?;
         let header_bytes =
             first.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n').map(|at| at + 1);
-        let header_bytes = header_bytes.ok_or_else(|| frame.corrupt("it does not begin with a header"))?;
+        let header_bytes = header_bytes.ok_or_else(|| frame.corrupt("the snapshot header is missing"))?;
         let header = SnapshotHeader::decode(&first[..header_bytes]).map_err(|defect| frame.defect(defect))?;
         if header.keys != trailer.end.keys {
-            let reason = format!("the header says {} keys, the last line {}", header.keys, trailer.end.keys);
+            let reason = format!("the header has {} keys, the trailer {}", header.keys, trailer.end.keys);
             return Err(frame.corrupt(reason));
         }
         let id = SnapshotId { index: header.last.index, crc32c: trailer.crc32c };
@@ -242,7 +242,7 @@ impl<F: ReadFile> OpenFile<F> {
     }
 }
 
-/// The last lines of a file.
+/// A snapshot's trailer and optional backup stamp.
 struct Ends {
     trailer: Trailer,
     trailer_start: u64,
@@ -251,7 +251,7 @@ struct Ends {
     size_bytes: u64,
 }
 
-/// Reads the parts of a file.
+/// Reads and validates a snapshot's frame: blocks, trailer and backup stamp.
 struct Frame<'a, F> {
     path: &'a Path,
     file: &'a F,
@@ -280,13 +280,13 @@ impl<F: ReadFile> Frame<'_, F> {
             let last = tail.len().saturating_sub(1);
             match tail[..last].iter().rposition(|byte| *byte == b'\n') {
                 Some(before) => return Ok(tail[before + 1..].to_vec()),
-                None if count == size_bytes => return Err(self.corrupt("it is cut short")),
+                None if count == size_bytes => return Err(self.corrupt("the file is truncated")),
                 None => count = count.saturating_mul(8),
             }
         }
     }
 
-    /// Decodes the last line, and returns where it begins, too.
+    /// Decodes and validates the trailer. Also returns its offset.
     fn check_trailer(&self, line: &[u8], size_bytes: u64) -> Result<(Trailer, u64), SnapshotError> {
         let trailer = Trailer::decode(line).map_err(|defect| self.defect(defect))?;
         let start = size_bytes - line.len() as u64;
@@ -297,7 +297,7 @@ impl<F: ReadFile> Frame<'_, F> {
             || !rise
             || blocks.last().is_none_or(|last| *last >= start)
         {
-            return Err(self.corrupt("the last line does not describe the file"));
+            return Err(self.corrupt("the trailer does not match the file"));
         }
         Ok((trailer, start))
     }
@@ -316,7 +316,7 @@ impl<F: ReadFile> Frame<'_, F> {
             let block_end = BlockEnd::decode(line).map_err(|defect| self.defect(defect))?;
             if block_end.block != number {
                 return Err(
-                    self.corrupt(format!("block {} is in the place of block {number}", block_end.block))
+                    self.corrupt(format!("found block {} instead of block {number}", block_end.block))
                 );
             }
             let lines_end = end - line.len() as u64;
@@ -328,7 +328,7 @@ impl<F: ReadFile> Frame<'_, F> {
             blocks.push(Block { start, lines_end, end: block_end });
         }
         if keys != trailer.end.keys {
-            let reason = format!("the blocks say {keys} keys, the last line {}", trailer.end.keys);
+            let reason = format!("the blocks have {keys} keys, the trailer {}", trailer.end.keys);
             return Err(self.corrupt(reason));
         }
         if trailer.expected_crc(crc32c) != trailer.crc32c {

@@ -1,4 +1,4 @@
-//! The database files of a data directory: their names, which of them can be believed, and which are removed.
+//! The snapshots in a data directory: naming, selecting the newest valid one, and pruning.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,24 +11,24 @@ use super::file::SnapshotFile;
 
 const SUFFIX: &str = ".db";
 const TEMPORARY_SUFFIX: &str = ".db.tmp";
-/// The file that is being received.
+/// The file name of the snapshot being received.
 const INCOMING: &str = "incoming.db.tmp";
 
-/// The newest file that can be believed, and those that cannot.
+/// The newest valid snapshot, and the errors of newer invalid ones.
 #[derive(Debug)]
 pub struct Newest<O: Os, T> {
-    /// The file, and what was loaded from it; `None` if there is no such file.
+    /// The snapshot and the value loaded from it; `None` if there is no valid snapshot.
     pub found: Option<(SnapshotFile<O>, T)>,
-    /// What is wrong with each newer one, newest first.
+    /// Why each newer snapshot was rejected, newest first.
     pub refused: Vec<SnapshotError>,
 }
 
-/// The path of the file that covers entries up to this one.
+/// The path of the snapshot whose last included index is `index`.
 pub fn snapshot_path(dir: &Path, index: LogIndex) -> PathBuf {
     dir.join(format!("{:016x}{SUFFIX}", index.get()))
 }
 
-/// Where a file is written before it has its name.
+/// The path at which a snapshot is written before it is renamed into place.
 pub(super) fn temporary_path(path: &Path) -> PathBuf {
     path.with_extension("db.tmp")
 }
@@ -38,11 +38,11 @@ pub(super) fn incoming_path(dir: &Path) -> PathBuf {
     dir.join(INCOMING)
 }
 
-/// The index in the name of a database file; `None` for any other name.
+/// The index in the name of a snapshot; `None` for any other name.
 pub(crate) fn snapshot_index(name: &str) -> Option<LogIndex> {
     let digits = name.strip_suffix(SUFFIX)?;
     let index = u64::from_str_radix(digits, 16).ok()?;
-    // Accept one spelling only: any other is a copy that somebody made.
+    // Accept only the canonical name: any other is a manual copy.
     (format!("{index:016x}") == digits).then_some(LogIndex::new(index))
 }
 
@@ -51,10 +51,10 @@ pub(crate) fn is_temporary(name: &str) -> bool {
     name.ends_with(TEMPORARY_SUFFIX)
 }
 
-/// The indexes of the database files in `dir`, newest first, whether they can be believed or not.
+/// Lists the indexes of the snapshots in `dir`, newest first, without validating them.
 ///
 /// # Errors
-/// Any I/O error.
+/// Fails on any I/O error.
 pub fn list<O: Os>(os: &O, dir: &Path) -> Result<Vec<LogIndex>, SnapshotError> {
     let names = os.list(dir).map_err(SnapshotError::io("list", dir))?;
     let mut indexes: Vec<LogIndex> = names.iter().filter_map(|name| snapshot_index(name)).collect();
@@ -62,10 +62,10 @@ pub fn list<O: Os>(os: &O, dir: &Path) -> Result<Vec<LogIndex>, SnapshotError> {
     Ok(indexes)
 }
 
-/// Opens the file in `dir` whose name says that it covers entries up to `index`.
+/// Opens the snapshot in `dir` that is named after `index`.
 ///
 /// # Errors
-/// See [`SnapshotFile::open`]. Also if the file covers other entries or belongs to another cluster.
+/// Fails like [`SnapshotFile::open`], and also if the snapshot has a different index or belongs to another cluster.
 pub fn open_at<O: Os>(
     os: &O,
     dir: &Path,
@@ -74,26 +74,28 @@ pub fn open_at<O: Os>(
 ) -> Result<SnapshotFile<O>, SnapshotError> {
     let file = SnapshotFile::open(os, &snapshot_path(dir, index), Some(cluster))?;
     if file.id().index != index {
-        return Err(file.corrupt(format!("it is the file of index {}", file.id().index)));
+        return Err(
+            file.corrupt(format!("the file name does not match the snapshot's index {}", file.id().index))
+        );
     }
     Ok(file)
 }
 
-/// Opens the newest file in `dir` that can be believed: it belongs to this cluster, its frame is valid, and `load`
-/// accepts it. `load` must read all blocks; its result is returned with the file. A refused file stays, and the next
-/// older one is tried: the caller must check that the log reaches back to it. But if a newer version of the program wrote
-/// the file, the search ends there: an older file is no state that this version could go on from.
+/// Opens the newest valid snapshot in `dir`: it belongs to this cluster, its frame is valid, and `load` accepts it.
+/// `load` must read all blocks; its result is returned with the file. A rejected snapshot stays on disk, and the next
+/// older one is tried: the caller must check that the log has no gap after it. The search stops at a snapshot from a
+/// newer Lograft version, because this version could not continue from an older state either.
 ///
 /// # Errors
-/// If the directory cannot be listed or synced.
+/// Fails if the directory cannot be listed or synced.
 pub fn open_newest<O: Os, T>(
     os: &O,
     dir: &Path,
     cluster: ClusterId,
     mut load: impl FnMut(&SnapshotFile<O>) -> Result<T, SnapshotError>,
 ) -> Result<Newest<O, T>, SnapshotError> {
-    // A process that was killed may not have made the name of its newest file durable. Do it now: once that file is
-    // believed, older ones may be removed.
+    // A killed process may not have synced the name of its newest snapshot. Sync it now: once that snapshot is
+    // accepted, older ones may be removed.
     os.sync_dir(dir).map_err(SnapshotError::io("sync", dir))?;
     let mut refused = Vec::new();
     for index in list(os, dir)? {
@@ -115,10 +117,10 @@ pub fn open_newest<O: Os, T>(
     Ok(Newest { found: None, refused })
 }
 
-/// Removes what interrupted writers and receivers left. Call it at the start of a node, before either runs.
+/// Removes the temporary files of interrupted snapshot writers and receivers. Call it at startup, before either runs.
 ///
 /// # Errors
-/// Any I/O error.
+/// Fails on any I/O error.
 pub fn remove_leftovers<O: Os>(os: &O, dir: &Path) -> Result<(), SnapshotError> {
     let names = os.list(dir).map_err(SnapshotError::io("list", dir))?;
     let leftovers: Vec<PathBuf> =
@@ -133,12 +135,12 @@ pub fn unfinished_bytes<O: Os>(os: &O, dir: &Path) -> u64 {
     unfinished.filter_map(|name| os.open(&dir.join(name)).ok()?.size_bytes().ok()).sum()
 }
 
-/// Removes the database files that are not in `keep`: oldest first, each removal durable before the next. Files newer
-/// than all in `keep` stay: one may have been installed since the list was made. A node keeps the newest file that it
-/// believes and the one before it.
+/// Removes the snapshots that are not in `keep`: oldest first, each removal durable before the next. Snapshots newer
+/// than all in `keep` stay: one may have been installed since the list was made. A node keeps its newest valid snapshot
+/// and the one before it.
 ///
 /// # Errors
-/// Any I/O error. It may be called again.
+/// Fails on any I/O error. It may be called again.
 pub fn prune<O: Os>(os: &O, dir: &Path, keep: &[LogIndex]) -> Result<(), SnapshotError> {
     let newest = keep.iter().max().copied().unwrap_or_default();
     let is_unwanted = |index: &LogIndex| *index < newest && !keep.contains(index);
@@ -146,10 +148,10 @@ pub fn prune<O: Os>(os: &O, dir: &Path, keep: &[LogIndex]) -> Result<(), Snapsho
     unwanted.map(|index| snapshot_path(dir, index)).try_for_each(|path| discard(os, dir, &path))
 }
 
-/// Removes every database file and what interrupted writers left, before a restore fills the directory.
+/// Removes every snapshot and what interrupted writers left, before a restore fills the directory.
 ///
 /// # Errors
-/// Any I/O error. It may be called again.
+/// Fails on any I/O error. It may be called again.
 pub fn remove_all<O: Os>(os: &O, dir: &Path) -> Result<(), SnapshotError> {
     remove_leftovers(os, dir)?;
     list(os, dir)?.into_iter().rev().try_for_each(|index| discard(os, dir, &snapshot_path(dir, index)))

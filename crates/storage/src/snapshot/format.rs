@@ -1,7 +1,6 @@
-//! The frame of a database file: its header, the end of a block, the trailer. Pure code; `docs/FORMAT.md` has the
-//! lines.
+//! The frame of a snapshot: its header, block end lines and trailer. No I/O; `docs/FORMAT.md` describes the lines.
 //!
-//! Each of these lines has exactly one spelling. Reading accepts no other, so every bit of a line counts.
+//! Each of these lines has one canonical encoding, and decoding accepts no other, so every bit is significant.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -12,7 +11,7 @@ use crate::state::plausible;
 
 /// The format that this program writes, and the newest that it reads.
 pub const SNAPSHOT_FORMAT: u32 = 2;
-/// The longest header line: the largest configuration, and room for the other fields.
+/// The longest header line: the largest configuration, plus space for the other fields.
 pub(super) const MAX_HEADER_BYTES: usize = MAX_MEMBERSHIP_BYTES + 512;
 /// The longest last line of a block.
 pub(super) const MAX_BLOCK_END_BYTES: usize =
@@ -20,10 +19,10 @@ pub(super) const MAX_BLOCK_END_BYTES: usize =
 /// What every header begins with; the number of the format follows.
 const FORMAT_FIELD: &[u8] = b"{\"format\":";
 
-/// Identifies a database file: two files with the same id have the same bytes.
+/// Identifies a snapshot: two files with the same id have the same bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SnapshotId {
-    /// The entry that it covers.
+    /// The snapshot's last included index.
     pub index: LogIndex,
     /// The CRC-32C in the trailer, which covers the whole file.
     pub crc32c: u32,
@@ -41,10 +40,10 @@ fn uncovered(crc32c: u32) -> String {
     format!(",\"crc32c\":{crc32c}}}\n")
 }
 
-/// What a database file says about itself.
+/// The metadata in a snapshot's first line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHeader {
-    /// The cluster.
+    /// The cluster that the snapshot belongs to.
     pub cluster: ClusterId,
     /// The last entry that was applied to the state; its index is at least 1.
     pub last: EntryId,
@@ -54,14 +53,14 @@ pub struct SnapshotHeader {
     pub state_hash: u128,
     /// The configuration as of that entry.
     pub configuration: Membership,
-    /// How many keys there are.
+    /// The number of keys in the state.
     pub keys: u64,
 }
 
-/// Why a line is not what it should be.
+/// Why a frame line cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Defect {
-    /// A newer version of the program wrote it.
+    /// A newer version of Lograft wrote the line.
     Newer(String),
     Corrupt(String),
 }
@@ -90,7 +89,9 @@ struct RawHeader {
 
 impl Defect {
     pub(super) fn newer_format_version(format: u64) -> Self {
-        Self::Newer(format!("it has format {format}, and this version knows formats up to {SNAPSHOT_FORMAT}"))
+        Self::Newer(format!(
+            "the snapshot has format {format}, but this version supports formats up to {SNAPSHOT_FORMAT}"
+        ))
     }
 }
 
@@ -98,10 +99,10 @@ impl SnapshotHeader {
     /// Encodes the header's line.
     ///
     /// # Panics
-    /// If the header is invalid, which is a bug in the caller.
+    /// Panics if the header is invalid, which is a bug in the caller.
     pub(super) fn encode(&self) -> Vec<u8> {
         let checked = self.check();
-        assert!(checked.is_ok(), "a header that can be written: {checked:?}");
+        assert!(checked.is_ok(), "cannot encode an invalid snapshot header: {checked:?}");
         line(&RawHeader {
             format: SNAPSHOT_FORMAT,
             cluster: self.cluster,
@@ -121,9 +122,10 @@ impl SnapshotHeader {
             return Err(Defect::newer_format_version(format));
         }
         let raw: RawHeader = parse("the header", bytes).map_err(|defect| match defect {
-            // The checksum of the first block was right, so this was written.
+            // The first block's checksum was valid, so an unknown field comes from a newer version, not from
+            // corruption.
             Defect::Corrupt(reason) if reason.starts_with("the header: unknown field") => {
-                // What is known instead would only distract.
+                // Omit serde's list of expected fields from the message.
                 let reason = reason.split(", expected").next().unwrap_or_default().to_owned();
                 Defect::Newer(reason)
             }
@@ -131,19 +133,20 @@ impl SnapshotHeader {
         })?;
         let corrupt = |what: &str| Defect::Corrupt(format!("the header has {what}"));
         if raw.format != SNAPSHOT_FORMAT {
-            return Err(corrupt("a format that no program wrote"));
+            return Err(corrupt("an invalid format version"));
         }
         let header = Self {
             cluster: raw.cluster,
             last: EntryId::new(Term::new(raw.term), raw.index),
             revision: raw.revision,
-            state_hash: u128::from_str_radix(&raw.state_hash, 16).map_err(|_| corrupt("no hash"))?,
+            state_hash: u128::from_str_radix(&raw.state_hash, 16)
+                .map_err(|_| corrupt("an invalid state hash"))?,
             configuration: raw.configuration,
             keys: raw.keys,
         };
         header.check().map_err(Defect::Corrupt)?;
         if raw.state_hash != format!("{:032x}", header.state_hash) {
-            return Err(corrupt("another spelling"));
+            return Err(corrupt("a non-canonical state hash"));
         }
         Ok(header)
     }
@@ -151,11 +154,11 @@ impl SnapshotHeader {
     fn check(&self) -> Result<(), String> {
         plausible(self.last)?;
         if self.last.index == LogIndex::ZERO || self.last.term == Term::ZERO {
-            return Err(format!("no entry is {}", self.last));
+            return Err(format!("the last included entry {} is invalid", self.last));
         }
         if self.configuration.index > self.last.index {
             return Err(format!(
-                "the configuration is of index {}, after {}",
+                "the configuration has index {}, after the last entry {}",
                 self.configuration.index, self.last
             ));
         }
@@ -163,7 +166,7 @@ impl SnapshotHeader {
     }
 }
 
-/// Whether a file that begins with these bytes was meant to be a database file.
+/// Whether these bytes look like the beginning of a snapshot.
 pub fn has_snapshot_prefix(bytes: &[u8]) -> bool {
     bytes.starts_with(FORMAT_FIELD)
 }
@@ -176,14 +179,14 @@ pub(super) fn newer_format(bytes: &[u8]) -> Option<u64> {
     (format > u64::from(SNAPSHOT_FORMAT)).then_some(format)
 }
 
-/// What a backup says about its origin, in a line of its own after the trailer. It is no part of the database file: that
-/// holds nothing but the state, so that every node writes the same bytes.
+/// A backup's time and version, in a line after the trailer. The stamp is not part of the snapshot, which holds only
+/// the state so that every node writes the same bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupStamp {
     /// When the backup was taken, in UTC, as in RFC 3339.
     pub taken_at: String,
-    /// The version of the node that gave it.
+    /// The Lograft version of the node that produced the backup.
     pub version: String,
 }
 
@@ -196,7 +199,7 @@ struct StampLine {
 }
 
 impl BackupStamp {
-    /// The line that follows the database file.
+    /// Encodes the stamp as the line that follows the snapshot.
     pub fn encode(&self) -> Vec<u8> {
         let mut stamp = StampLine { backup: self.clone(), crc32c: 0 };
         let bytes = line(&stamp);
@@ -209,11 +212,11 @@ impl BackupStamp {
         if !bytes.starts_with(b"{\"backup\":") {
             return Ok(None);
         }
-        let StampLine { backup, .. } = parse("the line about the backup", bytes)?;
+        let StampLine { backup, .. } = parse("the backup stamp", bytes)?;
         if backup.encode() == bytes {
             Ok(Some(backup))
         } else {
-            Err(Defect::Corrupt("the checksum of the line about the backup is wrong".to_owned()))
+            Err(Defect::Corrupt("the checksum of the backup stamp is wrong".to_owned()))
         }
     }
 }
@@ -222,9 +225,9 @@ impl BackupStamp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct BlockEnd {
-    /// Counts from 0.
+    /// The block's number, counted from 0.
     pub(super) block: u64,
-    /// The keys in the block.
+    /// The number of keys in the block.
     pub(super) keys: u64,
     /// The CRC-32C of the block's bytes before this line. The first block begins with the header.
     pub(super) crc32c: u32,
@@ -252,9 +255,9 @@ pub(super) struct Trailer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct End {
-    /// The keys in the file.
+    /// The number of keys in the snapshot.
     pub(super) keys: u64,
-    /// The bytes before this line.
+    /// The number of bytes before the trailer.
     pub(super) bytes: u64,
     /// Where each block begins.
     pub(super) blocks: Vec<u64>,
@@ -270,7 +273,7 @@ impl Trailer {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Defect> {
-        parse("the last line", bytes)
+        parse("the trailer", bytes)
     }
 
     /// The CRC that this trailer should have. `crc32c_before` is the CRC of all bytes before it.
@@ -282,20 +285,20 @@ impl Trailer {
 }
 
 fn line(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = serde_json::to_vec(value).expect("names and numbers are JSON");
+    let mut bytes = serde_json::to_vec(value).expect("frame lines always serialize to JSON");
     bytes.push(b'\n');
     bytes
 }
 
-/// Parses a line that is spelled as [`line()`] spells it.
+/// Parses a line, accepting only the canonical encoding that [`line()`] produces.
 fn parse<T: Serialize + DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, Defect> {
-    // The message may name a field of the line.
+    // The parser's message may quote a field name from the file, so replace control characters.
     let describe = |error: serde_json::Error| error.to_string().replace(char::is_control, "?");
     let value: T = serde_json::from_slice(bytes)
         .map_err(|error| Defect::Corrupt(format!("{what}: {}", describe(error))))?;
     if line(&value) == bytes {
         Ok(value)
     } else {
-        Err(Defect::Corrupt(format!("{what} is not spelled as this program would")))
+        Err(Defect::Corrupt(format!("{what} is not canonically encoded")))
     }
 }

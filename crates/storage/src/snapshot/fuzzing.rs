@@ -1,7 +1,7 @@
-//! For `testing/fuzz`: any bytes as a database file.
+//! The snapshot fuzz target for `testing/fuzz`.
 //!
-//! Random bytes never have a valid checksum. So the target puts refused bytes into a frame with the right checksums,
-//! and chooses the damage itself.
+//! Random bytes never have a valid checksum. So the target wraps rejected input in a frame with valid checksums, and
+//! injects corruption itself.
 
 use lograft_fuzzing::{Choices as _, Unstructured};
 use lograft_mem_os::MemOs;
@@ -10,26 +10,26 @@ use super::format::{BlockEnd, End, Trailer};
 use super::{BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader};
 use crate::testing::dir;
 
-/// What separates the blocks in bytes that are put into a frame.
+/// The byte that separates blocks in the fuzzer's input.
 const SEPARATOR: u8 = 0x1e;
 
-/// Opens bytes as a database file, and reads all of it.
+/// Opens bytes as a snapshot, and reads all of it.
 ///
-/// Checks that no read, and so no allocation, is out of proportion to the file, that a header has one spelling, and
-/// that a flipped bit is found.
+/// Checks that reads, and thus allocations, are proportional to the file's size, that the header's encoding is
+/// canonical, and that a flipped bit is detected.
 pub fn snapshot(bytes: &[u8]) -> &'static str {
     let mut input = Unstructured::new(bytes);
     let flip = input.u16();
     let (keys, offset) = (input.byte(), input.byte());
     let bytes = input.take_rest();
     let unmodified = check_input(bytes, flip);
-    if unmodified != "damaged" {
+    if unmodified != "corrupt" {
         return unmodified;
     }
     check_input(&framed(bytes, keys, offset), flip)
 }
 
-/// A file of these blocks. `keys` and `offset` say how wrong the last line is.
+/// Frames these blocks as a snapshot. `keys` and `offset` are added to the trailer's key count and last block offset.
 fn framed(blocks: &[u8], keys: u8, offset: u8) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut end = End { keys: 0, bytes: 0, blocks: Vec::new() };
@@ -63,10 +63,10 @@ fn check_input(bytes: &[u8], flip: u16) -> &'static str {
     match open(bytes) {
         Ok(file) => {
             let stamp = file.stamp().map(BackupStamp::encode).unwrap_or_default();
-            assert!(bytes.ends_with(&stamp), "a stamp has one spelling");
+            assert!(bytes.ends_with(&stamp), "a stamp's encoding is canonical");
             assert_eq!(file.size_bytes() + stamp.len() as u64, size);
             let line = file.header().encode();
-            assert!(bytes.starts_with(&line), "a header has one spelling");
+            assert!(bytes.starts_with(&line), "a header's encoding is canonical");
             assert_eq!(SnapshotHeader::decode(&line).as_ref(), Ok(file.header()));
             let read = (0..file.blocks()).map(|block| file.read_block(block).expect("it was verified"));
             assert_eq!(read.map(|block| block.keys).sum::<u64>(), file.header().keys);
@@ -78,7 +78,7 @@ fn check_input(bytes: &[u8], flip: u16) -> &'static str {
         }
         Err(error @ (SnapshotError::Newer { .. } | SnapshotError::Corrupt { .. })) => {
             assert!(!error.to_string().contains('\n'), "one line: {error}");
-            if matches!(error, SnapshotError::Newer { .. }) { "newer format" } else { "damaged" }
+            if matches!(error, SnapshotError::Newer { .. }) { "newer format" } else { "corrupt" }
         }
         Err(error @ (SnapshotError::Io { .. } | SnapshotError::Foreign { .. })) => {
             panic!("reading bytes gives no other error: {error}")
@@ -89,5 +89,5 @@ fn check_input(bytes: &[u8], flip: u16) -> &'static str {
 #[cfg(test)]
 #[test]
 fn corpus() {
-    lograft_fuzzing::play("snapshot", snapshot, &["whole", "newer format", "damaged"]);
+    lograft_fuzzing::play("snapshot", snapshot, &["whole", "newer format", "corrupt"]);
 }

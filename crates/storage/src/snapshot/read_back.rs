@@ -1,8 +1,8 @@
-//! Reading a file back from the disk before it is believed.
+//! Verifies a snapshot by reading it back from the disk before it is used.
 //!
 //! Even after a successful sync the disk may hold something else, and the page cache would hide that. So the cache is
-//! dropped first, and every block is read. Checksums only show that the disk holds what was written: whether that is the
-//! state, the store must judge ([`CheckLines`]).
+//! dropped first, and every block is read. Checksums only show that the disk holds what was written: the store must
+//! check that the lines match the state ([`CheckLines`]).
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,11 +14,11 @@ use super::file::{SnapshotBlock, SnapshotFile};
 use super::format::SnapshotId;
 use super::writer::Progress;
 
-/// Judges the lines of the state as they are read back: gets each block of the file in order, and `None` after the last.
+/// Validates the state lines during read-back. Called with each block in order, and with `None` after the last.
 pub type CheckLines<O> =
     Box<dyn FnMut(&SnapshotFile<O>, Option<SnapshotBlock>) -> Result<(), SnapshotError> + Send>;
 
-/// Reads a file back, one block a step.
+/// Reads a snapshot back from the disk, one block per step.
 pub(super) struct ReadBack<O: Os> {
     os: O,
     path: PathBuf,
@@ -54,10 +54,10 @@ impl<O: Os> ReadBack<O> {
         Self { os, path, id, size_bytes, check, stage: ReadBackStage::Open }
     }
 
-    /// Does the next step. It is done once the disk is known to hold what it must.
+    /// Runs the next read-back step. Returns [`Progress::Done`] once the whole snapshot is verified.
     ///
     /// # Errors
-    /// If the disk fails, or does not hold what it must.
+    /// Fails on an I/O error, or if the snapshot is corrupt or not the expected one.
     pub(super) fn step(&mut self) -> Result<Progress<O>, SnapshotError> {
         match std::mem::replace(&mut self.stage, ReadBackStage::Ended) {
             ReadBackStage::Open => {
@@ -66,7 +66,7 @@ impl<O: Os> ReadBack<O> {
                 cached.sync_and_drop_cache().map_err(io("sync"))?;
                 let file = SnapshotFile::open(&self.os, &self.path, None)?;
                 if (file.id(), file.size_bytes()) != (self.id, self.size_bytes) {
-                    return Err(file.corrupt("it is another file than it must be"));
+                    return Err(file.corrupt("the snapshot's id or size is not the expected one"));
                 }
                 self.stage = ReadBackStage::Block { file, next: 0 };
                 Ok(Progress::More { bytes: 0 })
@@ -82,7 +82,7 @@ impl<O: Os> ReadBack<O> {
                 self.stage = ReadBackStage::Block { file, next: next + 1 };
                 Ok(Progress::More { bytes })
             }
-            ReadBackStage::Ended => unreachable!("nothing is read back after the end or a failure"),
+            ReadBackStage::Ended => unreachable!("read-back stepped after it finished or failed"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Takes a database file that another node sends, chunk by chunk, and installs it once it is known to be whole.
+//! Receives a snapshot from another node, chunk by chunk, and installs it after verification.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use super::format::SnapshotId;
 use super::read_back::{CheckLines, ReadBack};
 use super::writer::{Progress, SYNC_BYTES};
 
-/// Receives one database file. If it is dropped before the file is installed, a temporary file stays until
+/// Receives one snapshot. If it is dropped before the file is installed, a temporary file stays until
 /// [`super::remove_leftovers`] removes it. [`Self::abort`] removes it at once.
 ///
 /// The order of calls: [`Self::begin`], [`Self::chunk`] until [`Self::is_complete`], [`Self::step`] until it is done,
@@ -32,18 +32,18 @@ pub struct SnapshotReceiver<O: Os> {
 enum ReceiverStage<O: Os> {
     Receive(O::Output),
     ReadBack(ReadBack<O>),
-    /// The file was handed out, or something has failed.
+    /// Read-back has finished, or a step has failed.
     Ended,
 }
 
 impl<O: Os> SnapshotReceiver<O> {
-    /// Begins to receive the file with this id and size into `dir`. What an earlier receiver left there is dropped.
+    /// Starts receiving the snapshot with this id and size into `dir`. Discards any earlier partial transfer.
     ///
     /// # Errors
-    /// [`ReceiveError::NoSpace`] if the disk has less space, and any I/O error.
+    /// Fails with [`ReceiveError::NoSpace`] if the snapshot does not fit on the disk, or on any I/O error.
     pub fn begin(os: O, dir: &Path, id: SnapshotId, size_bytes: u64) -> Result<Self, ReceiveError> {
         let temporary = incoming_path(dir);
-        // Remove it durably, so that its space is free.
+        // Remove the previous partial transfer durably, so that its space counts as free.
         discard(&os, dir, &temporary)?;
         let free_bytes = os.free_bytes(dir).map_err(SnapshotError::io("examine", dir))?;
         if size_bytes > free_bytes {
@@ -62,12 +62,12 @@ impl<O: Os> SnapshotReceiver<O> {
         })
     }
 
-    /// Which file it receives. Another sender of a file with this id can go on at [`Self::next_offset`].
+    /// The id of the snapshot being received. Another sender of the same snapshot can resume at [`Self::next_offset`].
     pub const fn id(&self) -> SnapshotId {
         self.id
     }
 
-    /// The size that was announced.
+    /// The snapshot's size, as announced by the sender.
     pub const fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
@@ -77,19 +77,19 @@ impl<O: Os> SnapshotReceiver<O> {
         self.next_offset
     }
 
-    /// Whether all bytes are here.
+    /// Whether all bytes of the snapshot were received.
     pub const fn is_complete(&self) -> bool {
         self.next_offset == self.size_bytes
     }
 
-    /// Takes a chunk, and returns where the next one must begin. A chunk that begins before that place was received
-    /// already, and changes nothing.
+    /// Stores a chunk, and returns the next expected offset. A chunk that starts before the expected offset is a
+    /// duplicate and is ignored.
     ///
     /// # Errors
-    /// See [`ReceiveError`]. After [`ReceiveError::Failed`] the receiver must be given up: [`Self::abort`].
+    /// See [`ReceiveError`]. After [`ReceiveError::Failed`], call [`Self::abort`].
     ///
     /// # Panics
-    /// After a failure, or once [`Self::step`] was called.
+    /// Panics after a failure, or once [`Self::step`] was called.
     pub fn chunk(&mut self, offset: u64, bytes: &[u8], crc32c: u32) -> Result<u64, ReceiveError> {
         let (next_offset, size_bytes, length) = (self.next_offset, self.size_bytes, bytes.len() as u64);
         if crc32c::crc32c(bytes) != crc32c {
@@ -106,7 +106,7 @@ impl<O: Os> SnapshotReceiver<O> {
         }
         let ReceiverStage::Receive(mut output) = std::mem::replace(&mut self.stage, ReceiverStage::Ended)
         else {
-            panic!("a receiver that is complete or has failed takes no chunks");
+            panic!("chunk passed to a receiver that is complete or has failed");
         };
         output.append(bytes).map_err(SnapshotError::io("write", &self.temporary))?;
         self.unsynced_bytes += length;
@@ -119,16 +119,16 @@ impl<O: Os> SnapshotReceiver<O> {
         Ok(self.next_offset)
     }
 
-    /// Once all bytes are here, does the next step of reading the file back from the disk. The file must be whole and
-    /// have the announced id.
+    /// Runs the next step of reading the received snapshot back from the disk. It must be intact and have the announced
+    /// id.
     ///
     /// # Errors
-    /// If the disk fails, or holds something else. Then the receiver must be given up: [`Self::abort`].
+    /// Fails on an I/O error, or if the snapshot is corrupt or not the announced one. Then call [`Self::abort`].
     ///
     /// # Panics
-    /// If bytes are missing, and after it was done or has failed.
+    /// Panics if the transfer is incomplete, or if the receiver has already finished or failed.
     pub fn step(&mut self) -> Result<Progress<O>, SnapshotError> {
-        assert!(self.is_complete(), "all bytes are here");
+        assert!(self.is_complete(), "the transfer must be complete");
         match std::mem::replace(&mut self.stage, ReceiverStage::Ended) {
             ReceiverStage::Receive(mut output) => {
                 output.sync().map_err(SnapshotError::io("sync", &self.temporary))?;
@@ -146,23 +146,23 @@ impl<O: Os> SnapshotReceiver<O> {
                 }
                 Progress::Done(file) => Ok(Progress::Done(file)),
             },
-            ReceiverStage::Ended => panic!("a receiver that is done or has failed is not driven on"),
+            ReceiverStage::Ended => panic!("snapshot receiver stepped after it finished or failed"),
         }
     }
 
-    /// Gives the file that [`Self::step`] returned its name, durably. The caller must have checked the lines of the
-    /// state.
+    /// Durably renames the snapshot that [`Self::step`] returned into place. The caller must have checked its state
+    /// lines.
     ///
     /// # Errors
-    /// Any I/O error. The file may or may not have its name then.
+    /// Fails on any I/O error. The rename may or may not have happened.
     ///
     /// # Panics
-    /// If it is another receiver's file.
+    /// Panics if `file` came from another receiver.
     pub fn install(self, file: SnapshotFile<O>) -> Result<SnapshotFile<O>, SnapshotError> {
         assert_eq!(
             (file.path(), file.id()),
             (&*self.temporary, self.id),
-            "the file that this receiver read back"
+            "the file must be the one that this receiver read back"
         );
         let path = snapshot_path(&self.dir, self.id.index);
         self.os.rename(&self.temporary, &path).map_err(SnapshotError::io("rename", &self.temporary))?;
@@ -170,10 +170,10 @@ impl<O: Os> SnapshotReceiver<O> {
         Ok(file.at(path))
     }
 
-    /// Gives up, and removes the temporary file, durably.
+    /// Aborts the transfer and durably removes the temporary file.
     ///
     /// # Errors
-    /// Any I/O error. Then the next start removes the file.
+    /// Fails on any I/O error. The next startup then removes the temporary file.
     pub fn abort(self) -> Result<(), SnapshotError> {
         discard(&self.os, &self.dir, &self.temporary)
     }

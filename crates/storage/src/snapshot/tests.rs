@@ -1,4 +1,4 @@
-//! Database files on a disk that fails in every way it can.
+//! Tests of snapshots under injected disk faults.
 
 use std::path::{Path, PathBuf};
 
@@ -53,7 +53,7 @@ fn state_lines(number: u64, keys: u64) -> Vec<String> {
     (0..keys).map(line).collect()
 }
 
-/// Gives lines a few at a time.
+/// Returns a source that yields `portion` lines at a time.
 fn lines(all: Vec<String>, portion: usize) -> Lines {
     let mut rest = all.into_iter();
     Box::new(move |out| {
@@ -62,7 +62,7 @@ fn lines(all: Vec<String>, portion: usize) -> Lines {
     })
 }
 
-/// Believes every line: these tests are about the frame.
+/// Accepts every state line: these tests are about the frame.
 fn accept_all() -> CheckLines<MemOs> {
     Box::new(|_, _| Ok(()))
 }
@@ -84,7 +84,7 @@ fn write(os: &MemOs, number: u64, keys: u64) -> SnapshotFile<MemOs> {
     finish(writer(os, number, keys)).expect("the disk works")
 }
 
-/// The bytes of a file.
+/// The bytes of a test snapshot with this index and number of keys.
 fn file_bytes(number: u64, keys: u64) -> Vec<u8> {
     let os = MemOs::new();
     write(&os, number, keys);
@@ -96,7 +96,7 @@ fn names(os: &MemOs) -> Vec<String> {
     os.list(dir()).expect("the disk works")
 }
 
-/// The newest file, as a node finds it at its start, and what is wrong with newer ones.
+/// The newest valid snapshot, as found at startup, and the errors of newer invalid ones.
 fn newest(os: &MemOs) -> (Option<SnapshotFile<MemOs>>, Vec<SnapshotError>) {
     let newest = open_newest(os, dir(), CLUSTER, SnapshotFile::verify).expect("the directory can be listed");
     (newest.found.map(|(file, ())| file), newest.refused)
@@ -116,5 +116,5 @@ fn receive(os: &MemOs, bytes: &[u8], id: SnapshotId) -> Result<SnapshotFile<MemO
 }
 
 fn snapshot_id(os: &MemOs, number: u64) -> SnapshotId {
-    SnapshotFile::open(os, &path(number), None).expect("it is whole").id()
+    SnapshotFile::open(os, &path(number), None).expect("the snapshot is intact").id()
 }

@@ -1,4 +1,4 @@
-//! Writes a database file, one small step at a time.
+//! Writes a snapshot, one small step at a time.
 //!
 //! The file has a temporary name until every byte of it was read back from the disk. A crash leaves at most that
 //! temporary file, which the next start removes.
@@ -15,11 +15,11 @@ use super::files::{snapshot_path, temporary_path};
 use super::format::{SnapshotHeader, SnapshotId};
 use super::read_back::{CheckLines, ReadBack};
 
-/// How many bytes are written between two syncs. The log shares the disk, and its flushes wait for everything that
-/// the disk was given before them.
+/// The number of bytes written between syncs. Kept small because the log shares the disk, and its flushes wait for all
+/// previously queued writes.
 pub(super) const SYNC_BYTES: u64 = 256 << 10;
 
-/// Writes a database file. If it is dropped before it is done, a temporary file stays until
+/// Writes a snapshot. If it is dropped before it is done, a temporary file stays until
 /// [`super::remove_leftovers`] removes it. [`Self::abort`] removes it at once.
 pub struct SnapshotWriter<O: Os> {
     os: O,
@@ -41,19 +41,19 @@ enum WriterStage<O: Os> {
     ReadBack(ReadBack<O>),
     Rename(SnapshotFile<O>),
     SyncName(SnapshotFile<O>),
-    /// It is done, or has failed.
+    /// The writer has finished or failed.
     Ended,
 }
 
-/// How far a writer or a receiver is.
+/// The result of one step of a snapshot writer or receiver.
 #[derive(Debug)]
 pub enum Progress<O: Os> {
-    /// There is more to do.
+    /// More steps are needed.
     More {
         /// The bytes that this step wrote or read, by which the caller sets its pace.
         bytes: u64,
     },
-    /// The file is whole. A writer has given it its name, durably; a receiver has not yet.
+    /// The snapshot is complete and verified. A writer has durably renamed it into place; a receiver has not yet.
     Done(SnapshotFile<O>),
 }
 
@@ -69,11 +69,11 @@ impl<O: Os> fmt::Debug for SnapshotWriter<O> {
 }
 
 impl<O: Os> SnapshotWriter<O> {
-    /// Makes a writer for the file of this state in `dir`. It touches nothing before the first step, and replaces a
-    /// file of the same index. `check` must accept the lines before the file gets its name.
+    /// Creates a writer for a snapshot in `dir`. It does no I/O before the first step, and replaces any snapshot with
+    /// the same index. `check` must accept the state lines before the file is renamed into place.
     ///
     /// # Panics
-    /// In a later step, if the number of keys differs from the header's, or if the header is invalid.
+    /// A later step panics if the number of keys differs from the header's, or if the header is invalid.
     pub fn new(os: O, dir: &Path, header: SnapshotHeader, lines: Lines, check: CheckLines<O>) -> Self {
         Self::with_blocks(os, dir, header, lines, check, BLOCK_BYTES)
     }
@@ -114,11 +114,10 @@ impl<O: Os> SnapshotWriter<O> {
     /// Does the next step: writes about 64 KiB, syncs, reads a block back, renames, or syncs the directory.
     ///
     /// # Errors
-    /// If the disk fails or is full, or does not hold what was written. Then the writer must be given up:
-    /// [`Self::abort`].
+    /// Fails on an I/O error, including a full disk, or if read-back finds corruption. Then call [`Self::abort`].
     ///
     /// # Panics
-    /// After it was done or has failed.
+    /// Panics if the writer has already finished or failed.
     pub fn step(&mut self) -> Result<Progress<O>, SnapshotError> {
         let io = |action| SnapshotError::io(action, &self.temporary);
         let more = |bytes| Ok(Progress::More { bytes });
@@ -161,11 +160,11 @@ impl<O: Os> SnapshotWriter<O> {
                 self.os.sync_dir(&self.dir).map_err(SnapshotError::io("sync", &self.dir))?;
                 Ok(Progress::Done(file))
             }
-            WriterStage::Ended => panic!("a writer that is done or has failed is not driven on"),
+            WriterStage::Ended => panic!("snapshot writer stepped after it finished or failed"),
         }
     }
 
-    /// Writes the next lines, or the last ones.
+    /// Writes the next batch of state lines, or the trailer after the last batch.
     fn write(&mut self, mut output: O::Output) -> Result<Progress<O>, SnapshotError> {
         let mut bytes = Vec::new();
         let id = self.contents.next(&mut bytes)?;
@@ -178,10 +177,10 @@ impl<O: Os> SnapshotWriter<O> {
         Ok(Progress::More { bytes: bytes.len() as u64 })
     }
 
-    /// Gives up, and removes the temporary file, durably. A file that already has its name stays.
+    /// Aborts the write and durably removes the temporary file. A snapshot that was already renamed stays.
     ///
     /// # Errors
-    /// Any I/O error. Then the next start removes the file.
+    /// Fails on any I/O error. The next startup then removes the temporary file.
     pub fn abort(self) -> Result<(), SnapshotError> {
         super::files::discard(&self.os, &self.dir, &self.temporary)
     }

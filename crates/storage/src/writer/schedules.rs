@@ -1,4 +1,4 @@
-//! The log thread, its preparer, its owner and a reader, in every order that a seeded scheduler draws.
+//! Tests the log thread, its preparer, its owner and a reader under seeded random thread schedules.
 //!
 //! Built only with `--cfg schedules`; `scripts/schedules` does that. A deadlock, an endless wait or a failed
 //! assertion ends the test and prints the schedule, which `LOGRAFT_SCHEDULE` plays again.
@@ -17,19 +17,19 @@ use super::*;
 use crate::testing::{dir, entry, hard_state, open, open_after, write};
 use crate::{LogReader, ReadError, RecordKind, inspect, record_size_bytes};
 
-/// Far more than one life takes.
+/// The scheduler's step limit: far more than one test run needs.
 const MAX_STEPS: usize = 200_000;
-/// How often the second scheduler changes its priorities, at most.
+/// The depth of the PCT scheduler, which bounds how often it changes thread priorities.
 const PCT_DEPTH: usize = 3;
 
-/// What the owner handed in, as the disk must show it.
+/// A model of the submitted writes, against which the disk is checked.
 #[derive(Default)]
 struct Model {
     /// The ids of the log's entries after each record of an entry; the first state is the empty log.
     states: Vec<Vec<EntryId>>,
-    /// For each write, by its number: the place in `states` of the log after it.
+    /// For each write, by sequence number: the index in `states` of the log after that write.
     ends: Vec<usize>,
-    /// A database file covers the entries up to this one.
+    /// The last entry covered by a snapshot.
     snapshot: EntryId,
 }
 
@@ -52,8 +52,7 @@ impl Model {
         self.ends.push(self.states.len() - 1);
     }
 
-    /// Whether a log with these entries has everything up to `durable` that was not compacted, and nothing that was not
-    /// handed in.
+    /// Whether `found` has all uncompacted entries up to the write `durable`, and none that were never submitted.
     fn allows(&self, found: &[EntryId], durable: WriteSeq) -> bool {
         self.since(durable).iter().any(|ids| self.is_kept_by(ids, found))
     }
@@ -77,7 +76,7 @@ impl Model {
     }
 }
 
-/// One life of a log, as its owner sees it.
+/// One run of a log thread, from its owner's point of view.
 struct Harness {
     os: MemOs,
     thread: LogThread,
@@ -90,7 +89,7 @@ struct Harness {
     latest: LogReport,
 }
 
-/// The ids of the log's entries after a power cut now.
+/// The ids of the log's entries after a power failure now.
 fn after_a_power_cut(os: &MemOs, snapshot: EntryId) -> Vec<EntryId> {
     let (_, recovered) = open_after(&os.crash(thread_rng().r#gen()), snapshot).expect("the log opens again");
     recovered.entries.iter().map(|meta| meta.id).collect()
@@ -118,19 +117,19 @@ impl Harness {
             let found = after_a_power_cut(&disk, known.snapshot);
             assert!(known.allows(&found, report.persisted), "{found:?} after {report:?}");
             drop(known);
-            // The owner may be gone.
+            // The owner may have dropped its receiver.
             let _ = sender.send(report);
         });
-        let latest = reports.recv().expect("the first report comes by itself");
+        let latest = reports.recv().expect("the log thread sends an initial report");
         Self { os, thread, reports, reader, model, term: 1, sizes: vec![0], latest }
     }
 
     /// Waits for one report.
     fn wait(&mut self) {
-        self.latest = self.reports.recv().expect("the log thread lives");
+        self.latest = self.reports.recv().expect("the log thread is running");
     }
 
-    /// Takes the reports that have come meanwhile.
+    /// Drains the pending reports without blocking.
     fn poll_reports(&mut self) {
         while let Ok(report) = self.reports.try_recv() {
             self.latest = report;
@@ -141,8 +140,8 @@ impl Harness {
         self.sizes.len() as u64 - 1
     }
 
-    /// Hands in a write if the credit covers it: entries after the last one, or from an earlier one on in a
-    /// later term. The later term is then written with them.
+    /// Submits a write if the credit covers it. The write either appends entries, or replaces a suffix in a higher term
+    /// and includes the new hard state.
     fn submit(&mut self) {
         let mut random = thread_rng();
         let model = self.model.lock().expect("no thread panics with the lock held");
@@ -167,7 +166,7 @@ impl Harness {
         self.thread.append(write);
     }
 
-    /// Has the log drop some of what is durable, which a database file covers from now on.
+    /// Simulates a snapshot of some durable entries and compacts the log up to it.
     fn compact(&mut self) {
         let mut model = self.model.lock().expect("no thread panics with the lock held");
         let settled = model.settled(self.latest.persisted);
@@ -191,7 +190,7 @@ impl Harness {
         }
     }
 
-    /// Waits until the log is idle: a sync marker proves everything. One that never comes is an endless wait.
+    /// Waits until the log is idle and ends in a sync marker. Without a marker, the test hits the step limit.
     fn idle(&mut self) {
         self.settle();
         while !self.ends_in_a_marker() {
@@ -199,7 +198,7 @@ impl Harness {
         }
     }
 
-    /// Whether a power cut would leave a sync marker as the last record.
+    /// Whether a power failure would leave a sync marker as the last record.
     fn ends_in_a_marker(&self) -> bool {
         let snapshot = self.model.lock().expect("no thread panics with the lock held").snapshot;
         let records = inspect::records(self.os.crash(1), dir(), crate::testing::IDENTITY, snapshot);
@@ -207,7 +206,7 @@ impl Harness {
         records.filter_map(Result::ok).last().is_some_and(|record| record.kind == RecordKind::SyncMarker)
     }
 
-    /// Ends the thread, one way or the other, and drains the reports. The last one becomes the latest.
+    /// Stops the thread, randomly by shutdown or by dropping its handle, and drains the reports.
     fn end(mut self) -> Ended {
         let submitted = self.submitted();
         let before = self.os.clone();
@@ -227,7 +226,7 @@ impl Harness {
     }
 }
 
-/// What a life leaves.
+/// The state after the log thread has exited.
 struct Ended {
     os: MemOs,
     model: Arc<Mutex<Model>>,
@@ -237,7 +236,7 @@ struct Ended {
     is_orderly: bool,
 }
 
-/// Checks that everything handed in is durable after a shutdown, and that a sync marker proves it. If the handle was
+/// Checks that everything submitted is durable after a shutdown, and that a sync marker proves it. If the handle was
 /// dropped instead, only what was reported must be durable.
 fn assert_nothing_lost(Ended { os, model, submitted, latest, is_orderly }: Ended) {
     assert_eq!(latest.failed, None, "a caller that keeps to its credit sees no failure");
@@ -270,7 +269,7 @@ fn read_somewhere(reader: &LogReader<MemOs>) {
             }
         }
         Err(ReadError::PastEnd { .. } | ReadError::Replaced { .. } | ReadError::Gone { .. }) => {}
-        Err(error) => panic!("a disk that works: {error}"),
+        Err(error) => panic!("unexpected error without a disk fault: {error}"),
     }
 }
 
@@ -280,8 +279,8 @@ fn env_or(name: &str, default: u64) -> u64 {
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
-/// Plays a life under many schedules: half of them drawn step by step, half by priorities that change a few
-/// times, which finds bugs that need a few unlikely moments.
+/// Runs a test under many schedules: half uniformly random, half from the PCT scheduler, which finds bugs that need a
+/// few unlikely preemptions.
 fn explore(name: &str, harness: fn()) {
     let count = usize::try_from(env_or("LOGRAFT_SCHEDULES", 4000)).expect("a number of schedules");
     let seed = env_or("LOGRAFT_SCHEDULES_SEED", 1);

@@ -1,4 +1,4 @@
-//! The log thread: what shares a flush, what is reported, how it ends.
+//! Tests of the log thread: group commit, reports and shutdown.
 
 use std::sync::mpsc::{Receiver, SyncSender};
 
@@ -29,7 +29,7 @@ fn wait_for(reports: &Receiver<LogReport>, mut wanted: impl FnMut(&LogReport) ->
     }
 }
 
-/// A thread that waits in each report until the gate lets it go on.
+/// Spawns a log thread that blocks in each report until the gate releases it.
 fn spawn_gated(os: &MemOs) -> (LogThread, Receiver<LogReport>, SyncSender<()>) {
     let (reports, received) = mpsc::channel();
     let (gate, open_gate) = mpsc::sync_channel::<()>(0);
@@ -46,14 +46,14 @@ fn what_arrives_during_a_flush_shares_the_next_one() {
     let os = MemOs::new();
     let (thread, reports, gate) = spawn_gated(&os);
     wait_for(&reports, |report| report.persisted == WriteSeq::ZERO);
-    // The thread is held in its first report: all of these wait.
+    // The log thread is blocked in its first report, so all these writes queue up.
     for seq in 1..=20 {
         thread.append(write(seq, None, entries(seq..=seq, 1)));
     }
     let before = os.counts().flushes;
     gate.send(()).unwrap();
     let report = wait_for(&reports, |_| true);
-    // A finished preparation may have woken it: the writes are then handled with it.
+    // Even if a finished segment preparation woke the thread, it handles all writes in the same turn.
     assert_eq!(report.persisted, WriteSeq::new(20));
     assert_eq!(os.counts().flushes, before + 1);
     drop(gate);
@@ -88,7 +88,7 @@ fn a_failed_flush_is_reported_and_nothing_is_touched_any_more() {
     wait_for(&reports, |report| report.persisted == WriteSeq::new(1));
     os.fail_next_flush();
     thread.append(write(2, None, entries(2..=2, 1)));
-    // An idle sync marker may have met the failure first; either way the write is not promised.
+    // An idle sync marker may hit the failure first; either way the write is not reported as durable.
     let report = wait_for(&reports, |report| report.failed.is_some());
     assert_eq!(report.persisted, WriteSeq::new(1));
     let before = os.counts();
@@ -110,7 +110,7 @@ fn what_a_halted_node_has_handed_over_is_not_touched_any_more() {
             wait_for(&reports, |report| report.persisted == WriteSeq::new(1));
         }
         let before = os.counts();
-        // The thread is held in a report: all of this waits.
+        // The log thread is blocked in a report, so all these writes queue up.
         for seq in 2..=20 {
             thread.append(write(seq, None, entries(seq..=seq, 1)));
         }
@@ -154,7 +154,7 @@ fn an_idle_log_ends_in_a_sync_marker() {
             wait_for(&reports, |_| true);
         }
     }
-    // Dropping the handle ends the thread too: the reports end.
+    // Dropping the handle also stops the thread, which closes the report channel.
     drop(thread);
     while reports.recv_timeout(TIMEOUT).is_ok() {}
 }
@@ -205,7 +205,7 @@ fn pitfall_91_a_lack_of_descriptors_is_waited_out_and_is_no_full_disk() {
     });
     let first = wait_for(&reports, |report| report.persisted == WriteSeq::ZERO);
     thread.append(write(1, None, entries(1..=5, 1)));
-    // The second report after an attempt comes with a retry.
+    // Wait until the preparer has attempted to prepare a segment again.
     let tried = os.counts().prepared;
     let report = wait_for(&reports, |report| {
         assert!(!report.disk_full);
@@ -255,7 +255,7 @@ fn pitfall_86_handing_in_never_waits_for_the_disk() {
     let os = MemOs::new();
     let (thread, reports, gate) = spawn_gated(&os);
     wait_for(&reports, |_| true);
-    // The thread is held; the caller does not notice.
+    // The log thread is blocked, but `append` still returns at once.
     for seq in 1..=5000 {
         thread.append(write(seq, None, entries(seq..=seq, 1)));
     }

@@ -1,4 +1,4 @@
-//! Scripts read these lines and documents.
+//! Tests of the `snapshot` and `verify` output, which scripts parse.
 
 use super::*;
 use lograft_actor::testing::snapshot_file;
@@ -12,7 +12,7 @@ fn an_intact_or_corrupt_file_is_rendered_in_each_format() {
     let found = verify(path).unwrap();
     let summary = format!("index 3, revision 3, keys 2, bytes {}, cluster 193", file.size_bytes());
     let line = findings(Format::Simple, path, &found);
-    assert_eq!(line, format!("{}: database file, whole: {summary}\n", path.display()));
+    assert_eq!(line, format!("{}: snapshot, intact: {summary}\n", path.display()));
     assert!(findings(Format::Table, path, &found).contains(&summary));
     let document: Value = serde_json::from_str(&findings(Format::Json, path, &found)).unwrap();
     assert_eq!((&document["whole"], &document["files"][0]["keys"]), (&json!(true), &json!(2)));
@@ -23,8 +23,8 @@ fn an_intact_or_corrupt_file_is_rendered_in_each_format() {
     bytes[last] ^= 1;
     std::fs::write(path, bytes).unwrap();
     let found = verify(path).unwrap();
-    assert!(findings(Format::Simple, path, &found).contains("database file, DAMAGED: "));
-    assert!(findings(Format::Table, path, &found).contains("| DAMAGED |"));
+    assert!(findings(Format::Simple, path, &found).contains("snapshot, CORRUPT: "));
+    assert!(findings(Format::Table, path, &found).contains("| CORRUPT |"));
     let document: Value = serde_json::from_str(&findings(Format::Json, path, &found)).unwrap();
     assert_eq!(document["whole"], false);
     assert!(document["files"][0]["error"].is_string(), "{document}");

@@ -107,7 +107,7 @@ async fn a_node_that_ends_is_reported_with_its_last_lines_and_stays_down_if_that
     let mut kept = keep("echo one; echo two >&2; exit 3", None);
     kept.started().await;
     let (reason, by_itself, last_lines) = kept.died().await;
-    assert_eq!(reason, "ended with exit code 3");
+    assert_eq!(reason, "exited with code 3");
     assert!(by_itself);
     assert_eq!(last_lines, ["one", "two"]);
     kept.supervisor.await.unwrap();
@@ -117,7 +117,7 @@ async fn a_node_that_ends_is_reported_with_its_last_lines_and_stays_down_if_that
 #[tokio::test]
 async fn a_node_that_cannot_be_started_is_reported() {
     let mut kept = keep("exit 0", None);
-    // Before the keeper's first turn.
+    // Remove the script before the supervisor task first runs.
     std::fs::remove_file(kept._dir.path().join("node.sh")).unwrap();
     let (reason, _, _) = kept.died().await;
     assert!(reason.contains("could not be started"), "{reason}");
@@ -172,7 +172,7 @@ async fn a_node_that_does_not_stop_gracefully_is_killed_at_the_second_request() 
     assert!(rustix::process::test_kill_process(pid).is_ok());
     kept.stop.send_replace(Stop::Immediate);
     kept.supervisor.await.unwrap();
-    assert!(rustix::process::test_kill_process(pid).is_err(), "it is gone and was waited for");
+    assert!(rustix::process::test_kill_process(pid).is_err(), "the process was killed and reaped");
 }
 
 #[test]
@@ -180,6 +180,6 @@ fn an_exit_status_is_described_readably() {
     // The wait status of the operating system: a signal in the low bits, an exit code above them.
     assert_eq!(describe(ExitStatus::from_raw(9)), "was killed by signal 9 (SIGKILL)");
     assert_eq!(describe(ExitStatus::from_raw(34)), "was killed by signal 34");
-    assert_eq!(describe(ExitStatus::from_raw(3 << 8)), "ended with exit code 3");
+    assert_eq!(describe(ExitStatus::from_raw(3 << 8)), "exited with code 3");
     assert_eq!(describe(ExitStatus::from_raw(0)), "stopped (exit code 0)");
 }

@@ -1,4 +1,4 @@
-//! Writes under a condition, and writes that may be sent again.
+//! Conditional and idempotent writes over HTTP.
 
 use super::*;
 
@@ -7,7 +7,7 @@ async fn the_etag_is_the_mod_revision_and_a_condition_of_writes() {
     let edge = Edge::new();
     let path = "/v1/kv/k";
     let fails = "not applied: the condition does not hold: ";
-    // The header, the write, what becomes of it, and what is stored afterwards.
+    // Each case has the header, the write, the expected result, and the value stored afterwards.
     for (method, name, value, body, status, message, after) in [
         ("PUT", "if-match", "*", "a", 412, "If-Match is * (any value), but there is no such key", "none"),
         ("DELETE", "if-match", "*", "", 412, "If-Match is * (any value), but there is no such key", "none"),
@@ -61,7 +61,7 @@ async fn pitfall_52_a_write_with_an_idempotency_key_can_be_sent_again() {
     edge.send("PUT", "/v1/kv/k", "2").await;
     let again = edge.with("PUT", "/v1/kv/k", &[("idempotency-key", "a")], "1").await;
     assert_eq!((again.json(), again.header("etag")), (first.json(), first.header("etag")));
-    assert_eq!(edge.value().await, "2", "it was not applied again");
+    assert_eq!(edge.value().await, "2", "the retry was not applied again");
     let other = edge.with("PUT", "/v1/kv/k", &key, "3").await;
     other.assert_reason(400, Reason::RequestIdReused);
     for (method, path, body) in [
@@ -96,7 +96,7 @@ async fn pages_of_other_sites_neither_read_nor_change_anything() {
         (&[("origin", "http://127.0.0.1:2379"), ("host", "127.0.0.1:2379")], 200),
         (&[("sec-fetch-site", "cross-site")], 403),
         (&[("sec-fetch-site", "same-site")], 403),
-        // A proxy may have another name than the node behind it.
+        // A proxy's hostname may differ from that of the node behind it.
         (&[("sec-fetch-site", "same-origin"), ("origin", "https://keys.example"), ("host", "n1")], 200),
         (&[("sec-fetch-site", "none")], 200),
     ] {
@@ -129,7 +129,7 @@ async fn a_lease_is_granted_kept_alive_and_ended() {
     assert_eq!(edge.send("PUT", "/v1/kv/k?if_lease=7", "late").await.status(), 404);
     edge.get("/v1/leases/x")
         .await
-        .assert_invalid("\"x\" is no id of a lease: it is a number, as in `GET /v1/leases`");
+        .assert_invalid("\"x\" is not a valid lease id: expected a number, as listed by `GET /v1/leases`");
 }
 
 #[tokio::test]
@@ -138,9 +138,9 @@ async fn a_condition_that_a_write_cannot_have_is_refused_and_never_ignored() {
     edge.send("PUT", "/v1/kv/k", "kept").await;
     let plain = "/v1/kv/k";
     let if_match_error = |tag: &str| {
-        format!("If-Match is {tag}, but of a write it must be * (the key exists) or one ETag, such as \"5\"")
+        format!("If-Match is {tag}, but on a write it must be * (the key exists) or one ETag, such as \"5\"")
     };
-    let only_star = "If-None-Match is \"2\", but of a write it can only be * (no such key)".to_owned();
+    let only_star = "If-None-Match is \"2\", but on a write it can only be * (no such key)".to_owned();
     for (path, headers, message) in [
         (plain, &[("if-match", "\"2\", \"3\"")][..], if_match_error("\"2\", \"3\"")),
         (plain, &[("if-match", "W/\"2\"")], if_match_error("W/\"2\"")),
@@ -149,13 +149,26 @@ async fn a_condition_that_a_write_cannot_have_is_refused_and_never_ignored() {
         (plain, &[("if-match", "\"02\"")], if_match_error("\"02\"")),
         (plain, &[("if-match", "")], if_match_error("")),
         (plain, &[("if-none-match", "\"2\"")], only_star),
-        (plain, &[("if-match", "\"2\""), ("if-match", "\"2\"")], "if-match is given twice: a write has one condition".into()),
-        (plain, &[("if-match", "*"), ("if-none-match", "*")], "a write has one condition, not If-Match and If-None-Match".into()),
-        ("/v1/kv/k?if_mod_revision=2", &[("if-match", "\"2\"")], "a write has one condition, not if_mod_revision and If-Match".into()),
+        (
+            plain,
+            &[("if-match", "\"2\""), ("if-match", "\"2\"")],
+            "if-match is given twice: a write accepts only one condition".into(),
+        ),
+        (
+            plain,
+            &[("if-match", "*"), ("if-none-match", "*")],
+            "a write accepts only one condition, but got If-Match and If-None-Match".into(),
+        ),
+        (
+            "/v1/kv/k?if_mod_revision=2",
+            &[("if-match", "\"2\"")],
+            "a write accepts only one condition, but got if_mod_revision and If-Match".into(),
+        ),
         (
             plain,
             &[("if-unmodified-since", "Sat, 29 Oct 1994 19:43:31 GMT")],
-            "If-Unmodified-Since cannot be a condition, because keys have no time of modification: use If-Match".into(),
+            "If-Unmodified-Since is not supported, because keys have no modification time: use If-Match"
+                .into(),
         ),
     ] {
         for method in ["PUT", "DELETE"] {
@@ -169,8 +182,9 @@ async fn a_condition_that_a_write_cannot_have_is_refused_and_never_ignored() {
 async fn a_write_rejects_unsupported_headers() {
     let edge = Edge::new();
     edge.send("PUT", "/v1/kv/k", "kept").await;
-    let header = |name| format!("the header {name} has no meaning for this request: leave it out");
-    let no_body = "this request has no body: give parameters, such as ?to=n2 or ?ttl_ms=10000";
+    let header = |name| format!("header {name} is not supported for this request: remove it");
+    let no_body =
+        "this endpoint takes no request body: use query parameters, such as ?to=n2 or ?ttl_ms=10000";
     for (method, path, (name, value), message) in [
         ("DELETE", "/v1/kv?prefix=k", ("if-match", "\"2\""), header("if-match")),
         ("POST", "/v1/txn", ("if-none-match", "*"), header("if-none-match")),

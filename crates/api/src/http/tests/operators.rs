@@ -1,4 +1,4 @@
-//! What operators and probes ask for.
+//! The HTTP endpoints for operators and health probes.
 
 use super::*;
 
@@ -25,7 +25,7 @@ async fn a_file_is_written_and_streamed_with_its_length_and_name() {
     );
     edge.get("/v1/backup?from=1")
         .await
-        .assert_invalid("unknown parameter \"from\"; known here: serializable");
+        .assert_invalid("unknown parameter \"from\"; supported parameters: serializable");
 }
 
 #[tokio::test]
@@ -44,7 +44,11 @@ async fn leadership_moves_by_a_post() {
     assert_eq!(moved.json()["leader_id"], "171");
     assert_eq!(edge.script.seen().pop().unwrap().0, ClientRequest::HandOver { to: None });
     let unknown = edge.send("POST", "/v1/leader?to=n9", "").await;
-    unknown.assert_error(404, Reason::MemberNotFound, "no member has the name or id \"n9\": there are ");
+    unknown.assert_error(
+        404,
+        Reason::MemberNotFound,
+        "no member has the name or id \"n9\": the members are ",
+    );
     let error = RequestError::NotHandedOver("n2 has not answered".to_owned());
     edge.script.fail_with(error.clone());
     let refused = edge.send("POST", "/v1/leader", "").await;
@@ -82,7 +86,7 @@ async fn members_are_listed_by_a_get_and_changed_by_a_post() {
     let body = r#"{"changes":[{"update":{"member":"n3","peer_urls":["http://n9:1"]}}]}"#;
     assert_eq!(edge.send("POST", "/v1/members", body).await.status(), 200);
 
-    let error = RequestError::NotChanged("n9 is no member: the members are n1".to_owned());
+    let error = RequestError::NotChanged("n9 is not a member: the members are n1".to_owned());
     edge.script.fail_with(error.clone());
     let refused = edge.send("POST", "/v1/members", body).await;
     refused.assert_error(412, Reason::MemberChangeRejected, &error.to_string());
@@ -101,8 +105,8 @@ async fn a_malformed_member_change_gets_a_one_line_error() {
         (r#"{"changes":[{"remove":{"member":"n4","force":true}}]}"#, "unknown field `force`"),
         (r#"{"changes":[{"remove":["n4"]}]}"#, "invalid type: sequence, expected an object"),
         (r#"{"changes":[{"remove":{"member":4}}]}"#, "invalid type: integer `4`"),
-        (r#"{"changes":[]}"#, "no change is given: add, promote, remove or update a member"),
-        (r#"{"changes":[{"remove":{"member":"-"}}]}"#, "names no member: give a name or an id"),
+        (r#"{"changes":[]}"#, "no membership change given: add, promote, remove or update a member"),
+        (r#"{"changes":[{"remove":{"member":"-"}}]}"#, "is not a valid member: give a name or an id"),
     ] {
         let refused = edge.send("POST", "/v1/members", body).await;
         let message = refused.json()["message"].as_str().unwrap().to_owned();
@@ -115,7 +119,7 @@ async fn a_malformed_member_change_gets_a_one_line_error() {
     latin.assert_invalid("the body is not UTF-8: the byte at offset 1 is invalid");
     edge.send("POST", "/v1/members?to=n1", "{}")
         .await
-        .assert_invalid("unknown parameter \"to\"; known here: none");
+        .assert_invalid("unknown parameter \"to\"; supported parameters: none");
     assert_eq!(edge.script.seen(), [], "the node is not asked");
 }
 

@@ -62,7 +62,7 @@ async fn no_error_quotes_more_than_200_bytes_of_input() {
     let edge = Edge::new();
     edge.send("PUT", "/v1/kv/k", "v").await;
     let mut too_long = Vec::new();
-    // The shorter input passes the checks of length, and so reaches other messages.
+    // The shorter input passes the length checks, and so triggers other error messages.
     for (input, must_fail) in [("Z".repeat(3000), true), ("Z".repeat(250), false)] {
         for case @ (line, header, body) in REQUESTS {
             let [line, header, body] = [line, header, body].map(|part| part.replace('@', &input));

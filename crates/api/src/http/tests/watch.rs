@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The next part of a watch.
+/// Reads the next chunk of an event stream.
 async fn next_event(stream: &mut axum::body::BodyDataStream) -> String {
     let next = tokio::time::timeout(Duration::from_secs(20), stream.next()).await;
     String::from_utf8(next.expect("an event").unwrap().unwrap().into()).unwrap()
@@ -23,7 +23,11 @@ async fn a_watch_resumes_from_an_event_id() {
     assert_eq!(response.headers()[CONTENT_TYPE], "text/event-stream");
     assert_eq!(response.headers()["x-accel-buffering"], "no");
     let mut stream = response.into_body().into_data_stream();
-    assert_eq!(next_event(&mut stream).await, "id: 2\n\n", "a browser remembers it, and tells nobody");
+    assert_eq!(
+        next_event(&mut stream).await,
+        "id: 2\n\n",
+        "a browser stores the id without dispatching an event"
+    );
     edge.send("DELETE", "/v1/kv/a", Body::empty()).await;
     let event = next_event(&mut stream).await;
     let document: Value = serde_json::from_str(event.strip_prefix("id: 3\ndata: ").unwrap()).unwrap();
@@ -43,7 +47,7 @@ async fn a_watch_resumes_from_an_event_id() {
     assert!(initial.starts_with("id: 4\n") && initial.contains("\"restart\":true"), "{initial}");
     edge.script.close_feed();
     let end = next_event(&mut stream).await;
-    // What had changed before the end may still come.
+    // Changes from before the watch ended may still be delivered.
     let end = if end.starts_with("id: ") { next_event(&mut stream).await } else { end };
     assert!(end.starts_with("event: error\ndata: {\"code\":\"UNAVAILABLE\""), "{end}");
     assert!(stream.next().await.is_none());

@@ -1,6 +1,6 @@
-// The page of a node. It only speaks HTTP with that node, and everything that comes from there is shown as text.
+// The web console. It talks only to the node that served it, and renders all data from the node as text, never as HTML.
 //
-// A token is kept until the tab is closed, and sent in a header: no other site can use it.
+// The token is kept until the tab is closed. It is sent in a header rather than a cookie, so other sites cannot use it.
 
 const POLL_INTERVAL_MS = 1000;
 const MINUTES = 5;
@@ -8,7 +8,7 @@ const TOKEN = "lograft-token";
 
 const byId = (id) => document.getElementById(id);
 
-// Makes an element. What is in it is text, or other elements.
+// Creates an element whose children are text or other elements.
 function element(name, attributes = {}, ...inside) {
   const made = document.createElement(name);
   for (const [key, value] of Object.entries(attributes)) {
@@ -34,11 +34,11 @@ async function apiFetch(path, options = {}) {
   if (response.ok) return response;
   const document = await response.json().catch(() => ({}));
   if (response.status === 401) {
-    // Elsewhere, others could read a token on its way.
+    // Offer the login form only in a secure context; otherwise the token could be intercepted.
     if (isSecureContext) byId("login").hidden = false;
-    else document.message = "to use a token, open this page at https://, or on the node's own machine";
+    else document.message = "to sign in with a token, open the console over https:// or on localhost";
   }
-  throw new ApiError(response.status, document.message ?? `the node answered ${response.status}`);
+  throw new ApiError(response.status, document.message ?? `the node returned HTTP ${response.status}`);
 }
 
 const json = async (path, options) => (await apiFetch(path, options)).json();
@@ -59,7 +59,7 @@ function size(bytes) {
   return `${unit && bytes < 10 ? bytes.toFixed(1) : Math.round(bytes)} ${sizes[unit]}`;
 }
 
-// What bytes show as: text, or base64 if they are not text.
+// Formats a key or value for display: as text, or as base64 if it is binary.
 const shown = (document, field) => document[field] ?? (document[`${field}64`] ? `base64:${document[`${field}64`]}` : "");
 
 // --- The cluster -----------------------------------------------------------------------------------------------------
@@ -73,23 +73,23 @@ function logEvent(label) {
   while (byId("events").children.length > 100) byId("events").lastChild.remove();
 }
 
-// Compares with the last look, and says in words what is new.
+// Logs an event for each difference from the previous poll.
 function compare(nodes, leader) {
   const now = new Map();
   for (const { name, status, error } of nodes) {
     now.set(name, { up: !error, full: status?.disk_full ?? false });
     const was = before.get(name);
-    if (was && was.up !== !error) logEvent(error ? `${name} does not answer` : `${name} answers again`);
+    if (was && was.up !== !error) logEvent(error ? `${name} is unreachable` : `${name} is reachable again`);
     if (was && status && was.full !== status.disk_full) {
-      logEvent(status.disk_full ? `the disk of ${name} is full: writes are refused` : `${name} has space again`);
+      logEvent(status.disk_full ? `the disk of ${name} is full: writes are rejected` : `${name} has free disk space again`);
     }
   }
   if (before.size) {
-    for (const name of now.keys()) if (name !== "" && !before.has(name)) logEvent(`${name} is a member now`);
-    for (const name of before.keys()) if (name !== "" && !now.has(name)) logEvent(`${name} is no member any more`);
+    for (const name of now.keys()) if (name !== "" && !before.has(name)) logEvent(`${name} joined the cluster`);
+    for (const name of before.keys()) if (name !== "" && !now.has(name)) logEvent(`${name} was removed from the cluster`);
   }
   now.set("", { leader });
-  if (before.get("")?.leader !== leader) logEvent(leader ? `${leader} leads` : "nobody leads");
+  if (before.get("")?.leader !== leader) logEvent(leader ? `${leader} is the leader` : "no leader");
   before = now;
 }
 
@@ -110,7 +110,7 @@ function chart(name, value, unit) {
     figure.append(svg);
     byId("charts").append(figure);
   }
-  const label = `${name}: ${value.toLocaleString()} ${unit} (most ${max.toLocaleString()})`;
+  const label = `${name}: ${value.toLocaleString()} ${unit} (max ${max.toLocaleString()})`;
   figure.firstChild.textContent = label;
   figure.lastChild.setAttribute("aria-label", label);
   figure.lastChild.setAttribute("viewBox", `0 0 ${Math.max(points.length - 1, 1)} 40`);
@@ -125,7 +125,7 @@ function drawCluster({ leader, findings, nodes }) {
     ...nodes.map(({ name, status, error }) => {
       const row = element("tr", {}, element("th", { scope: "row" }, name));
       if (!status) {
-        row.append(element("td", { class: "bad", colspan: 8 }, `does not answer: ${error}`));
+        row.append(element("td", { class: "bad", colspan: 8 }, `unreachable: ${error}`));
         return row;
       }
       const cells = [
@@ -142,14 +142,14 @@ function drawCluster({ leader, findings, nodes }) {
   compare(nodes, leader);
   setText(
     "summary",
-    `${leader ? `${leader} leads` : "Nobody leads"}; ${up.length} of ${nodes.length} nodes answer`,
+    `${leader ? `${leader} is the leader` : "No leader"}; ${up.length} of ${nodes.length} nodes reachable`,
   );
   const measured = (leading ?? up[0]).status;
   const revision = measured.header.revision;
-  chart("Changes", Math.max(revision - (drawCluster.revision ?? revision), 0), "a second");
+  chart("Changes", Math.max(revision - (drawCluster.revision ?? revision), 0), "per second");
   drawCluster.revision = revision;
-  chart("Majority", Math.round((measured.p99_us.majority ?? 0) / 100) / 10, "ms (99 %)");
-  chart("Flush", Math.round((measured.p99_us.flush ?? 0) / 100) / 10, "ms (99 %)");
+  chart("Majority", Math.round((measured.p99_us.majority ?? 0) / 100) / 10, "ms (p99)");
+  chart("Flush", Math.round((measured.p99_us.flush ?? 0) / 100) / 10, "ms (p99)");
   byId("member-list").replaceChildren(
     ...measured.members.map((member) => {
       const role = member.leaving ? "leaving" : member.learner ? "learner" : "voter";
@@ -163,7 +163,7 @@ async function pollCluster() {
     drawCluster(await json("/v1/cluster"));
     setText("problem", "");
   } catch (error) {
-    setText("problem", error instanceof ApiError ? error.message : "This node does not answer.");
+    setText("problem", error instanceof ApiError ? error.message : "This node is unreachable.");
     if (!(error instanceof ApiError)) setText("summary", "No connection");
   }
   setTimeout(pollCluster, POLL_INTERVAL_MS);
@@ -174,8 +174,8 @@ async function pollCluster() {
 const PAGE = 200;
 let prefix = "";
 
-// When the key in the editor was last changed: 0 if it does not exist, or was not read. And the last revision of which the
-// editor has heard.
+// `revision` is the mod_revision of the key in the editor: 0 if the key does not exist or was not read. `seenRevision`
+// is the latest revision that the editor has read or written.
 let revision = 0;
 let seenRevision = Infinity;
 let hasLease = false;
@@ -198,7 +198,7 @@ function open(to) {
   follow();
 }
 
-// Lists what comes after a key. All keys of a folder are one line, and the next request begins after them.
+// Lists the keys after `startAfter`. Each folder is collapsed into one line, and the next request skips its keys.
 async function browse(startAfter) {
   byId("more").hidden = true;
   const wanted = prefix;
@@ -207,7 +207,7 @@ async function browse(startAfter) {
     const page = await json(`/v1/kv?${query}&keys_only`).catch((error) => ({ error }));
     if (wanted !== prefix) return;
     if (page.error) {
-      const hint = page.error.status === 403 && " Open a prefix that you may read.";
+      const hint = page.error.status === 403 && " Open a prefix that you have read permission for.";
       return setText("listing", page.error.message + (hint || ""));
     }
     let folder;
@@ -239,7 +239,7 @@ async function read(key) {
     revision = seenRevision = kv.mod_revision;
     byId("value").value = shown(kv, "value");
     hasLease = Boolean(kv.lease);
-    // A text field would change the ends of its lines.
+    // Values with carriage returns are read-only, because a textarea normalizes line endings.
     setEditable(kv.value64 === undefined && !kv.value.includes("\r"));
     setText("facts", `Revision ${kv.mod_revision}, version ${kv.version}${kv.lease ? `, lease ${kv.lease}` : ""}`);
     setText("outcome", "");
@@ -256,7 +256,7 @@ function setEditable(isText) {
   byId("value").readOnly = byId("save").disabled = !isText;
 }
 
-// Nothing is known of the key in the editor.
+// Resets the editor to its state before any key was read.
 function resetEditor() {
   revision = 0;
   seenRevision = Infinity;
@@ -264,7 +264,7 @@ function resetEditor() {
   setEditable(true);
 }
 
-// Writes only if the key is as it was when it was read here. One that was not read must not exist.
+// Writes the key only if it is unchanged since the editor read it. A key that was not read must not exist.
 async function write(method, body) {
   const key = byId("key").value;
   const condition = `?if_mod_revision=${revision}${method === "PUT" && hasLease ? "&keep_lease" : ""}`;
@@ -275,7 +275,7 @@ async function write(method, body) {
     setText("outcome", `${method === "PUT" ? "Saved" : "Deleted"} at revision ${seenRevision}`);
     setText("facts", method === "PUT" ? `Revision ${revision}` : "");
   } catch (error) {
-    const hint = error.status === 412 ? " It is not as it was read here: read it again." : "";
+    const hint = error.status === 412 ? " The key has changed since it was read: read it again." : "";
     setText("outcome", error.message + hint);
   }
 }
@@ -299,7 +299,7 @@ byId("key").addEventListener("input", () => {
 
 let watching;
 
-// What a watch tells: each event with its id. An EventSource cannot send a token.
+// Yields the events of a watch with their ids. Uses fetch, because an EventSource cannot send a token.
 async function* watchEvents(query, options) {
   const response = await apiFetch(`/v1/watch?${new URLSearchParams(query)}`, options);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -335,7 +335,7 @@ async function follow() {
 
 let historyWatch;
 
-// Lists what a key has held, as far as the node remembers it, and goes on with what changes.
+// Lists the key's past values, as far as the node retains them, and then follows new changes.
 async function loadHistory(key, from) {
   historyWatch?.abort();
   const mine = (historyWatch = new AbortController());
@@ -348,7 +348,7 @@ async function loadHistory(key, from) {
       }
     }
   } catch {
-    // The page says elsewhere that the node does not answer. Reading the key again begins anew.
+    // The cluster poll already reports connection errors. Reading the key again restarts this watch.
   }
 }
 
@@ -358,7 +358,7 @@ function changed({ events = [] }) {
     const label = type === "DELETE" ? `${key} was deleted` : `${key} = ${shown(kv, "value").slice(0, 200)}`;
     byId("changes").prepend(element("li", {}, element("span", { class: "soft" }, `${kv.mod_revision} `), label));
     if (key === byId("key").value && kv.mod_revision > seenRevision) {
-      setText("outcome", "Somebody has changed this key: read it again.");
+      setText("outcome", "Another client has changed this key: read it again.");
     }
   }
   while (byId("changes").children.length > 200) byId("changes").lastChild.remove();
@@ -380,14 +380,14 @@ async function leases() {
       return element("li", {}, `${id}: ${Math.ceil(lease.left_ms / 1000)} s left, ${keys}`);
     };
     const lines = await Promise.all(leases.slice(0, 50).map((lease) => line(lease).catch(() => "")));
-    byId("lease-list").replaceChildren(...(lines.length ? lines : [element("li", {}, "There are none.")]));
+    byId("lease-list").replaceChildren(...(lines.length ? lines : [element("li", {}, "No leases.")]));
   } catch (error) {
     byId("lease-list").replaceChildren(element("li", {}, error.message));
   }
   setTimeout(leases, 5 * POLL_INTERVAL_MS);
 }
 
-// They come from the metrics: whoever may see the cluster may read those.
+// Shows the quotas. They are read from the metrics, which need only the same permission as the cluster status.
 async function quotas() {
   const metrics = await apiFetch("/metrics").then((response) => response.text()).catch(() => "");
   const rows = (name) => [...metrics.matchAll(new RegExp(`^${name}\\{(resource="(\\w+)",role="(.*)")\\} (.+)$`, "gm"))];

@@ -30,7 +30,7 @@ fn transaction_decode_errors_name_the_problem() {
     assert_eq!(with(r#"{"command":"CAS"}"#), CommandError::Unknown { name: "CAS".to_owned() });
     let missing = CommandError::Missing { command: "LIST", field: "limit" };
     assert_eq!(with(r#"{"command":"LIST","start":"a"}"#), missing);
-    // A condition belongs to the comparisons.
+    // Inside a transaction, conditions must be comparisons: `if_mod_revision` is invalid.
     assert!(matches!(
         with(r#"{"command":"DELETE","key":"a","if_mod_revision":1}"#),
         CommandError::Malformed { .. }

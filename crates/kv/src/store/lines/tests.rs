@@ -1,4 +1,4 @@
-//! A store survives its lines, and no other lines produce it.
+//! A store round-trips through its snapshot lines, and no other lines produce the same store.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ fn parse(lines: &[u8], block_bytes: usize, like: &Store) -> Result<Store, LineEr
         if blocks.last().is_some_and(|block| block.len() >= block_bytes) {
             blocks.push(Vec::new());
         }
-        blocks.last_mut().expect("there is one").extend_from_slice(line);
+        blocks.last_mut().expect("there is at least one block").extend_from_slice(line);
     }
     let blocks: Result<Vec<_>, _> = blocks.iter().map(|block| StoreBlock::parse(block)).collect();
     Store::assemble(blocks?, like.applied(), like.revision())
@@ -86,11 +86,16 @@ fn tombstones_come_before_the_keys() {
     }
     let lines: Vec<&str> = expected.split_inclusive('\n').collect();
     let later = lines[1].replace(":8", ":9");
-    let refused = |lines: &[&str]| parse(lines.concat().as_bytes(), 1, &store).expect_err("no store");
+    let refused =
+        |lines: &[&str]| parse(lines.concat().as_bytes(), 1, &store).expect_err("the lines are invalid");
     assert_eq!(refused(&[lines[1], lines[0]]), LineError::BlocksOutOfOrder);
     assert_eq!(refused(&[lines[0], lines[4], lines[1]]), LineError::BlocksOutOfOrder);
-    assert_eq!(refused(&[lines[1]]), LineError::Tombstones { found: 1 }, "nothing is remembered yet");
-    assert_eq!(refused(&["{\"forgotten\":6}\n", lines[2]]), LineError::Tombstones { found: 1 }, "forgotten");
+    assert_eq!(refused(&[lines[1]]), LineError::Tombstones { found: 1 }, "tombstones are not enabled");
+    assert_eq!(
+        refused(&["{\"forgotten\":6}\n", lines[2]]),
+        LineError::Tombstones { found: 1 },
+        "already compacted"
+    );
     let [found, revision] = [9, 8].map(Revision::new);
     assert_eq!(refused(&[lines[0], &later]), LineError::Revision { found, revision });
 }
@@ -180,7 +185,7 @@ fn an_unknown_line_type_is_reported() {
     let found = error(&format!("{good}{{\"role\":7,\"ttl\":30}}\n"));
     assert_eq!(found, LineError::UnknownType { line: 2, name: "role".to_owned() });
     assert_eq!(error("{\"\":1}\n"), LineError::UnknownType { line: 1, name: String::new() });
-    // Known types of line may say more, too.
+    // A newer version may also add fields to known line types.
     for line in [
         good.replace("\"version\":2", "\"version\":2,\"quo\\nta\":7"),
         "{\"lease\":7,\"granted\":12,\"ttl_ms\":5,\"left_ms\":5,\"holder\":\"ann\"}\n".to_owned(),
@@ -268,7 +273,7 @@ fn history() -> impl Strategy<Value = Vec<Command>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// A store survives its lines, whatever bytes it holds and however the lines are cut into blocks.
+    /// A store round-trips through its lines, whatever bytes it holds and however the lines are split into blocks.
     #[test]
     fn a_store_round_trips_through_its_lines(history in history(), remembers: bool, block_bytes in 1_usize..2000) {
         let mut store = Store::new();
@@ -280,12 +285,12 @@ proptest! {
         }
         let lines = all_lines(&store);
         prop_assert_eq!(store.size_bytes(), lines.len() as u64);
-        let mut read = parse(&lines, block_bytes, &store).expect("its own lines");
+        let mut read = parse(&lines, block_bytes, &store).expect("a store's own snapshot lines are valid");
         prop_assert_eq!(read.state_hash(), store.state_hash());
         prop_assert_eq!(read.recompute_hash(), store.state_hash());
         prop_assert_eq!((read.applied(), read.revision()), (store.applied(), store.revision()));
         prop_assert_eq!(all_lines(&read), lines);
-        // From here on it behaves like the original.
+        // The restored store behaves like the original.
         for command in history.iter().rev() {
             let index = store.applied().next();
             prop_assert_eq!(read.apply_command(index, command), store.apply_command(index, command));
@@ -294,7 +299,7 @@ proptest! {
         prop_assert_eq!(read.size_bytes(), store.size_bytes());
     }
 
-    /// Lines of every kind survive every boundary between portions and between blocks.
+    /// No line of any type is lost at a chunk or block boundary.
     #[test]
     fn no_line_is_lost_between_chunks_or_blocks(
         history in crate::testing::history(),
@@ -310,7 +315,7 @@ proptest! {
         while lines.next_chunk(chunk_bytes, &mut out) > 0 {}
         prop_assert_eq!(out.len() as u64, store.size_bytes());
         prop_assert_eq!(&out, &all_lines(&store));
-        let read = parse(&out, block_bytes, &store).expect("its own lines");
+        let read = parse(&out, block_bytes, &store).expect("a store's own snapshot lines are valid");
         prop_assert_eq!(&read, &store);
         prop_assert_eq!(read.recompute_hash(), store.state_hash());
     }
@@ -321,7 +326,7 @@ proptest! {
         pairs in prop::collection::btree_map(any_bytes(1), any_bytes(0), 0..80),
         others in 0_u64..40,
     ) {
-        // Both set and delete keys that they do not keep, in different orders. One starts anew from its own lines.
+        // Both stores set keys and delete them in different orders. One is then restored from its own lines.
         let mut one = Store::new();
         let mut other = Store::new();
         let gone = |n: u64| Bytes::from(format!("gone-{n}-with-a-key-that-no-pair-has"));
@@ -337,8 +342,8 @@ proptest! {
                 store.apply_command(store.applied().next(), &delete);
             }
         }
-        let blocks = [StoreBlock::parse(&all_lines(&other)).expect("its own lines")];
-        let mut other = Store::assemble(blocks, other.applied(), other.revision()).expect("its own lines");
+        let blocks = [StoreBlock::parse(&all_lines(&other)).expect("a store's own snapshot lines are valid")];
+        let mut other = Store::assemble(blocks, other.applied(), other.revision()).expect("a store's own snapshot lines are valid");
         for (key, value) in pairs.iter().rev() {
             for store in [&mut one, &mut other] {
                 store.apply_command(store.applied().next(), &set(key, value));

@@ -1,4 +1,4 @@
-//! What must hold after each turn of a node, whatever its peers have said.
+//! The invariants that must hold after each turn, whatever the peers have sent.
 
 use lograft_raft::{AppendResult, Response};
 use lograft_storage::snapshot::SnapshotId;
@@ -7,7 +7,7 @@ use lograft_types::{EntryId, HardState, LogWrite, Member, Term};
 use super::*;
 
 impl Harness {
-    /// The leader of the current term has named these entries as its own.
+    /// Records the entries that the current term's leader claims to have in its log.
     pub(super) fn vouch(&mut self, (term, entries): (Term, Vec<EntryId>)) {
         let held = entries.iter().filter(|id| self.log.get(&id.index).is_some_and(|entry| entry.id == **id));
         if let Some(last) = held.map(|id| id.index).max()
@@ -24,7 +24,7 @@ impl Harness {
         }
     }
 
-    /// A node is linked with the other members, and with one more node at the most: a leader that says where it is.
+    /// Checks that the node links with all other members, and with at most one non-member: a leader with known URLs.
     pub(super) fn check_peers(&self, effects: &Effects) {
         let Some(peers) = &effects.peers else { return };
         assert!(peers.is_sorted_by(|before, after| before.id < after.id), "{peers:?}");
@@ -40,7 +40,7 @@ impl Harness {
 
     pub(super) fn take_files(&mut self, effects: &Effects) {
         if let Some(order) = &effects.snapshot {
-            assert!(self.writing.is_none(), "one file is written at a time");
+            assert!(self.writing.is_none(), "one snapshot is written at a time");
             let last = order.header.last;
             assert!(last.index <= self.node.applied() && self.is_durable(last.index), "{last} is durable");
             let id = SnapshotId { index: last.index, crc32c: 0 };
@@ -48,12 +48,15 @@ impl Harness {
         }
         if let Some(through) = effects.compact {
             let kept = self.node.snapshots.kept();
-            assert!(through > self.compacted && self.is_durable(through), "{through} leaves the log");
+            assert!(
+                through > self.compacted && self.is_durable(through),
+                "invalid compaction through {through}"
+            );
             assert!(
                 kept.last().is_some_and(|oldest| through <= *oldest),
-                "{through} leaves the log: {kept:?}"
+                "invalid compaction through {through}: {kept:?}"
             );
-            // Only an entry that cannot be read makes the log shorter than two files need.
+            // Only an unreadable entry allows compacting the log while fewer than two snapshots are retained.
             assert!(
                 kept.len() == RETAINED_SNAPSHOTS || through >= self.node.snapshots.unreadable(),
                 "{kept:?}"
@@ -61,7 +64,7 @@ impl Harness {
             self.compacted = through;
         }
         if let Some(newest) = effects.retained_snapshots.as_ref().and_then(|kept| kept.first()) {
-            assert!(self.is_durable(*newest), "older files go before {newest} is durable");
+            assert!(self.is_durable(*newest), "older snapshots were pruned before {newest} was durable");
         }
         if let Some(id) = effects.load_snapshot {
             self.loads.push(id);
@@ -73,7 +76,7 @@ impl Harness {
 
     pub(super) fn take_write(&mut self, write: LogWrite, commit: LogIndex) {
         if let Some(reset) = write.reset {
-            assert!(reset.index > commit, "{reset} is not news");
+            assert!(reset.index > commit, "the reset to {reset} must be above the commit index");
             let term = self.hard_state.term;
             if self.log.values().any(|entry| entry.id.term == term) {
                 self.contradicted = Some(term);
@@ -82,7 +85,7 @@ impl Harness {
         }
         if let Some(new) = write.hard_state {
             let old = self.hard_state;
-            assert!(new.term >= old.term, "terms never go back");
+            assert!(new.term >= old.term, "terms never decrease");
             assert!(new.term > old.term || old.vote.is_none() || new.vote == old.vote, "one vote per term");
             self.hard_state = new;
         }
@@ -99,7 +102,7 @@ impl Harness {
         self.unflushed.push_back(write);
     }
 
-    /// A node acknowledges only what is durable.
+    /// Checks that the node's response acknowledges only durable state.
     pub(super) fn check_answer(&mut self, PeerResponse { reply_to, result }: PeerResponse) {
         let from = self.peers_asked.remove(&reply_to).expect("a peer is answered once");
         let Ok((to, response)) = result else { return };
@@ -148,7 +151,7 @@ impl Harness {
     }
 }
 
-/// The entries that a leader names in this event, and its term.
+/// Returns the term and the entry IDs of an AppendEntries event.
 pub(super) fn named_entries(event: &Event) -> (Term, Vec<EntryId>) {
     let Event::PeerRequest { request: PeerRequest::Append(append), .. } = event else {
         return (Term::ZERO, Vec::new());

@@ -1,4 +1,4 @@
-//! What is applied to the map, and what stops a node instead.
+//! Tests of applying entries to the store, and of the errors that halt a node.
 
 use bytes::Bytes;
 use lograft_kv::Selection;
@@ -25,7 +25,7 @@ fn an_unknown_command_stops_the_node() {
     let unknown = Bytes::from_static(br#"{"command":"SWAP","key":"a","value":"b"}"#);
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry(1, 1, unknown)], 0));
     bench.persist();
-    assert_eq!(bench.halt, None, "it is not committed yet");
+    assert_eq!(bench.halt, None, "the entry is not committed yet");
     bench.peer(N2, append(N2, 1, (1, 1), Vec::new(), 1));
     assert!(matches!(bench.halt, Some(HaltReason::UnknownCommand { .. })), "{:?}", bench.halt);
 }
@@ -67,7 +67,7 @@ fn only_durable_entries_are_read_back_from_the_log() {
     let stored: Vec<_> = (1..=3).map(|index| entry(1, index, payload("k", &index.to_string()))).collect();
     let recovered = recovered(1, &stored);
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered, Limits::default());
-    // Entry 3 is replaced and committed by the others, but the log still holds the old one.
+    // Entry 3 is replaced and committed by the other nodes, but the log on disk still holds the old entry.
     let others = entry(2, 3, payload("k", "another"));
     bench.peer(N2, append(N2, 2, (1, 2), vec![others], 3));
     let load = bench.load.expect("the first entries are asked for");

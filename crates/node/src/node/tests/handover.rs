@@ -1,11 +1,11 @@
-//! Handovers: how requests for them are answered, and what becomes of writes meanwhile.
+//! Tests of leadership handovers, and of writes during a handover.
 
 use lograft_raft::{RequestVote, Response, TimeoutNow, TimeoutNowResponse};
 use lograft_types::{EntryId, Revision, Term};
 
 use super::*;
 
-/// n1 of three leads, and both followers have everything.
+/// Starts three nodes with n1 as the leader and both followers up to date.
 fn leading() -> Bench {
     let mut bench = three_nodes();
     bench.elect();
@@ -18,15 +18,15 @@ fn hand_over(to: Option<NodeId>) -> ClientRequest {
     ClientRequest::HandOver { to }
 }
 
-/// The node that n1 has told to campaign, if any.
+/// The node to which n1 has sent TimeoutNow, if any.
 fn timeout_now_target(bench: &Bench) -> Option<NodeId> {
     let mut sent = bench.messages.iter().filter(|(_, message)| matches!(message, PeerMessage::TimeoutNow(_)));
     let first = sent.next().map(|(to, _)| *to);
-    assert!(sent.next().is_none(), "nobody is told twice between two heartbeats");
+    assert!(sent.next().is_none(), "TimeoutNow is sent at most once between two heartbeats");
     first
 }
 
-/// A node campaigns because n1 told it to, and is elected.
+/// Has `successor` campaign after a TimeoutNow from n1, and win the election.
 fn take_over(bench: &mut Bench, successor: NodeId) {
     let term = bench.node.raft().term().next();
     let last = bench.node.raft().last();
@@ -51,7 +51,7 @@ fn a_handover_request_is_answered_once_the_successor_leads() {
     let token = bench.ask(hand_over(Some(N3)));
     assert_eq!(timeout_now_target(&bench), Some(N3));
     bench.ticks(1);
-    assert_eq!(bench.response_to(token), None, "nobody has taken over yet");
+    assert_eq!(bench.response_to(token), None, "the successor has not taken over yet");
     take_over(&mut bench, N3);
     let Some(Ok(ClientResponse { body, .. })) = bench.response_to(token) else { panic!() };
     assert_eq!(*body, ResponseBody::HandedOver { leader: N3, term: bench.node.raft().term() });
@@ -85,7 +85,7 @@ fn writes_wait_while_leadership_is_handed_over_and_go_to_the_next_leader() {
     assert_eq!((forward.to, forward.request), (N2, ForwardRequest::Write(payload("a", "1"))));
     let peer_response = bench.forward_responses.iter().find(|(answered, _)| *answered == token);
     let refused =
-        peer_response.map(|(_, response)| response.as_ref().expect_err("it does not lead any more"));
+        peer_response.map(|(_, response)| response.as_ref().expect_err("n1 is no longer the leader"));
     assert!(matches!(refused, Some(RequestError::NotLeader { leader: None | Some(N2), .. })), "{refused:?}");
 }
 
@@ -97,7 +97,7 @@ fn writes_in_the_log_get_their_outcome_from_the_next_leaders_commits() {
     bench.ask(hand_over(Some(N2)));
     assert_eq!(timeout_now_target(&bench), None, "n2 lacks the entry");
     bench.acknowledge(N2);
-    assert_eq!(timeout_now_target(&bench), Some(N2), "now it has it");
+    assert_eq!(timeout_now_target(&bench), Some(N2), "n2 now has the entry");
     take_over(&mut bench, N2);
     assert_eq!(bench.applied(token), Some(Revision::new(2)));
 }
@@ -121,10 +121,10 @@ fn a_leader_keeps_leading_if_the_successor_does_not_take_over() {
         bench.acknowledge_heartbeat(N2);
         bench.acknowledge_heartbeat(N3);
     }
-    assert_eq!(refusal(&bench, token), "n2 did not take over: n1 leads on");
+    assert_eq!(refusal(&bench, token), "n2 did not take over: n1 remains the leader");
     bench.persist();
     bench.acknowledge(N3);
-    assert_eq!(bench.applied(write), Some(Revision::new(2)), "what has waited goes into the log");
+    assert_eq!(bench.applied(write), Some(Revision::new(2)), "the parked write is appended to the log");
 }
 
 #[test]
@@ -143,16 +143,16 @@ fn a_refused_handover_suggests_a_remedy() {
         refusal(bench, token).to_owned()
     };
     let again = bench.ask(hand_over(Some(N1)));
-    assert!(matches!(bench.response_to(again), Some(Ok(_))), "it leads already: that was wanted");
-    assert!(refused(&mut bench, NodeId::new(9)).contains("has no vote: choose one of the voters"));
+    assert!(matches!(bench.response_to(again), Some(Ok(_))), "a handover to the current leader succeeds");
+    assert!(refused(&mut bench, NodeId::new(9)).contains("is not a voter: choose one of the voters"));
     for _ in 0..11 {
         bench.ticks(10);
         bench.acknowledge_heartbeat(N2);
     }
-    let silent = "n3 has not answered for an election timeout: is it running?";
+    let silent = "n3 has not responded for an election timeout: check that it is running";
     assert_eq!(refused(&mut bench, N3), silent);
     bench.ask(hand_over(Some(N2)));
-    let under_way = "leadership is being handed over to n2 already: try again later";
+    let under_way = "a leadership handover to n2 is already in progress: try again later";
     assert_eq!(refused(&mut bench, N2), under_way);
 }
 
@@ -164,7 +164,7 @@ fn a_single_node_has_no_successor() {
     bench.turn([Event::Leaving]);
     let write = bench.ask(set("a", "1"));
     bench.persist();
-    assert!(bench.applied(write).is_some(), "it serves until it stops");
+    assert!(bench.applied(write).is_some(), "the node serves writes until it stops");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_follower_asks_the_leader_to_hand_over() {
     let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let token = bench.ask(hand_over(Some(N1)));
-    let forward = bench.forwards.pop().expect("it goes to the leader");
+    let forward = bench.forwards.pop().expect("the request is forwarded to the leader");
     assert_eq!((forward.to, &forward.request), (N2, &ForwardRequest::HandOver(Some(N1))));
     let response = ForwardResponse::HandedOver { leader: N1, term: Term::new(2) };
     bench.turn([Event::ForwardDone { id: forward.id, result: Ok(response) }]);
@@ -206,10 +206,10 @@ fn a_successor_that_declines_or_is_down_does_not_delay_the_handover() {
     let term = bench.node.raft().term();
     let first = bench.ask(hand_over(Some(N2)));
     bench.respond(N2, Response::TimeoutNow(TimeoutNowResponse { term }));
-    assert_eq!(refusal(&bench, first), "n2 did not take over: n1 leads on");
+    assert_eq!(refusal(&bench, first), "n2 did not take over: n1 remains the leader");
     let second = bench.ask(hand_over(Some(N3)));
     bench.turn([Event::LinkLost { to: N3 }]);
-    assert_eq!(refusal(&bench, second), "n3 did not take over: n1 leads on");
+    assert_eq!(refusal(&bench, second), "n3 did not take over: n1 remains the leader");
     let write = bench.ask(set("a", "1"));
     bench.persist();
     bench.acknowledge(N2);
@@ -226,7 +226,7 @@ fn a_leader_that_is_about_to_stop_tries_each_successor_in_turn() {
     bench.respond(N2, Response::TimeoutNow(TimeoutNowResponse { term }));
     assert_eq!(timeout_now_target(&bench), Some(N3));
     bench.turn([Event::LinkLost { to: N3 }]);
-    assert!(!bench.node.is_handing_over(), "nobody is left");
+    assert!(!bench.node.is_handing_over(), "no successor is left");
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_refuses_nothing_meanwhile() {
     bench.report_credit(0, true);
     assert!(timeout_now_target(&bench).is_some());
     let token = bench.ask(set("a", "1"));
-    assert_eq!(bench.response_to(token), None, "it goes to the next leader");
+    assert_eq!(bench.response_to(token), None, "the write waits for the next leader");
     take_over(&mut bench, N2);
     assert_eq!(bench.forwards.pop().map(|forward| forward.to), Some(N2));
 }

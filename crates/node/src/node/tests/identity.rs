@@ -1,4 +1,4 @@
-//! Which nodes are refused, and what a node does when it was removed.
+//! Tests of which peers are rejected, and of a node's behavior after its removal.
 
 use lograft_raft::RequestVote;
 use lograft_types::{Entry, EntryId, EntryKind, Membership, Term, level};
@@ -21,7 +21,7 @@ fn holding(index: u64, membership: &Membership) -> Entry {
     Entry { id, kind: EntryKind::Configuration, payload: membership.encode().unwrap().into() }
 }
 
-/// n3 has sent this configuration as entry 2, with this commit index.
+/// Starts a node that has received `membership` from n3 as entry 2, with commit index `commit`.
 fn with(membership: &Membership, commit: u64) -> Bench {
     let mut bench = three_nodes();
     bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, membership)], commit));
@@ -42,7 +42,7 @@ fn from(from: NodeId, incarnation: u64) -> Envelope {
 #[test]
 fn another_directory_under_a_members_name_is_refused_once_its_pin_is_committed() {
     let mut bench = with(&pinned(), 1);
-    assert_eq!(bench.peer_in(from(N2, 99), vote_request(N2)), None, "the pin may go again");
+    assert_eq!(bench.peer_in(from(N2, 99), vote_request(N2)), None, "the pin is not committed");
     let mut bench = with(&pinned(), 2);
     let refusal = bench.peer_in(from(N2, 99), vote_request(N2));
     assert_eq!(refusal, Some(Refusal::OtherDirectory { name: "n2".to_owned() }));
@@ -77,7 +77,7 @@ fn a_handshake_for_another_incarnation_is_refused_without_a_watermark() {
         assert!(matches!(check_handshake(meant), Refusal::Removed { .. }), "{meant}");
     }
     assert_eq!(check_handshake(own + 1), Refusal::StaleIncarnation { name: "n1".to_owned() });
-    assert_eq!(with(&pinned(), 1).node.watermark_of(N2).incarnation, 0, "the pin may go again");
+    assert_eq!(with(&pinned(), 1).node.watermark_of(N2).incarnation, 0, "the pin is not committed");
     assert_eq!(with(&pinned(), 2).node.watermark_of(N2).incarnation, 22);
 }
 
@@ -99,9 +99,9 @@ fn a_node_that_is_merely_missing_is_obeyed_and_one_that_was_removed_is_not() {
     bench.peer(N2, append(N2, 1, (1, 2), Vec::new(), 2));
     let removed = Refusal::Removed { node: N3, index: LogIndex::new(2) };
     assert_eq!(bench.peer(N3, vote_request(N3)), Some(removed));
-    assert_eq!(bench.peer(N4, vote_request(N4)), None, "nobody has said who n4 is");
+    assert_eq!(bench.peer(N4, vote_request(N4)), None, "n4 has sent no handshake");
     bench.turn([joins_later(N4, 3)]);
-    assert_eq!(bench.peer(N4, vote_request(N4)), None, "a later entry has added it");
+    assert_eq!(bench.peer(N4, vote_request(N4)), None, "a later entry has added n4");
 }
 
 #[test]
@@ -121,18 +121,18 @@ fn a_node_stops_once_it_learns_of_its_removal() {
     let members = three_nodes().node.memberships.members()[1..].to_vec();
     let without_n1 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
     let mut bench = with(&without_n1, 1);
-    assert_eq!(bench.removed, None, "it may be needed");
+    assert_eq!(bench.removed, None, "the removal is not committed");
     bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2));
     assert_eq!(bench.removed, Some(LogIndex::new(2)));
 
     let mut bench = three_nodes();
     bench.turn([Event::Removed { index: LogIndex::new(7) }]);
-    assert_eq!(bench.removed, Some(LogIndex::new(7)), "a peer knows it");
+    assert_eq!(bench.removed, Some(LogIndex::new(7)), "a peer reported the removal");
 
     let mut bench = three_nodes();
     bench.node.config.added_index = LogIndex::new(3);
     bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, &without_n1)], 2));
-    assert_eq!(bench.removed, None, "a later entry has added it, and comes yet");
+    assert_eq!(bench.removed, None, "the entry that added this node has not arrived yet");
 }
 
 #[test]
@@ -142,10 +142,10 @@ fn a_removed_node_rejects_all_requests_except_writes_in_flight() {
     let mut bench = with(&without_n1, 1);
     let (write, read) = (bench.ask(set("k", "v")), bench.ask(get("k", Consistency::Linearizable)));
     let forward = bench.forwards.iter().find(|forward| matches!(forward.request, ForwardRequest::Write(_)));
-    let id = forward.expect("it went to the leader").id;
+    let id = forward.expect("the write was forwarded").id;
     bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2));
-    assert_eq!(bench.error(read), Some(&RequestError::ShuttingDown), "another node can answer it");
-    assert_eq!(bench.response_to(write), None, "the leader has it");
+    assert_eq!(bench.error(read), Some(&RequestError::ShuttingDown), "another node can serve the read");
+    assert_eq!(bench.response_to(write), None, "the write is in flight to the leader");
     let outcome = lograft_kv::Outcome {
         revision: lograft_types::Revision::new(2),
         effect: lograft_kv::Effect::Set { prev: None },
@@ -157,7 +157,7 @@ fn a_removed_node_rejects_all_requests_except_writes_in_flight() {
 
 #[test]
 fn a_learner_that_never_received_its_own_addition_asks_whether_it_is_a_member() {
-    // Its database file is older than the entry that added it, and the leader has gone silent: it may have been removed.
+    // The node's snapshot predates the entry that added it, and the leader is silent: the node may have been removed.
     let others =
         [N2, N3].map(|id| lograft_types::Member { id, name: format!("n{id}"), peer_urls: Vec::new() });
     let membership = Membership { index: LogIndex::new(2), ..Membership::first(&others) };
@@ -169,5 +169,5 @@ fn a_learner_that_never_received_its_own_addition_asks_whether_it_is_a_member() 
     let sent = (0..1000).flat_map(|_| node.turn([Event::Ticks(1)]).messages);
     let asked: Vec<_> =
         sent.filter(|(_, sent)| matches!(sent, PeerMessage::Vote(vote) if vote.pre_vote)).collect();
-    assert!(!asked.is_empty(), "only the refusal of a question can tell it");
+    assert!(!asked.is_empty(), "only a rejected pre-vote can report the removal");
 }

@@ -1,4 +1,4 @@
-//! Installed files, starts from a file, and how a map is read from one.
+//! Tests of installing snapshots, starting from a snapshot, and loading a store from one.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,7 +19,7 @@ fn membership() -> Membership {
         .membership
 }
 
-/// A file of n2, the leader of term 2, has arrived.
+/// Delivers a snapshot from n2, the leader of term 2.
 fn receive(bench: &mut Bench, index: u64) {
     assert_eq!(bench.peer(N2, install(N2, 2, id(index), Some(membership()))), None);
 }
@@ -57,7 +57,7 @@ fn list(consistency: Consistency) -> ClientRequest {
     }
 }
 
-/// The responses to installs.
+/// Drains the InstallSnapshot responses as (term, commit index, installed).
 fn answers(bench: &mut Bench) -> Vec<(u64, u64, bool)> {
     let answers = bench.peer_responses.drain(..).filter_map(|response| match response.result {
         Ok((_, Response::InstallSnapshot(InstallSnapshotResponse { term, commit, installed }))) => {
@@ -87,7 +87,7 @@ fn the_old_map_is_dropped_at_once_and_reads_wait_for_the_new_one() {
     let now = bench.node.status();
     assert_eq!((now.applied_index, now.state_hash), (before.applied_index, before.state_hash));
     assert_eq!(bench.load_snapshot, Some(info(id(9)).id));
-    assert_eq!(bench.node.unfinished(), Some("a database file being loaded"));
+    assert_eq!(bench.node.unfinished(), Some("a snapshot being loaded"));
     let get = bench.ask(get("k", Consistency::Serializable));
     let list = bench.ask(list(Consistency::Serializable));
     bench.ticks(3);
@@ -108,8 +108,8 @@ fn a_linearizable_read_waits_for_the_new_map() {
     receive(&mut bench, 9);
     bench.persist();
     let token = bench.ask(get("k", Consistency::Linearizable));
-    let forward = bench.forwards.pop().expect("the leader is asked");
-    // An index that the old map had applied.
+    let forward = bench.forwards.pop().expect("the request is forwarded to the leader");
+    // The read index is one that the old store had already applied.
     bench
         .turn([Event::ForwardDone { id: forward.id, result: Ok(ForwardResponse::ReadAt(LogIndex::new(2))) }]);
     assert_eq!(bench.response_to(token), None);
@@ -154,7 +154,7 @@ fn pitfall_40_an_install_is_acknowledged_and_older_snapshots_are_removed_only_wh
     loaded(&mut bench, 9);
     bench.ticks(200);
     assert_eq!(answers(&mut bench), []);
-    assert_eq!(bench.retained_snapshots, None, "a start may need the older files");
+    assert_eq!(bench.retained_snapshots, None, "a restart may need the older snapshots");
     bench.persist();
     assert_eq!(answers(&mut bench), [(2, 9, true)]);
     assert_eq!(
@@ -252,9 +252,13 @@ fn pitfall_41_of_two_installs_in_quick_succession_the_later_one_counts() {
     let token = bench.ask(get("k", Consistency::Serializable));
     bench.persist();
     loaded(&mut bench, 9);
-    assert_eq!((bench.response_to(token), bench.node.store().len()), (None, 0), "a file that was replaced");
+    assert_eq!(
+        (bench.response_to(token), bench.node.store().len()),
+        (None, 0),
+        "the superseded snapshot is ignored"
+    );
     bench.turn([Event::SnapshotLoaded { id: info(id(9)).id, store: Err("a bad sector".to_owned()) }]);
-    assert_eq!(bench.halt, None, "nor does it matter that it cannot be read");
+    assert_eq!(bench.halt, None, "a load error of a superseded snapshot is ignored");
     loaded(&mut bench, 12);
     assert_eq!(value(&bench, token), Some(12));
     assert_eq!(bench.retained_snapshots, Some(vec![LogIndex::new(12)]));
@@ -287,9 +291,9 @@ fn an_installed_snapshot_that_cannot_be_read_stops_the_node() {
 fn pitfall_38_a_stale_snapshot_is_answered_without_being_sent() {
     let mut bench = follower();
     assert_eq!(bench.peer(N2, install(N2, 1, id(3), None)), None);
-    assert_eq!(answers(&mut bench), [(1, 3, true)], "n1 has committed that");
+    assert_eq!(answers(&mut bench), [(1, 3, true)], "n1 has committed entry 3");
     let wanted = Refusal::SnapshotNeeded(LogIndex::new(4));
-    assert_eq!(bench.peer(N2, install(N2, 1, id(4), None)), Some(wanted), "it has not committed that");
+    assert_eq!(bench.peer(N2, install(N2, 1, id(4), None)), Some(wanted), "n1 has not committed entry 4");
     bench.peer(N2, append(N2, 2, (1, 3), Vec::new(), 3));
     bench.persist();
     assert_eq!(bench.peer(N3, install(N3, 1, id(9), None)), None);
@@ -323,7 +327,7 @@ fn pitfall_24_an_impossible_snapshot_is_refused() {
         let refusal = bench.peer(N2, request);
         assert!(matches!(refusal, Some(Refusal::Malformed(_))), "{refusal:?}");
     }
-    assert_eq!(bench.node.raft().term(), Term::new(1), "no term was looked at");
+    assert_eq!(bench.node.raft().term(), Term::new(1), "the term of a rejected message is ignored");
 }
 
 #[test]
@@ -333,14 +337,14 @@ fn an_installed_snapshot_answers_clients_that_wait_for_one() {
         recovered(0, &[]),
         Limits { snapshot_count: 1, min_snapshot_bytes: 1, ..Limits::default() },
     );
-    // The clone waits for the disk.
+    // The snapshot is not written until its last entry is durable.
     bench.peer(N2, append(N2, 1, (0, 0), vec![nth(1)], 1));
     let early = bench.ask(ClientRequest::Snapshot);
     assert_eq!((bench.response_to(early), &bench.snapshot.is_some()), (None, &false));
     receive(&mut bench, 9);
     let late = bench.ask(ClientRequest::Snapshot);
     bench.persist();
-    assert!(bench.response_to(early).is_none(), "the rights in the file are not known yet");
+    assert!(bench.response_to(early).is_none(), "the permissions in the snapshot are not loaded yet");
     loaded(&mut bench, 9);
     for token in [early, late] {
         let Some(Ok(ClientResponse { body: ResponseBody::Snapshot(file), .. })) = bench.response_to(token)
@@ -349,7 +353,7 @@ fn an_installed_snapshot_answers_clients_that_wait_for_one() {
         };
         assert_eq!(*file, info(id(9)));
     }
-    assert_eq!((bench.snapshot.is_some(), bench.node.unfinished()), (false, None), "the clone went");
+    assert_eq!((bench.snapshot.is_some(), bench.node.unfinished()), (false, None), "the clone was dropped");
 }
 
 #[test]
@@ -358,7 +362,7 @@ fn the_first_state_of_a_node_may_be_an_installed_one() {
     receive(&mut bench, 9);
     let token = bench.ask(ClientRequest::Snapshot);
     bench.persist();
-    assert!(bench.response_to(token).is_none(), "the rights in the file are not known yet");
+    assert!(bench.response_to(token).is_none(), "the permissions in the snapshot are not loaded yet");
     loaded(&mut bench, 9);
     assert!(matches!(bench.response_to(token), Some(Ok(_))), "{:?}", bench.client_responses);
 }
@@ -423,7 +427,7 @@ fn a_write_that_times_out_before_it_is_applied_reports_that_it_is_committed() {
     let token = bench.token();
     bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 300 }]);
     bench.persist();
-    // n2 leads, and n1 is still loading a file that ends with entry 1, so its map lacks the write.
+    // n2 leads, and n1 is still loading a snapshot through entry 1, so its store lacks the write.
     bench.node.applier.begin_replacing(info(id(1)).id);
     bench.peer(N2, append(N2, term + 1, (term, 2), Vec::new(), 2));
     bench.ticks(30);
@@ -435,7 +439,7 @@ fn a_write_that_times_out_before_it_is_applied_reports_that_it_is_committed() {
 
 const DIR: &str = "/data";
 
-/// A map with large values, so that its file has several blocks.
+/// A store with large values, so that its snapshot has several blocks.
 fn large() -> Store {
     let mut store = Store::new();
     for index in 1..=40_u64 {
@@ -465,7 +469,7 @@ fn lines(store: &Store) -> Lines {
 }
 
 fn write(header: SnapshotHeader, lines: Lines) -> SnapshotFile<MemOs> {
-    // Some of these files are wrong, so nothing may check them before they are there.
+    // Some of these snapshots are deliberately invalid, so skip the writer's verification.
     let skip_check = Box::new(|_: &SnapshotFile<MemOs>, _| Ok(()));
     let mut writer = SnapshotWriter::new(MemOs::new(), Path::new(DIR), header, lines, skip_check);
     loop {
@@ -476,7 +480,7 @@ fn write(header: SnapshotHeader, lines: Lines) -> SnapshotFile<MemOs> {
     }
 }
 
-/// What [`load`] and [`verify`] say about a file, which must be the same on any number of threads.
+/// Runs [`load`] and [`verify`] on a snapshot, and asserts that they agree for any number of threads.
 fn load_checked(file: &SnapshotFile<MemOs>) -> Result<Store, String> {
     let results = [1, 3, 100].map(|threads| {
         let (loaded, verified) = (load(file, threads), verify(file, threads));
@@ -497,7 +501,7 @@ fn a_map_is_read_from_its_snapshot_on_any_number_of_threads() {
     empty.skip(LogIndex::new(1));
     for store in [empty, store_at(3), large()] {
         let file = write(header(&store), lines(&store));
-        let loaded = load_checked(&file).expect("a whole file");
+        let loaded = load_checked(&file).expect("a valid snapshot");
         assert_eq!((loaded.applied(), loaded.revision()), (store.applied(), store.revision()));
         assert_eq!((loaded.state_hash(), loaded.len()), (store.state_hash(), store.len()));
         assert_eq!(loaded.size_bytes(), store.size_bytes());
@@ -508,15 +512,16 @@ fn a_map_is_read_from_its_snapshot_on_any_number_of_threads() {
 #[test]
 fn a_snapshot_that_does_not_match_its_header_is_corrupt() {
     let store = large();
-    let error_for =
-        |wrong: SnapshotHeader| load_checked(&write(wrong, lines(&store))).expect_err("it is damaged");
+    let error_for = |wrong: SnapshotHeader| {
+        load_checked(&write(wrong, lines(&store))).expect_err("the snapshot is corrupt")
+    };
     let hash = error_for(SnapshotHeader { state_hash: 7, ..header(&store) });
     assert!(hash.contains("its state hash is"), "{hash}");
     let revision = error_for(SnapshotHeader { revision: Revision::new(20), ..header(&store) });
     assert!(revision.contains("revision"), "{revision}");
 }
 
-/// The lines of [`large`], each by itself, those of the third block first.
+/// The individual lines of [`large`], rotated so that the third block comes first.
 fn rotated(store: &Store) -> impl Iterator<Item = Vec<u8>> + Send + 'static {
     let mut all = Vec::new();
     let mut cursor = store.lines();
@@ -527,7 +532,7 @@ fn rotated(store: &Store) -> impl Iterator<Item = Vec<u8>> + Send + 'static {
     lines.into_iter()
 }
 
-/// A state with a line of every kind.
+/// A store whose snapshot has a line of every kind.
 fn store_with_every_line_kind() -> Store {
     let bytes = Bytes::from_static;
     let set = |key| Command::Set { key: bytes(key), value: bytes(b"v"), if_mod_revision: None };
@@ -554,7 +559,7 @@ fn store_with_every_line_kind() -> Store {
     store
 }
 
-/// Writes a state's file from these lines, as a node does. Returns why the file did not get its name.
+/// Writes a verified snapshot from `lines`, as a node does. Returns the error if it was not renamed to its final name.
 fn written(store: &Store, lines: &[&[u8]]) -> Option<String> {
     let os = MemOs::new();
     let mut given = lines.concat();
@@ -569,7 +574,7 @@ fn written(store: &Store, lines: &[&[u8]]) -> Option<String> {
         match writer.step() {
             Ok(Progress::More { .. }) => {}
             Ok(Progress::Done(file)) => {
-                assert_eq!(&load(&file, 1).expect("a file that was proved"), store);
+                assert_eq!(&load(&file, 1).expect("a verified snapshot"), store);
                 return None;
             }
             Err(error) => {
@@ -607,7 +612,8 @@ fn a_snapshot_whose_keys_do_not_rise_from_block_to_block_is_corrupt() {
         out.extend(lines.next().into_iter().flatten());
         Ok(())
     };
-    let error = load_checked(&write(header(&store), Box::new(one_by_one))).expect_err("it is damaged");
+    let error =
+        load_checked(&write(header(&store), Box::new(one_by_one))).expect_err("the snapshot is corrupt");
     assert!(error.contains("block before"), "{error}");
 }
 
@@ -623,7 +629,7 @@ fn a_snapshot_with_lines_of_a_newer_version_is_refused_as_newer() {
         Ok(())
     };
     let file = write(header(&store), Box::new(newer));
-    let error = load_checked(&file).expect_err("it is refused");
+    let error = load_checked(&file).expect_err("the snapshot is rejected");
     let reason = "block 0: line 2: unknown type of line \"quota\": use a newer lograft";
     assert!(error.contains("was written by a newer version") && error.ends_with(reason), "{error}");
     assert!(matches!(load(&file, 1), Err(SnapshotError::Newer { .. })));
@@ -640,5 +646,5 @@ fn pitfall_99_a_bad_sector_is_an_error() {
         }
     };
     assert!(os.fail_reading(file.path(), 2_000_000..2_004_096));
-    load_checked(&file).expect_err("it cannot be read");
+    load_checked(&file).expect_err("the snapshot is unreadable");
 }

@@ -1,4 +1,4 @@
-//! The time of leases, tick by tick. A tick is 10 ms.
+//! Tests of lease timing. A tick is 10 ms.
 
 use bytes::Bytes;
 use lograft_kv::{Attachment, Command, Op, Outcome, Refusal, Txn};
@@ -24,10 +24,10 @@ fn exists(bench: &Bench) -> bool {
     bench.node.store().lease(LEASE).is_some()
 }
 
-/// A node alone that has granted a lease.
+/// Starts a single-node cluster that has granted a lease.
 fn granted(ttl_ms: u64) -> Bench {
     let mut bench = alone();
-    // It leads from now on.
+    // The first tick as leader starts the lease timers.
     pass(&mut bench, 1);
     bench.ask(grant(ttl_ms));
     bench.persist();
@@ -46,7 +46,7 @@ fn leader_of_three(ttl_ms: u64) -> Bench {
     bench
 }
 
-/// Ticks pass, and what is proposed meanwhile is committed.
+/// Advances the clock by `ticks`, and commits whatever is proposed meanwhile.
 fn pass(bench: &mut Bench, ticks: u32) {
     for _ in 0..ticks {
         bench.ticks(1);
@@ -54,11 +54,11 @@ fn pass(bench: &mut Bench, ticks: u32) {
     }
 }
 
-/// Asks for the lease, and waits for the response.
+/// Sends a lease request, and returns the response.
 fn ask(bench: &mut Bench, request: ClientRequest) -> Option<LeaseTime> {
     let token = bench.ask(request);
     bench.persist();
-    lease_time(bench, token).expect("a node alone needs no time")
+    lease_time(bench, token).expect("a single node responds immediately")
 }
 
 fn lease_time(bench: &Bench, token: ClientToken) -> Option<Option<LeaseTime>> {
@@ -80,7 +80,7 @@ fn a_lease_expires_after_its_ttl_and_its_keys_are_deleted() {
     bench.ask(ClientRequest::Write(Command::Txn(Txn { success: vec![attached], ..Txn::default() })));
     bench.persist();
     pass(&mut bench, 101);
-    assert!(exists(&bench), "for 100 ticks by a clock that is 1 % slower");
+    assert!(exists(&bench), "the lease lasts 100 ticks plus 1 % for clock drift");
     pass(&mut bench, 2);
     assert!(!exists(&bench), "the first tick may have come early");
     assert!(bench.node.store().get(b"k").is_none());
@@ -91,17 +91,17 @@ fn a_keep_alive_restores_the_full_ttl() {
     let mut bench = granted(1000);
     for _ in 0..5 {
         pass(&mut bench, 40);
-        let time = ask(&mut bench, time_left()).expect("it lives");
+        let time = ask(&mut bench, time_left()).expect("the lease is alive");
         assert!((600..=630).contains(&time.left_ms), "{time:?}");
         let whole = Some(LeaseTime { ttl_ms: 1000, left_ms: 1000 });
         assert_eq!(ask(&mut bench, keep_alive()), whole);
     }
     pass(&mut bench, 103);
     assert!(!exists(&bench));
-    assert_eq!(ask(&mut bench, keep_alive()), None, "it has ended");
+    assert_eq!(ask(&mut bench, keep_alive()), None, "the lease has expired");
 }
 
-/// The log was full for a while, so it does not say how much was left before.
+/// The log is full at first, so no deadline is checkpointed before the lease expires.
 #[test]
 fn a_lease_whose_revocation_is_in_the_log_cannot_be_kept_alive() {
     let mut bench = granted(1000);
@@ -122,13 +122,13 @@ fn pitfall_122_a_busy_leader_measures_real_time() {
         bench.turn([Event::Ticks(30)]);
         bench.persist();
     }
-    let time = ask(&mut bench, time_left()).expect("it lives");
+    let time = ask(&mut bench, time_left()).expect("the lease is alive");
     assert!((100..=130).contains(&time.left_ms), "{time:?}");
     pass(&mut bench, 13);
     assert!(!exists(&bench));
 }
 
-/// The keep-alives that its holders have sent in the meantime are still on their way to the node.
+/// The keep-alives that holders sent during the pause have not reached the node yet.
 #[test]
 fn a_paused_process_expires_no_lease_when_it_resumes() {
     let mut bench = granted(1000);
@@ -156,7 +156,7 @@ fn pitfall_108_a_keep_alive_counts_only_after_a_majority_has_confirmed_the_leade
     let mut bench = leader_of_three(1000);
     bench.ticks(20);
     let token = bench.ask(keep_alive());
-    assert_eq!(lease_time(&bench, token), None, "nobody has confirmed it");
+    assert_eq!(lease_time(&bench, token), None, "leadership is not confirmed yet");
     bench.acknowledge_heartbeat(N2);
     assert!(matches!(lease_time(&bench, token), Some(Some(_))));
 }
@@ -170,20 +170,20 @@ fn pitfall_57_a_node_that_does_not_lead_neither_renews_nor_expires_leases() {
     let last = bench.node.raft().last();
     bench.peer(N2, append(N2, term + 1, (last.term.get(), last.index.get()), Vec::new(), last.index.get()));
     bench.persist();
-    assert_eq!(lease_time(&bench, token), None, "its leadership was lost");
+    assert_eq!(lease_time(&bench, token), None, "n1 has lost leadership");
     let writes = bench.writes.len();
     for _ in 0..30 {
         bench.ticks(1);
         bench.peer(N2, append(N2, term + 1, (last.term.get(), last.index.get()), Vec::new(), 0));
     }
-    assert_eq!(bench.writes.len(), writes, "it proposes nothing");
-    // It asks the leader instead, again if the response is lost.
+    assert_eq!(bench.writes.len(), writes, "a follower proposes nothing");
+    // As a follower, the node forwards the keep-alive, and retries if the response is lost.
     let forward = bench.forwards.pop().expect("the keep-alive is forwarded");
     assert_eq!(forward.request, ForwardRequest::Lease { lease: LEASE, keeps_alive: true });
     let lost = ForwardFailure::Lost { reason: "the link broke".to_owned() };
     bench.turn([Event::ForwardDone { id: forward.id, result: Err(lost) }]);
     bench.ticks(1);
-    let forward = bench.forwards.pop().expect("once more");
+    let forward = bench.forwards.pop().expect("the keep-alive is retried");
     let time = LeaseTime { ttl_ms: 100, left_ms: 100 };
     bench.turn([Event::ForwardDone { id: forward.id, result: Ok(ForwardResponse::Lease(Some(time))) }]);
     assert_eq!(lease_time(&bench, token), Some(Some(time)));
@@ -211,7 +211,7 @@ fn a_forwarded_keep_alive_is_answered_or_rejected() {
 /// The time that the next leader would give the lease; `None`: a full TTL.
 fn logged_left_ms(bench: &Bench) -> Option<u64> {
     let store = bench.node.store();
-    let lease = store.lease(LEASE).expect("it exists");
+    let lease = store.lease(LEASE).expect("the lease exists");
     lease.is_checkpointed().then(|| lease.measured_at_ms + lease.left_ms - store.lease_clock_ms())
 }
 
@@ -232,7 +232,8 @@ fn restart_with(bench: &mut Bench, store: Store) {
     }
 }
 
-/// Runs terms of `ticks` each until no lease is left, and returns for how long they served. Stops at `max_ms`.
+/// Restarts the node every `ticks` ticks until no lease is left. Returns the total time as leader, at most about
+/// `max_ms`.
 fn outlive_in_terms_of(bench: &mut Bench, ticks: u32, max_ms: u64) -> u64 {
     let mut led_ms = 0;
     while led_ms < max_ms {
@@ -303,11 +304,11 @@ fn a_live_holder_costs_no_entries_after_its_first_keep_alive_in_a_term() {
         let mut bench = granted(ttl_ms);
         restart(&mut bench);
         pass(&mut bench, 10);
-        ask(&mut bench, keep_alive()).expect("it lives");
+        ask(&mut bench, keep_alive()).expect("the lease is alive");
         let last = bench.node.raft().last();
         for _ in 0..3 {
             bench.ticks(u32::try_from(ttl_ms / 3 / 10).expect("a small number"));
-            ask(&mut bench, keep_alive()).expect("it lives");
+            ask(&mut bench, keep_alive()).expect("the lease is alive");
         }
         assert_eq!(bench.node.raft().last(), last, "{ttl_ms} ms");
     }
@@ -332,7 +333,7 @@ fn a_checkpoint_without_a_clock_counts_from_the_start_of_the_clock() {
     for (left_ms, ticks) in [(0, 0), (400, 40)] {
         let mut bench = granted(1000);
         let mut store = bench.node.store().clone();
-        let granted = store.lease(LEASE).expect("it exists").granted;
+        let granted = store.lease(LEASE).expect("the lease exists").granted;
         let entry = format!(
             r#"{{"command":"CHECKPOINT","leases":[{{"lease":7,"granted":{granted},"left_ms":{left_ms}}}]}}"#
         );

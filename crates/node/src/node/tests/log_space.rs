@@ -1,4 +1,4 @@
-//! Writes and entries that wait for room in the log, or find none.
+//! Tests of writes and entries that wait for log space, or are rejected for lack of it.
 
 use super::*;
 
@@ -11,11 +11,11 @@ fn a_full_disk_refuses_writes_clearly_and_nothing_else() {
     let blocker = bench.error(write).unwrap().write_blocker().unwrap();
     assert!(bench.node.status().write_blockers.contains(&blocker));
     let read = bench.ask(get("a", Consistency::Linearizable));
-    assert!(bench.response_to(read).is_some(), "reads go on");
+    assert!(bench.response_to(read).is_some(), "reads continue");
     bench.report_credit(PLENTY, false);
     let write = bench.ask(set("a", "1"));
     bench.persist();
-    assert_eq!(bench.applied(write), Some(Revision::new(2)), "writes go on when there is space again");
+    assert_eq!(bench.applied(write), Some(Revision::new(2)), "writes resume when there is space again");
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn a_write_waits_while_the_log_allocates_space() {
     assert_eq!(bench.applied(token), Some(Revision::new(2)));
 }
 
-/// What this Set costs in credit.
+/// The log credit that a Set of `key` to `value` consumes.
 fn cost_of(key: &str, value: &str) -> u64 {
     credit::cost(EntryKind::Normal, &payload(key, value))
 }
@@ -146,7 +146,7 @@ fn pitfall_96_each_clipped_append_is_answered_as_busy_whatever_its_id() {
     let mut bench = three_nodes();
     let any = |term, index| entry(term, index, payload("k", "v"));
     bench.report_credit(credit::cost(EntryKind::Normal, &any(1, 1).payload), true);
-    // One leader on one stream, in two terms: a leader of another version may begin its ids anew.
+    // One leader uses one stream in two terms: a leader of another version may restart its request IDs.
     let reply_to = ReplyTo(1);
     let envelope = Envelope { cluster: CLUSTER, from: N2, to: N1, incarnation: 0 };
     let ask = |request| Event::PeerRequest { envelope, reply_to, request };
@@ -162,7 +162,10 @@ fn pitfall_96_each_clipped_append_is_answered_as_busy_whatever_its_id() {
         })
         .collect();
     let refused = AppendResult::Conflict { conflict: EntryId::new(Term::ZERO, LogIndex::new(1)) };
-    assert!(results.contains(&refused), "the first one, whose term is over: {results:?}");
+    assert!(results.contains(&refused), "the first append, from the old term, is rejected: {results:?}");
     let busy = |index| AppendResult::Busy { match_index: LogIndex::new(index) };
-    assert!(results.contains(&busy(0)) || results.contains(&busy(1)), "the second one: {results:?}");
+    assert!(
+        results.contains(&busy(0)) || results.contains(&busy(1)),
+        "the second append is answered as busy: {results:?}"
+    );
 }

@@ -1,4 +1,4 @@
-//! Which peers a node reports, so that links to them begin.
+//! Tests of which peers a node asks to link with.
 
 use lograft_types::{Member, level};
 
@@ -15,14 +15,14 @@ fn handshake_with_url(from: NodeId, url: &str) -> Event {
     let handshake_info = HandshakeInfo {
         name: format!("n{}", from.get()),
         peer_urls: vec![url.to_owned()],
-        // Each URL is that of another process.
+        // Each URL stands for a different process.
         run_id: url.bytes().map(u64::from).sum(),
         ..HandshakeInfo::default()
     };
     Event::Handshake { from, handshake_info, watermark: DiskWatermark::default() }
 }
 
-/// The heartbeat of a leader.
+/// Delivers a heartbeat from `leader`.
 fn leads(bench: &mut Bench, leader: NodeId, term: u64) {
     assert_eq!(bench.peer(leader, append(leader, term, (0, 0), Vec::new(), 0)), None);
 }
@@ -60,7 +60,7 @@ fn a_membership_change_is_reported_once() {
         bench.ticks(2);
         let peers = bench.peers.take();
         bench.ticks(2);
-        assert_eq!(bench.peers, None, "it is told once");
+        assert_eq!(bench.peers, None, "the change is reported once");
         peers
     };
     let peers = change(&mut bench, &|members| members[2].peer_urls = vec!["http://n3:9".to_owned()]);
@@ -76,7 +76,7 @@ fn a_membership_change_is_reported_once() {
 fn pitfall_88_a_leader_that_the_configuration_lacks_is_linked_until_another_node_leads() {
     let mut bench = three_nodes();
     bench.turn([handshake_with_url(N4, "http://n4:1"), handshake_with_url(N5, "http://n5:1")]);
-    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]), "nobody has heard that they lead");
+    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]), "neither n4 nor n5 is known to be the leader");
     leads(&mut bench, N4, 1);
     let peers = bench.peers.take().expect("n4 leads");
     let n4 = Member { id: N4, name: "n4".to_owned(), peer_urls: vec!["http://n4:1".to_owned()] };
@@ -84,7 +84,11 @@ fn pitfall_88_a_leader_that_the_configuration_lacks_is_linked_until_another_node
     assert_eq!(view!(bench.node).name_of(N4), "n4");
 
     let token = bench.ask(set("a", "1"));
-    assert_eq!(bench.forwards.pop().map(|forward| forward.to), Some(N4), "what clients ask goes to it");
+    assert_eq!(
+        bench.forwards.pop().map(|forward| forward.to),
+        Some(N4),
+        "client requests are forwarded to n4"
+    );
     assert_eq!(bench.response_to(token), None);
     bench.turn([Event::StreamLost { from: N4 }]);
     bench.ticks(160);
@@ -102,14 +106,14 @@ fn the_link_to_a_leader_outside_the_configuration_follows_its_handshake() {
     let mut bench = three_nodes();
     bench.turn([handshake(N4, level::CURRENT)]);
     leads(&mut bench, N4, 1);
-    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]), "it has announced no URL");
+    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]), "n4 has announced no URL");
     for url in ["http://n4:1", "http://n4:2"] {
         bench.turn([handshake_with_url(N4, url)]);
         assert_eq!(bench.peers.take().map(|peers| peers[2].peer_urls.clone()), Some(vec![url.to_owned()]));
         bench.turn([handshake_with_url(N4, url)]);
-        assert_eq!(reported_peers(&mut bench), None, "it says the same again");
+        assert_eq!(reported_peers(&mut bench), None, "the handshake is unchanged");
     }
-    // It becomes a member, with other URLs than it announces.
+    // n4 becomes a member, with configured URLs that differ from those it announces.
     let mut members = bench.node.memberships.members().to_vec();
     members.push(Member { id: N4, name: "n4".to_owned(), peer_urls: Vec::new() });
     bench.set_members(&members);
@@ -117,7 +121,7 @@ fn the_link_to_a_leader_outside_the_configuration_follows_its_handshake() {
     assert_eq!(
         bench.peers.take().map(|peers| peers[2].peer_urls.clone()),
         None,
-        "it is looked for where it says"
+        "n4 is still dialed at its announced URL"
     );
 }
 
@@ -179,13 +183,13 @@ fn handshakes_of_non_members_are_bounded_and_the_leaders_is_kept() {
     assert!(known(&bench, N2) && known(&bench, N4), "the members and the leader are no part of the bound");
     let non_members: Vec<_> = (0..200).filter(|number| known(&bench, non_member(*number))).collect();
     let newest: Vec<_> = [0].into_iter().chain(200 - MAX_NON_MEMBERS as u64 + 1..200).collect();
-    assert_eq!(non_members, newest, "those that spoke last are kept");
+    assert_eq!(non_members, newest, "the most recent handshakes are kept");
 
-    // Members that are removed are outsiders from then on.
+    // Removed members count as non-members from then on.
     let members = bench.node.memberships.members()[..1].to_vec();
     bench.set_members(&members);
     bench.turn([]);
-    assert!(!known(&bench, N2), "it spoke first");
+    assert!(!known(&bench, N2), "the oldest handshake is evicted");
     assert_eq!(bench.node.status().members.len(), 1);
 }
 
@@ -228,7 +232,7 @@ fn a_node_with_certificates_also_dials_plaintext_peers_with_tls() {
         members[1].peer_urls = vec!["http://n2:1".to_owned()];
         bench.set_members(&members);
         bench.ticks(2);
-        let peers = bench.peers.take().expect("they have changed");
+        let peers = bench.peers.take().expect("the peers have changed");
         assert_eq!(peers[0].peer_urls, wanted);
     }
 }
@@ -247,13 +251,13 @@ fn an_unreachable_leader_is_suspected_until_it_is_linked() {
     leads(&mut bench, N2, 1);
     bench.persist();
     bench.turn([Event::Unreachable { to: N2 }]);
-    assert!(follows_after(&mut bench, timeout), "it may just have started");
+    assert!(follows_after(&mut bench, timeout), "the leader may have just started");
     assert!(!follows_after(&mut bench, timeout));
     bench.turn([Event::Linked { to: N2, process: HandshakeInfo::default().process() }]);
     assert!(follows_after(&mut bench, 1));
 }
 
-/// Lets ticks pass one by one, each with bytes from these peers.
+/// Advances the clock tick by tick, with activity from `active_peers` in each tick.
 fn pass(bench: &mut Bench, ticks: u32, active_peers: &[NodeId]) {
     for _ in 0..ticks {
         bench.turn(active_peers.iter().map(|&from| Event::PeerActivity { from }).chain([Event::Ticks(1)]));
@@ -304,7 +308,7 @@ fn forwarded_requests_are_taken_back_only_if_the_leader_failed_and_was_replaced(
         bench.persist();
         let earlier = bench.ask(set("k", "v"));
         pass(&mut bench, silent_ticks, &[]);
-        assert!(bench.response_to(earlier).is_none(), "it may come back");
+        assert!(bench.response_to(earlier).is_none(), "the leader may recover");
         leads(&mut bench, N3, 2);
         let later = bench.ask(set("k", "v"));
         pass(&mut bench, timeout, &[N3]);

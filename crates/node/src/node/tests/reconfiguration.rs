@@ -1,4 +1,4 @@
-//! How the members change, and how such requests are answered.
+//! Tests of membership changes and their responses.
 
 use lograft_kv::Command;
 use lograft_types::{Entry, EntryId, EntryKind, MemberChange, Membership, Term, level};
@@ -12,7 +12,7 @@ const REVISION_GAP: u64 = 1 << 40;
 mod disks;
 mod levels;
 
-/// n1 of three leads, the others have everything, and all have announced their feature level.
+/// Starts three nodes with n1 as the leader. All are up to date and have announced their feature level.
 fn leading() -> Bench {
     let mut bench = three_nodes();
     bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);
@@ -33,7 +33,7 @@ fn replicate_to_all(bench: &mut Bench) {
     bench.persist();
 }
 
-/// The leader and these peers flush the entry that comes before a change of the voters.
+/// Has the leader and `peers` flush the disk probe that precedes a change of voters.
 fn flush_probe(bench: &mut Bench, peers: &[NodeId]) {
     bench.persist();
     peers.iter().for_each(|&id| bench.acknowledge_everything(id));
@@ -158,16 +158,19 @@ fn a_member_is_added_promoted_and_removed() {
     flush_probe(&mut bench, &[N2, N3, id]);
     replicate_to_all(&mut bench);
     replicate_to_all(&mut bench);
-    let membership = changed(&bench, promoted).expect("it has caught up");
+    let membership = changed(&bench, promoted).expect("n4 has caught up");
     assert_eq!((membership.voters.len(), membership.learners.len()), (4, 0));
 
     let removed = bench.ask(change(vec![remove(&id.to_string())]));
     flush_probe(&mut bench, &[N2, N3]);
     let joint = appended(&bench).pop().expect("the joint configuration");
-    assert!(joint.outgoing.contains(&id) && joint.member(id).is_some(), "it still counts");
+    assert!(
+        joint.outgoing.contains(&id) && joint.member(id).is_some(),
+        "the removed voter still counts in the joint configuration"
+    );
     replicate_to_all(&mut bench);
     replicate_to_all(&mut bench);
-    let membership = changed(&bench, removed).expect("by its id");
+    let membership = changed(&bench, removed).expect("the member is removed by its ID");
     assert_eq!((&membership.voters[..], membership.member(id)), (&[N1, N2, N3][..], None));
     assert_eq!(bench.node.status().members.len(), 3);
     assert_eq!(bench.node.unfinished(), None);
@@ -225,7 +228,7 @@ fn an_update_moves_a_member() {
     assert_eq!(linked[0].peer_urls, ["http://elsewhere:1"]);
     replicate_to_all(&mut bench);
     replicate_to_all(&mut bench);
-    let membership = changed(&bench, token).expect("it is applied");
+    let membership = changed(&bench, token).expect("the change is applied");
     assert_eq!(membership.find("n2").map(|member| member.id), Some(N2));
 }
 
@@ -254,23 +257,23 @@ fn an_invalid_change_is_refused_with_a_remedy() {
     bench.ticks(6);
     let appended_before = appended(&bench);
     let cases = [
-        (vec![], "no change was asked for"),
-        (vec![remove("n9")], "n9 is no member: the members are n1, n2, n3, n4"),
-        (vec![promote("77")], "77 is no member: the members are n1, n2, n3, n4"),
+        (vec![], "no membership change was requested"),
+        (vec![remove("n9")], "n9 is not a member: the members are n1, n2, n3, n4"),
+        (vec![promote("77")], "77 is not a member: the members are n1, n2, n3, n4"),
         (
             vec![add("n2", "http://x:1")],
-            "n2 is a member already, at : choose another name, or move it with an update",
+            "n2 is already a member at : choose another name, or change its URL with `lograft member update`",
         ),
-        (vec![add("n5", "http://n4:1")], "n4 is at http://n4:1 already"),
+        (vec![add("n5", "http://n4:1")], "n4 already uses http://n4:1"),
         (
             vec![MemberChange::Add { name: "n5".to_owned(), peer_urls: Vec::new(), no_auto_promote: false }],
-            "n5 needs a URL",
+            "n5 needs a peer URL",
         ),
-        (vec![add("", "http://n5:1")], "is empty, long or odd"),
-        (vec![add("n5", &"x".repeat(600))], "is empty, long or odd"),
-        (vec![update("n2", "http://n4:1")], "n4 is at http://n4:1 already"),
-        (vec![update("n2", "http://a:1"), remove("n3")], "an update stands alone"),
-        (vec![remove("n1"), remove("n2"), remove("n3")], "the last voter cannot go"),
+        (vec![add("", "http://n5:1")], "is empty, too long or unprintable"),
+        (vec![add("n5", &"x".repeat(600))], "is empty, too long or unprintable"),
+        (vec![update("n2", "http://n4:1")], "n4 already uses http://n4:1"),
+        (vec![update("n2", "http://a:1"), remove("n3")], "cannot be combined with other changes"),
+        (vec![remove("n1"), remove("n2"), remove("n3")], "the last voter cannot be removed"),
         (vec![promote("n4")], "n4 is too far behind to vote"),
         ((5..100).map(|n| add(&format!("n{n}"), &format!("http://n{n}:1"))).collect(), "at most 64 members"),
     ];
@@ -295,16 +298,16 @@ fn a_new_member_is_known_by_its_data_directory_from_its_first_start_on() {
         change(vec![MemberChange::Pin { name: "n4".to_owned(), incarnation, feature_level }])
     };
     let old = bench.ask(pin(44, level::CURRENT - 1));
-    assert!(refusal_reason(&bench, old).ends_with("start it with a newer one"));
+    assert!(refusal_reason(&bench, old).ends_with("upgrade it to a newer version"));
     let first = bench.ask(pin(44, level::CURRENT));
     let again = bench.ask(pin(44, level::CURRENT));
     assert!(
         refusal_reason(&bench, again).starts_with("another change"),
-        "it is told only once it is committed"
+        "the pin is confirmed only once it is committed"
     );
     replicate_to_all(&mut bench);
     replicate_to_all(&mut bench);
-    let membership = changed(&bench, first).expect("it is committed");
+    let membership = changed(&bench, first).expect("the pin is committed");
     assert_eq!(membership.find("n4").map(|member| member.incarnation), Some(44));
     let again = bench.ask(pin(44, level::CURRENT));
     bench.acknowledge_heartbeat(N2);
@@ -316,7 +319,7 @@ fn a_new_member_is_known_by_its_data_directory_from_its_first_start_on() {
         incarnation: 1,
         feature_level: level::CURRENT,
     }]));
-    assert!(refusal_reason(&bench, unknown).starts_with("n7 is no member"));
+    assert!(refusal_reason(&bench, unknown).starts_with("n7 is not a member"));
 }
 
 #[test]
@@ -350,7 +353,7 @@ fn learners_that_have_caught_up_are_promoted_together() {
     };
     pass(&mut bench, 300, &[]);
     let configurations = appended(&bench).len();
-    assert_eq!(bench.node.memberships.latest().voters.len(), 3, "the new ones have nothing");
+    assert_eq!(bench.node.memberships.latest().voters.len(), 3, "the learners have no entries yet");
     learners.iter().for_each(|id| bench.conflict(*id, EntryId::ORIGIN));
     pass(&mut bench, 190, &learners);
     assert_eq!(appended(&bench).len(), configurations, "not at once");
@@ -380,7 +383,7 @@ fn no_learner_is_auto_promoted_while_that_could_cost_the_majority() {
         let status = bench.node.status();
         status.members.into_iter().find(|member| member.name == "n4").and_then(|member| member.waits_for)
     };
-    // Two of three answer. With a fourth voter, they would be no majority.
+    // Two of three voters respond. With a fourth voter, those two would not be a majority.
     pass(&mut bench, &[N2, n4]);
     assert_eq!(bench.node.memberships.latest().voters.len(), 3);
     assert!(waits_for(&bench).unwrap().starts_with("n3, which is down"));
@@ -404,7 +407,7 @@ fn one_change_at_a_time() {
     let mut bench = leading();
     let first = bench.ask(change(vec![add("n4", "http://n4:1")]));
     let second = bench.ask(change(vec![add("n5", "http://n5:1")]));
-    assert!(refusal_reason(&bench, second).starts_with("another change has not ended yet"));
+    assert!(refusal_reason(&bench, second).starts_with("another change is still in progress"));
     replicate_to_all(&mut bench);
     replicate_to_all(&mut bench);
     assert!(changed(&bench, first).is_some());
@@ -421,7 +424,7 @@ fn a_change_that_no_quorum_could_commit_is_refused() {
     let why = refusal_reason(&bench, token);
     assert_eq!(
         why,
-        "no majority could commit it; down, too far behind, or unable to write: n3: start them, look at their disks, or remove them first"
+        "no majority could commit the change; down, too far behind, or unable to write: n3: start them, check their disks, or remove them first"
     );
 }
 
@@ -460,7 +463,7 @@ fn a_change_whose_leader_is_lost_may_be_replaced_or_continue() {
     };
     bench.peer(N2, append(N2, term + 1, (term, at - 1), vec![other], at));
     assert_eq!(bench.error(token), Some(&RequestError::Replaced));
-    assert_eq!(bench.node.status().members.len(), 3, "the configuration went with its entry");
+    assert_eq!(bench.node.status().members.len(), 3, "the configuration was truncated with its entry");
     assert_eq!(bench.node.unfinished(), None);
 
     // Another leader may also complete a change that this one has begun.
@@ -509,7 +512,7 @@ fn pitfall_37_a_snapshot_has_the_configuration_of_its_own_index() {
     replicate_to_all(&mut bench);
     bench.ask(change(vec![add("n4", "http://n4:1")]));
     bench.ask(ClientRequest::Snapshot);
-    assert_eq!(bench.written().header.configuration, before, "the later one is not applied");
+    assert_eq!(bench.written().header.configuration, before, "the later configuration is not applied");
 }
 
 #[test]
@@ -530,7 +533,7 @@ fn an_installed_snapshot_brings_its_configuration_while_a_change_waits() {
     };
     bench.peer(N2, PeerRequest::Install(file));
     bench.ticks(1);
-    assert_eq!(bench.response_to(token), None, "its map is not there yet");
+    assert_eq!(bench.response_to(token), None, "the snapshot is not loaded yet");
     assert_eq!(*bench.node.memberships.latest(), ended);
     let store = Store::assemble(Vec::new(), last.index, lograft_types::Revision::new(1)).unwrap();
     bench.turn([Event::SnapshotLoaded { id: info(last).id, store: Ok(Box::new(store)) }]);
@@ -598,7 +601,7 @@ fn a_restored_cluster_raises_its_revision_before_the_first_write() {
     let first = bench.ask(set("k", "v"));
     bench.ticks(160);
     (0..4).for_each(|_| bench.persist());
-    let revision = bench.applied(first).expect("it was written");
+    let revision = bench.applied(first).expect("the write was applied");
     assert!(revision.get() > REVISION_GAP, "{revision:?}");
     let second = bench.ask(set("k", "w"));
     bench.persist();
@@ -613,7 +616,7 @@ fn a_later_restore_of_the_same_backup_begins_above_an_earlier_one() {
         let first = bench.ask(set("k", "v"));
         bench.ticks(160);
         (0..4).for_each(|_| bench.persist());
-        bench.applied(first).expect("it was written").get()
+        bench.applied(first).expect("the write was applied").get()
     };
     let (year_2027, minute) = (1_798_761_600_000_000, 60_000_000);
     assert_eq!(first_revision(year_2027 + minute), first_revision(year_2027) + minute);
@@ -655,13 +658,13 @@ fn the_first_tls_address_waits_until_all_members_have_announced_certificates() {
     bench.turn([Event::Handshake { from: N3, handshake_info: without, watermark: DiskWatermark::default() }]);
     let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
     let error = bench.error(token).expect("an error").to_string();
-    assert!(error.contains("n3 has not said yet that it has certificates"), "{error}");
+    assert!(error.contains("n3 has not yet reported having peer certificates"), "{error}");
     bench.turn([handshake(N3, level::CURRENT)]);
     let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
     replicate_to_all(&mut bench);
     replicate_to_all(&mut bench);
     assert!(changed(&bench, token).is_some());
-    // Whoever uses one may move.
+    // A member that already uses TLS may move to another TLS URL.
     let without = HandshakeInfo { feature_level: level::CURRENT, ..HandshakeInfo::default() };
     bench.turn([Event::Handshake { from: N3, handshake_info: without, watermark: DiskWatermark::default() }]);
     let token = bench.ask(change(vec![update("n2", "https://n2:9")]));

@@ -1,4 +1,4 @@
-//! How entries travel: in batches, from memory, and with notices of their commit.
+//! Tests of replication: batching, the entry cache, and commit notices.
 
 use super::*;
 
@@ -87,7 +87,11 @@ fn a_leader_whose_entries_do_not_arrive_reports_it_until_it_commits() {
     assert_eq!(blockers_after(&mut bench, 2_000), [WriteBlocker::CommitStalled]);
     bench.ask(set("b", &"x".repeat(1_000_000)));
     bench.persist();
-    assert_eq!(blockers_after(&mut bench, 200), [WriteBlocker::CommitStalled], "a large write is no excuse");
+    assert_eq!(
+        blockers_after(&mut bench, 200),
+        [WriteBlocker::CommitStalled],
+        "a large write does not clear the stall"
+    );
     bench.acknowledge_everything(N2);
     assert_eq!(bench.node.status().write_blockers, []);
 }

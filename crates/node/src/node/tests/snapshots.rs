@@ -1,4 +1,4 @@
-//! When files are written, and what a compaction keeps.
+//! Tests of when snapshots are written, and of what log compaction retains.
 
 use bytes::Bytes;
 use lograft_storage::record_size_bytes;
@@ -10,12 +10,12 @@ use crate::snapshots::turn_among_replicas;
 mod space;
 mod transfers;
 
-/// Limits that allow a file after this many entries, however small they are.
+/// Limits that allow a snapshot every `snapshot_count` entries, however small the entries are.
 fn every(snapshot_count: u64) -> Limits {
     Limits { snapshot_count, min_snapshot_bytes: 1, ..Limits::default() }
 }
 
-/// What a Set of a key of one byte adds to the log.
+/// The log bytes used by a Set of a one-byte key to `value`.
 fn record(value: &str) -> u64 {
     record_size_bytes(payload("k", value).len())
 }
@@ -24,20 +24,20 @@ fn ordered(bench: &Bench) -> Option<u64> {
     bench.snapshot.as_ref().map(|order| order.header.last.index.get())
 }
 
-/// The lines of the file that was ordered.
+/// The contents of the snapshot in `order`, as text.
 fn lines(order: &SnapshotOrder) -> String {
     let (mut lines, mut order) = (Vec::new(), order.lines.clone());
     while order.next(&mut lines) > 0 {}
     String::from_utf8(lines).expect("text")
 }
 
-/// The bytes that a node alone has in its log at first: the entry of its own term, and the first configuration.
+/// The initial log size of a single node: the no-op entry of its term, and the first configuration.
 fn at_first() -> u64 {
     let configuration = alone().node.memberships.latest().encode().unwrap();
     record_size_bytes(0) + record_size_bytes(configuration.len())
 }
 
-/// A Set that is committed and applied at once, because the node is alone.
+/// Performs a Set, which a single node commits and applies immediately.
 fn write(bench: &mut Bench, value: &str) {
     bench.ask(set("k", value));
     bench.persist();
@@ -64,7 +64,7 @@ fn pitfall_37_an_added_node_writes_no_snapshot_with_the_membership_from_its_join
     assert_eq!(bench.snapshot.as_ref().expect("an order").header.configuration, membership);
 }
 
-/// A second passes for a leader to whom n2 responds.
+/// Advances the leader's clock by one second while n2 answers heartbeats.
 fn second(bench: &mut Bench) {
     for _ in 0..2 {
         bench.ticks(50);
@@ -72,7 +72,7 @@ fn second(bench: &mut Bench) {
     }
 }
 
-/// A leader writes a file of everything that n2 has.
+/// Commits a write with n2's acknowledgement, and then writes a snapshot on the leader.
 fn write_file(bench: &mut Bench) {
     bench.ask(set("k", "v"));
     bench.persist();
@@ -137,14 +137,14 @@ fn low_space_brings_a_snapshot_forward_even_if_nothing_more_is_written() {
     let mut bench = alone_within(Limits { min_snapshot_bytes, ..every(1_000_000) });
     write(&mut bench, "v");
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 3 << 20 }]);
-    assert_eq!(ordered(&bench), None, "a file would let go of too little");
+    assert_eq!(ordered(&bench), None, "a snapshot would free too little of the log");
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 << 40 }]);
     write(&mut bench, "v");
     assert_eq!(ordered(&bench), None, "there is space");
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 << 20 }]);
     let refused = bench.ask(set("k", "v"));
     assert!(matches!(bench.error(refused), Some(RequestError::DiskFull { .. })));
-    assert_eq!(ordered(&bench), Some(4), "writes are refused: without the file, that would never end");
+    assert_eq!(ordered(&bench), Some(4), "writes are refused: only a snapshot can free space");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn the_clone_is_of_exactly_the_entry_that_made_the_snapshot_due() {
     bench.turn(sets);
     bench.persist();
     assert_eq!(bench.node.applied(), LogIndex::new(6), "all in one turn");
-    let order = bench.snapshot.as_ref().expect("a file is due");
+    let order = bench.snapshot.as_ref().expect("a snapshot is due");
     assert_eq!(order.header.last.index, LogIndex::new(4));
     assert_eq!((order.header.revision.get(), order.header.keys), (3, 1));
     assert!(lines(order).contains(r#""value":"2""#), "{}", lines(order));
@@ -203,7 +203,7 @@ fn a_clone_waits_until_its_last_entry_is_durable_here() {
     assert_eq!(bench.node.applied(), LogIndex::new(2));
     bench.ticks(100);
     assert_eq!(ordered(&bench), None);
-    assert_eq!(bench.node.unfinished(), Some("a database file to be written"));
+    assert_eq!(bench.node.unfinished(), Some("a snapshot to be written"));
     bench.persist();
     assert_eq!(ordered(&bench), Some(2));
 }
@@ -219,8 +219,8 @@ fn pitfall_100_replicas_do_not_write_at_the_same_moment() {
     assert_eq!(turns(&bench), [0, 2, 1], "n2 leads");
 }
 
-/// n1 leads three nodes, and has written 4 MiB: a file takes 128 ms. Then these seconds have passed. A file is due as soon
-/// as n2 has everything.
+/// Starts three nodes whose leader n1 has appended 4 MiB, so a snapshot takes 128 ms, and then lets `seconds` pass. A
+/// snapshot becomes due as soon as n2 acknowledges the log.
 fn nearly_due(seconds: usize) -> Bench {
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(2));
     bench.elect();
@@ -231,7 +231,7 @@ fn nearly_due(seconds: usize) -> Bench {
     bench
 }
 
-/// The same, and n2 has everything.
+/// Like [`nearly_due`], but n2 has acknowledged the log, so a snapshot is due.
 fn due_after(seconds: usize) -> Bench {
     let mut bench = nearly_due(seconds);
     bench.acknowledge_everything(N2);
@@ -241,7 +241,7 @@ fn due_after(seconds: usize) -> Bench {
 #[test]
 fn pitfall_100_the_leader_waits_for_as_long_as_its_followers_write() {
     let mut bench = due_after(2);
-    // Twice 128 ms.
+    // The leader waits 128 ms for each of its two followers.
     bench.ticks(24);
     assert_eq!(ordered(&bench), None);
     bench.ticks(2);
@@ -251,7 +251,11 @@ fn pitfall_100_the_leader_waits_for_as_long_as_its_followers_write() {
 #[test]
 fn no_replica_waits_so_long_that_the_next_snapshot_is_late() {
     let bench = due_after(0);
-    assert_eq!(ordered(&bench), Some(2), "as fast as it grows, the next one is due in a quarter of a second");
+    assert_eq!(
+        ordered(&bench),
+        Some(2),
+        "at this growth rate, the next snapshot is due in a quarter of a second"
+    );
 }
 
 #[test]
@@ -260,7 +264,7 @@ fn a_snapshot_is_done_halfway_to_the_next_one() {
     bench.ask(set("l", &"x".repeat(1_400_000)));
     bench.persist();
     bench.acknowledge_everything(N2);
-    // The next one is due in 750 ms. This one takes up to 256 ms, so it waits for 119 ms, and not for its turn.
+    // The next snapshot is due in 750 ms and this one takes up to 256 ms, so it waits only 119 ms instead of its turn.
     bench.ticks(10);
     assert_eq!(ordered(&bench), None);
     bench.ticks(3);
@@ -274,7 +278,7 @@ fn a_snapshot_is_written_faster_than_the_log_grows() {
         bench.report_credit(64 << 20, false);
         (0..sets).for_each(|_| write(&mut bench, &"x".repeat(4 << 20)));
         bench.ask(ClientRequest::Snapshot);
-        bench.snapshot.as_ref().expect("a file is ordered").bytes_per_second
+        bench.snapshot.as_ref().expect("a snapshot is ordered").bytes_per_second
     };
     assert_eq!(rate(1), 32 << 20);
     let grown = 4 * record(&"x".repeat(4 << 20));
@@ -295,7 +299,7 @@ fn a_clients_request_takes_the_clone_out_of_the_queue() {
 fn pitfall_45_a_trigger_is_not_lost_while_a_snapshot_is_written() {
     let mut bench = alone_within(every(4));
     (0..2).for_each(|_| write(&mut bench, "v"));
-    let first = bench.snapshot.take().expect("a file is due");
+    let first = bench.snapshot.take().expect("a snapshot is due");
     (0..9).for_each(|_| write(&mut bench, "v"));
     assert_eq!(ordered(&bench), None, "one at a time");
     bench.turn([Event::SnapshotWritten(Ok(info(first.header.last)))]);
@@ -315,7 +319,7 @@ fn pitfall_45_after_a_failure_there_is_a_pause_and_the_growth_is_not_forgotten()
     assert_eq!(ordered(&bench), Some(5), "though nothing more is written");
     bench.written();
     (0..3).for_each(|_| write(&mut bench, "v"));
-    assert_eq!(ordered(&bench), None, "what is in a file is not counted again");
+    assert_eq!(ordered(&bench), None, "entries in a snapshot are not counted again");
 }
 
 #[test]
@@ -331,12 +335,12 @@ fn a_client_is_answered_once_its_snapshot_is_written() {
     };
     bench.written();
     assert_eq!(index(&bench, first), 2);
-    assert_eq!(bench.response_to(second), None, "that file does not cover what it had applied");
+    assert_eq!(bench.response_to(second), None, "the first snapshot does not cover the later write");
     assert_eq!(ordered(&bench), Some(3), "the next one follows at once");
     bench.written();
     assert_eq!((index(&bench, second), index(&bench, third)), (3, 3));
     let fourth = bench.ask(ClientRequest::Snapshot);
-    assert_eq!(index(&bench, fourth), 3, "there is one that covers everything");
+    assert_eq!(index(&bench, fourth), 3, "the existing snapshot covers everything");
     assert_eq!((ordered(&bench), bench.node.unfinished()), (None, None));
 }
 
@@ -368,7 +372,7 @@ fn pitfall_54_a_shutdown_answers_pending_snapshot_requests() {
     bench.client_responses = bench.node.shut_down().client_responses;
     assert!(matches!(bench.error(token), Some(RequestError::SnapshotFailed { .. })));
     bench.client_responses = bench.node.shut_down().client_responses;
-    assert_eq!(bench.client_responses, [], "it is answered once");
+    assert_eq!(bench.client_responses, [], "the request is answered once");
 }
 
 #[test]
@@ -378,7 +382,7 @@ fn the_log_is_compacted_to_the_older_of_two_snapshots() {
     bench.ask(ClientRequest::Snapshot);
     bench.written();
     bench.ticks(100);
-    assert_eq!((bench.compact, first_index(&bench)), (None, 1), "the newest file may be unreadable");
+    assert_eq!((bench.compact, first_index(&bench)), (None, 1), "the newest snapshot may be unreadable");
     (0..2).for_each(|_| write(&mut bench, "v"));
     bench.ask(ClientRequest::Snapshot);
     bench.written();
@@ -397,7 +401,7 @@ fn a_compaction_leaves_a_tail_for_slow_peers() {
     bench.turn([]);
     let state_bytes = bench.node.store().size_bytes();
     let tail = state_bytes / 5;
-    let through = bench.compact.expect("the start compacts what the last life left").get();
+    let through = bench.compact.expect("startup compacts the log of the previous run").get();
     let bytes = |from: u64| (from + 1..=50).map(|index| nth(index).payload.len() as u64).sum::<u64>();
     assert!(bytes(through) <= tail, "{through}: the tail is at most a fifth of {state_bytes} bytes");
     assert!(bytes(through - 1) > tail, "{through}: and no less");
@@ -412,7 +416,7 @@ fn the_tail_is_shorter_by_what_the_log_grew_while_the_snapshot_was_written() {
             bench.persist();
         }
     };
-    // How many of the entries that the older file covers the log keeps.
+    // Returns how many entries covered by the older snapshot remain in the log.
     let kept = |grown: u32| {
         let mut bench = alone_within(every(1_000_000));
         set_all(&mut bench, 0..100);
@@ -489,5 +493,5 @@ fn the_commit_index_is_reported_to_the_log_once_per_tick() {
 
     let mut bench = with_files(&[N1, N2, N3], &[4], (0, 8), 6);
     bench.ticks(10);
-    assert_eq!(bench.committed, None, "the log knew that");
+    assert_eq!(bench.committed, None, "the log already recorded this commit index");
 }

@@ -1,4 +1,4 @@
-//! What nodes hear of each other's disks and processes.
+//! Tests of the detection of stale data directories and duplicate processes.
 
 use lograft_types::{EntryId, LogIndex, level};
 
@@ -12,14 +12,14 @@ fn a_leader_remembers_the_term_and_the_committed_entries_that_a_follower_has_ack
     bench.elect();
     bench.ask(set("k", "v"));
     let last = bench.node.raft().last();
-    assert!(bench.node.watermark_of(N2).acknowledged < last, "it is not acknowledged yet");
+    assert!(bench.node.watermark_of(N2).acknowledged < last, "the entry is not acknowledged yet");
     bench.persist();
     bench.acknowledge(N2);
     let watermark = DiskWatermark { incarnation: 0, term: last.term, acknowledged: last };
     assert_eq!(bench.node.watermark_of(N2), watermark);
     bench.turn([Event::LinkLost { to: N2 }]);
-    assert_eq!(bench.node.watermark_of(N2), watermark, "the next handshake tells it");
-    assert_eq!(bench.node.watermark_of(N3), DiskWatermark::default(), "n3 has not introduced itself");
+    assert_eq!(bench.node.watermark_of(N2), watermark, "the watermark is kept for the next handshake");
+    assert_eq!(bench.node.watermark_of(N3), DiskWatermark::default(), "n3 has sent no handshake");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_node_stops_when_a_peers_watermark_is_ahead_of_its_disk() {
         (watermark(11, 3, 3), true),
         (watermark(11, 2, 4), true),
         (other_entry, true),
-        // That was another directory.
+        // This watermark belongs to another data directory.
         (watermark(12, 3, 4), false),
     ] {
         let entries: Vec<_> = (1..=3).map(nth).collect();
@@ -68,7 +68,7 @@ fn a_node_stops_when_a_peers_watermark_is_ahead_of_its_disk() {
         if let Some(halt_message) = halt_message {
             assert!(matches!(bench.halt, Some(HaltReason::Outdated { .. })));
             assert!(
-                halt_message.contains("n2 has heard") && halt_message.contains("lograft member replace n1"),
+                halt_message.contains("n2 has seen") && halt_message.contains("lograft member replace n1"),
                 "{halt_message}"
             );
         }
@@ -87,7 +87,7 @@ fn a_copy_of_a_directory_is_refused_while_the_original_is_active() {
     }]);
     assert!(
         bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default()).is_ok(),
-        "the first has said nothing yet"
+        "the first process has sent no message yet"
     );
     let send_heartbeat = |bench: &mut Bench| bench.peer(N2, append(N2, 9, (0, 0), Vec::new(), 0));
     send_heartbeat(&mut bench);
@@ -101,13 +101,13 @@ fn a_copy_of_a_directory_is_refused_while_the_original_is_active() {
     bench.turn([Event::StreamLost { from: N2 }]);
     assert!(
         bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default()).is_ok(),
-        "the first has probably ended"
+        "the first process has probably exited"
     );
     send_heartbeat(&mut bench);
     bench.ticks(lograft_raft::DEFAULT_ELECTION_TIMEOUT_TICKS);
     assert!(
         bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default()).is_ok(),
-        "the first is silent"
+        "the first process is silent"
     );
 }
 
@@ -121,7 +121,7 @@ fn a_follower_refuses_a_copy_while_linked_to_the_original_and_reports_the_copys_
     };
     let n2_status = |bench: &Bench| {
         let members = bench.node.status().members;
-        members.into_iter().find(|member| member.id == N2).expect("it is a member")
+        members.into_iter().find(|member| member.id == N2).expect("n2 is a member")
     };
     let mut bench = three_nodes();
     let handshake =
@@ -140,10 +140,10 @@ fn a_follower_refuses_a_copy_while_linked_to_the_original_and_reports_the_copys_
     bench.turn([Event::LinkLost { to: N2 }]);
     assert!(
         bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default()).is_ok(),
-        "the original has ended"
+        "the original has exited"
     );
     bench.ticks(1000);
-    assert!(n2_status(&bench).copy_urls.is_empty(), "it has not come back");
+    assert!(n2_status(&bench).copy_urls.is_empty(), "the copy has not reconnected");
 
     bench.turn([Event::CopyRefused { from: N2, handshake_info: process_info(3) }]);
     bench.turn([Event::Handshake {
@@ -151,5 +151,5 @@ fn a_follower_refuses_a_copy_while_linked_to_the_original_and_reports_the_copys_
         handshake_info: process_info(3),
         watermark: DiskWatermark::default(),
     }]);
-    assert!(n2_status(&bench).copy_urls.is_empty(), "it had only started again");
+    assert!(n2_status(&bench).copy_urls.is_empty(), "the process was a restart, not a copy");
 }

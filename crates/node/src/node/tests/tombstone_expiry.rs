@@ -1,4 +1,4 @@
-//! When deletions are forgotten, and what others hear of changes.
+//! Tests of tombstone expiry, and of the changes published to watchers.
 
 use bytes::Bytes;
 use lograft_types::Revision;
@@ -15,7 +15,7 @@ fn write(bench: &mut Bench, request: ClientRequest) {
     bench.persist();
 }
 
-/// Ticks of 10 ms pass, and what is proposed meanwhile is committed.
+/// Advances the clock by `ticks` of 10 ms, and commits whatever is proposed meanwhile.
 fn pass(bench: &mut Bench, ticks: u32) {
     for _ in 0..ticks {
         bench.ticks(1);
@@ -32,7 +32,7 @@ fn tombstones_expire_after_the_retention_period() {
     assert_eq!(
         bench.node.store().compacted_through(),
         Some(Revision::new(1)),
-        "the first configuration begins it"
+        "the first configuration enables tombstones"
     );
     write(&mut bench, delete("a"));
     pass(&mut bench, 300);
@@ -45,7 +45,7 @@ fn tombstones_expire_after_the_retention_period() {
     assert_eq!(bench.node.store().compacted_through(), Some(Revision::new(5)));
     let last = bench.node.raft().last();
     pass(&mut bench, 2_000);
-    assert_eq!(bench.node.raft().last(), last, "nothing is left to forget, so nothing is proposed");
+    assert_eq!(bench.node.raft().last(), last, "no tombstones are left, so nothing is proposed");
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl Cluster {
         if let Some(commit) = effects.committed {
             assert!(
                 state.state.index < commit || effects.installed.is_some(),
-                "the commit index does not go back"
+                "the commit index must not decrease"
             );
             self.apply(id(node), commit);
         }
@@ -43,12 +43,12 @@ impl Cluster {
         }
     }
 
-    /// A node applies entries. All nodes apply the same ones.
+    /// Applies committed entries on a node, and checks that all nodes apply the same ones.
     pub(super) fn apply(&mut self, node: NodeId, commit: LogIndex) {
         let Node { raft, state, .. } = self.nodes.get_mut(&node).expect("a node");
         while state.index < commit {
             let i = state.index.next();
-            let ours = raft.term_at(i).expect("a committed entry is in the log or in a file");
+            let ours = raft.term_at(i).expect("a committed entry is in the log or a snapshot");
             let observed = Committed { entry_term: ours, seen_in: raft.term() };
             let theirs = self.committed.entry(i).or_insert(observed);
             assert_eq!(theirs.entry_term, ours, "another entry was committed at {i}");
@@ -61,14 +61,14 @@ impl Cluster {
         }
     }
 
-    /// A node takes the state of a file. The file has its name from here on.
+    /// Installs a snapshot as a node's state. The snapshot is durable from here on.
     pub(super) fn install(&mut self, node: NodeId, last: EntryId, file: SnapshotFile) {
         let state = self.nodes.get_mut(&node).expect("a node");
         assert_eq!(file.last, last);
-        assert!(state.state.index < last.index, "the file takes the state back");
+        assert!(state.state.index < last.index, "the snapshot is older than the applied state");
         let observed = Committed { entry_term: last.term, seen_in: state.raft.term() };
         let committed = self.committed.entry(last.index).or_insert(observed);
-        assert_eq!(committed.entry_term, last.term, "the file covers another entry than was committed");
+        assert_eq!(committed.entry_term, last.term, "the snapshot conflicts with a committed entry");
         assert_eq!(*self.states.entry(last.index).or_insert(file.state.hash), file.state.hash);
         state.state = file.state;
         state.disk.file = file;
@@ -91,10 +91,10 @@ impl Cluster {
         assert_eq!(state.raft.configuration(), expected, "node {node} is wrong about the configuration");
     }
 
-    /// Every committed entry is on the disks of a majority of the voters, in logs or files. While the members change,
-    /// only voters that stay or come count: a leader whose final configuration is not committed yet needs no others.
+    /// Checks that every committed entry is durable on a majority of the voters, in logs or snapshots. During a
+    /// membership change only the incoming voters count, since they suffice to commit the final configuration.
     pub(crate) fn assert_nothing_committed_is_lost(&self) {
-        // Not what a node knows to be committed: all may have forgotten that in a crash.
+        // Do not use the nodes' commit indexes: a crash may have reset all of them.
         let is_committed =
             |entry: &EntryId| self.committed.get(&entry.index).is_some_and(|it| it.entry_term == entry.term);
         let committed = self.configurations.iter().filter(|(entry, _)| is_committed(entry));
@@ -177,7 +177,7 @@ impl Node {
                 assert_eq!(durable.term, now.term);
             }
             Outgoing::Request { request: Request::InstallSnapshot(_), .. } => {
-                panic!("the core sends no files");
+                panic!("the core never sends snapshots itself");
             }
             Outgoing::Response { response: Response::InstallSnapshot(install), .. } => {
                 assert_eq!(durable.term, install.term);

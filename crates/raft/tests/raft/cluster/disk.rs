@@ -3,7 +3,7 @@
 use lograft_raft::{Configuration, LogView, Write};
 use lograft_types::{EntryId, EntryMeta, HardState, LogIndex, Term};
 
-/// What survives a crash.
+/// A node's durable state, which survives a crash.
 #[derive(Clone)]
 pub(super) struct Disk {
     pub(super) hard_state: HardState,
@@ -13,14 +13,14 @@ pub(super) struct Disk {
     pub(super) file: SnapshotFile,
 }
 
-/// What was applied: nodes with the same state at an index have applied the same entries.
+/// A node's state machine. Nodes with the same state at an index have applied the same entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) index: LogIndex,
     pub(super) hash: u64,
 }
 
-/// A database file. It is durable as soon as it exists.
+/// A snapshot, modeled as durable as soon as it exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SnapshotFile {
     pub(super) last: EntryId,
@@ -37,7 +37,7 @@ impl State {
 }
 
 impl Disk {
-    /// A new disk. The file stands for what a node knows at its first start.
+    /// Creates an empty disk whose initial snapshot holds the bootstrap configuration.
     pub(super) fn new(hard_state: HardState, log: Vec<EntryMeta>, configuration: Configuration) -> Self {
         let configuration = (LogIndex::ZERO, configuration);
         let file = SnapshotFile { last: EntryId::ORIGIN, state: State::default(), configuration };
@@ -49,7 +49,7 @@ impl Disk {
             self.hard_state = hard_state;
         }
         if let Some(start) = write.reset {
-            assert!(self.file.last.index >= start.index, "the file is durable before the log goes");
+            assert!(self.file.last.index >= start.index, "log reset before its snapshot is durable");
             self.log_start = start;
             self.log.clear();
         }
@@ -79,8 +79,8 @@ impl Disk {
         Some(usize::try_from(position).expect("small"))
     }
 
-    /// Recovers after a crash, which may have interrupted an install. A log that lacks the file's last entry is
-    /// dropped. A file with an entry of a later term proves that term.
+    /// Recovers after a crash, which may have interrupted a snapshot install. Discards the log if it lacks the
+    /// snapshot's last entry, and raises the current term to at least that entry's term.
     pub(super) fn recover(&mut self) {
         let last = self.file.last;
         if last.term > self.hard_state.term {

@@ -5,7 +5,7 @@ use lograft_types::{EntryId, EntryMeta, HardState, LogIndex, NodeId, Term};
 
 use super::{Cluster, Packet};
 
-/// Something that a step did.
+/// An observable effect of a step.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     /// A node's role, its term, or the leader that it knows changed.
@@ -14,21 +14,21 @@ pub(crate) enum Event {
     Wrote {
         node: NodeId,
         hard_state: Option<HardState>,
-        /// The log begins anew after this entry.
+        /// If set, the log is discarded and restarts after this entry.
         reset: Option<EntryId>,
         entries: Vec<EntryId>,
         /// Earlier entries of the log that the write replaces.
         dropped: Vec<EntryId>,
     },
-    /// A node takes the state of a database file, which covers entries up to this one.
+    /// A node installed a snapshot, with the last entry that the snapshot covers.
     Installed { node: NodeId, last: EntryId },
     /// A node's commit index rose.
     Committed { node: NodeId, commit: LogIndex },
-    /// A message left a node. It is lost if the link is cut.
+    /// A node sent a message, which is lost if the link is cut.
     Sent { packet: Packet, lost: bool },
     /// The outcome of a read.
     Read(ReadOutcome),
-    /// A node stopped.
+    /// A node halted.
     Halted { node: NodeId, halt: Halt },
 }
 

@@ -1,6 +1,6 @@
-//! Database files: nodes write them, drop the entries that they cover, and send them.
+//! Snapshots in the test cluster: writing them, compacting the log, and transferring them.
 //!
-//! A transfer is one message, which arrives when the whole file has. Its sender learns of a loss at its next tick.
+//! A transfer is modeled as one message that carries the whole snapshot. The sender detects a loss at its next tick.
 
 use lograft_raft::{Input, InstallSnapshot, Request, Response};
 use lograft_types::{EntryId, LogIndex, NodeId};
@@ -9,30 +9,33 @@ use super::disk::{SnapshotFile, State};
 use super::{Cluster, Message, Packet, id};
 
 impl Cluster {
-    /// A node writes a database file of what it has applied, and drops the entries up to `through`.
+    /// Writes a snapshot of a node's applied state, and compacts its log up to `through`.
     pub(crate) fn compact(&mut self, node: u64, through: LogIndex) {
         let state = self.nodes.get_mut(&id(node)).expect("a node");
         let (raft, applied) = (&state.raft, state.state);
         if applied.index > state.disk.file.last.index {
-            let last = EntryId::new(raft.term_at(applied.index).expect("the log has it"), applied.index);
+            let last = EntryId::new(
+                raft.term_at(applied.index).expect("the applied entry is in the log"),
+                applied.index,
+            );
             let configuration = raft.configuration_at(applied.index).expect("it is known");
             let configuration = (configuration.0, configuration.1.clone());
             state.disk.file = SnapshotFile { last, state: applied, configuration };
         }
-        assert!(through <= state.disk.file.last.index, "no file covers entry {through}");
+        assert!(through <= state.disk.file.last.index, "no snapshot covers entry {through}");
         let file = state.disk.file.clone();
         self.keep(file);
         self.step(node, Input::Compact { through });
         self.nodes.get_mut(&id(node)).expect("a node").disk.compact(through);
     }
 
-    /// A file is a pure function of what it covers.
+    /// Records a snapshot, and checks that all snapshots of the same entries are identical.
     fn keep(&mut self, file: SnapshotFile) {
         let known = self.files.entry(file.last).or_insert_with(|| file.clone());
-        assert_eq!(*known, file, "another file covers the same entries");
+        assert_eq!(*known, file, "snapshots of the same entries differ");
     }
 
-    /// The file whose transfer is complete. A script may make up one that nobody has written.
+    /// Returns the snapshot of a completed transfer. A script may fabricate one that no node has written.
     pub(super) fn arrived(&self, request: &InstallSnapshot) -> SnapshotFile {
         let InstallSnapshot { last, configuration, .. } = request;
         let made_up = || {
@@ -43,13 +46,13 @@ impl Cluster {
         self.files.get(last).cloned().unwrap_or_else(made_up)
     }
 
-    /// A leader sends its file to a peer.
+    /// Starts a transfer of a leader's snapshot to a peer.
     pub(super) fn send_snapshot(&mut self, from: NodeId, to: NodeId) {
         let node = &self.nodes[&from];
         let file = node.disk.file.clone();
         assert!(
             file.last.index >= node.raft.first_index().prev().expect("above 0"),
-            "the file covers what is gone"
+            "the snapshot must cover the compacted entries"
         );
         let term = node.raft.term();
         let before = self.transfers.insert((from, to), term);
@@ -59,7 +62,7 @@ impl Cluster {
         self.post(Packet { from, to, message: Message::Request(Request::InstallSnapshot(request)) });
     }
 
-    /// A message is lost. If it belongs to a transfer, the node that sends the file learns of that.
+    /// Handles a lost message. If it belongs to a snapshot transfer, the sender is notified of the failure.
     pub(crate) fn lose(&mut self, packet: &Packet) {
         match packet.message {
             Message::Request(Request::InstallSnapshot(_)) => {
@@ -72,7 +75,7 @@ impl Cluster {
         }
     }
 
-    /// A node crashes. Its own transfers vanish, and nodes that were sending it a file learn of the loss.
+    /// Aborts a crashed node's snapshot transfers, and notifies the nodes that were sending it a snapshot.
     pub(super) fn lose_transfers_of(&mut self, node: NodeId) {
         self.transfers.retain(|(from, _), _| *from != node);
         self.lost_transfers.retain(|(from, _)| *from != node);
@@ -80,7 +83,7 @@ impl Cluster {
         self.lost_transfers.extend(to_node);
     }
 
-    /// A node learns which of its transfers are lost.
+    /// Reports a node's failed snapshot transfers to its core.
     pub(super) fn report_lost_transfers(&mut self, node: u64) {
         for (from, to) in self.lost_transfers.clone() {
             if from == id(node) {

@@ -115,8 +115,8 @@ impl Script {
         Ok(String::new())
     }
 
-    /// `compact n1`, `compact n1 5`: a node writes a database file, and drops the entries up to its commit index or
-    /// this index.
+    /// `compact n1`, `compact n1 5`: a node writes a snapshot, and compacts its log up to its commit index or the given
+    /// index.
     fn compact(&mut self, args: &mut Args<'_>) -> Result<()> {
         let node = next_node(args)?;
         let cluster = self.cluster()?;
@@ -196,7 +196,7 @@ impl Script {
             }
             "join" => {
                 let cluster = self.cluster()?;
-                let (leader, _) = cluster.leaders().pop().ok_or("nobody tells it who the members are")?;
+                let (leader, _) = cluster.leaders().pop().ok_or("no leader to take the membership from")?;
                 let members = cluster.raft(leader).configuration().clone();
                 cluster.join(at, members);
             }
@@ -236,7 +236,7 @@ impl Script {
         Ok(())
     }
 
-    /// Commands that disturb nodes and links, and those that end such a disturbance.
+    /// Commands that inject and repair node and link faults.
     fn disturb_nodes(&mut self, name: &str, first: u64, second: Option<u64>) -> Result<()> {
         let cluster = self.cluster()?;
         match (name, second) {
@@ -313,8 +313,8 @@ impl Script {
         Ok(())
     }
 
-    /// `configure n1 voters="n1 n2" learners="n3"`: the joint configuration between the current one and this one; with
-    /// `at-once`, this one itself.
+    /// `configure n1 voters="n1 n2" learners="n3"`: appends the joint configuration that leads to the given one; with
+    /// `at-once`, appends the given configuration directly.
     fn next_configuration(&mut self, at: u64, args: &mut Args<'_>) -> Result<Configuration> {
         let now = self.cluster()?.raft(at).configuration().clone();
         let mut given = |key| args.take_key(key).map(nodes).transpose();
@@ -469,7 +469,7 @@ impl Script {
         Ok(format!("{} → {result}\n", rendered.join(" ")))
     }
 
-    /// `reached n1=5 n2=3`: what a majority has reached; voters that are not named have reached nothing.
+    /// `reached n1=5 n2=3`: the highest index that a quorum has reached; voters that are not named count as 0.
     fn reached(&mut self, args: &mut Args<'_>) -> Result<String> {
         let mut values = Vec::new();
         while let Some((voter, value)) = args.next_key() {

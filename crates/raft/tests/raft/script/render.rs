@@ -53,17 +53,17 @@ fn event(event: &Event, names: &Names) -> String {
         Event::Wrote { node, hard_state, reset, entries: written, dropped } => {
             let mut line = format!("{} writes", name(*node));
             if let Some(HardState { term, vote }) = hard_state {
-                write!(line, " term={term} vote={}", known(*vote)).expect("a string takes all");
+                write!(line, " term={term} vote={}", known(*vote)).expect("writing to a String cannot fail");
             }
             if let Some(start) = reset {
                 write!(line, " a log that begins after {}", entry(*start, names))
-                    .expect("a string takes all");
+                    .expect("writing to a String cannot fail");
             }
             if !written.is_empty() {
-                write!(line, " {}", entries(written, names)).expect("a string takes all");
+                write!(line, " {}", entries(written, names)).expect("writing to a String cannot fail");
             }
             if !dropped.is_empty() {
-                write!(line, ", drops {}", entries(dropped, names)).expect("a string takes all");
+                write!(line, ", drops {}", entries(dropped, names)).expect("writing to a String cannot fail");
             }
             line
         }
@@ -103,11 +103,11 @@ fn request_text(request: &Request, names: &Names) -> String {
             let mut text =
                 format!("AppendEntries term={} prev={} commit={}", append.term, append.prev, append.commit);
             if append.read_round > 0 {
-                write!(text, " round={}", append.read_round).expect("a string takes all");
+                write!(text, " round={}", append.read_round).expect("writing to a String cannot fail");
             }
             if !append.entries.is_empty() {
                 let ids: Vec<_> = append.entries.iter().map(|entry| entry.id).collect();
-                write!(text, " [{}]", entries(&ids, names)).expect("a string takes all");
+                write!(text, " [{}]", entries(&ids, names)).expect("writing to a String cannot fail");
             }
             text
         }
@@ -157,11 +157,11 @@ pub(super) fn status(cluster: &Cluster, node: u64, names: &Names) -> String {
     let start = raft.first_index().prev().expect("an index above 0");
     if start > index(0) {
         let start = EntryId::new(raft.term_at(start).expect("the log start has a term"), start);
-        write!(shown, "..{} ", entry(start, names)).expect("a string takes all");
+        write!(shown, "..{} ", entry(start, names)).expect("writing to a String cannot fail");
     }
     shown += &entries(&log[..durable], names);
     if durable < log.len() {
-        write!(shown, " | {}", entries(&log[durable..], names)).expect("a string takes all");
+        write!(shown, " | {}", entries(&log[durable..], names)).expect("writing to a String cannot fail");
     }
     let log = format!("[{}]", shown.trim());
     let mut line =
@@ -176,13 +176,13 @@ pub(super) fn status(cluster: &Cluster, node: u64, names: &Names) -> String {
         for (kind, set) in sets {
             let Some(set) = set else { continue };
             let nodes: Vec<_> = set.iter().copied().map(name).collect();
-            write!(line, " {kind}={}", nodes.join(",")).expect("a string takes all");
+            write!(line, " {kind}={}", nodes.join(",")).expect("writing to a String cannot fail");
         }
     }
     line + "\n"
 }
 
-/// What a leader knows about a peer.
+/// Renders a leader's replication progress for one peer.
 pub(super) fn progress(cluster: &Cluster, node: u64, peer: u64) -> Option<String> {
     let raft = cluster.raft(node);
     let peer_id = crate::cluster::id(peer);

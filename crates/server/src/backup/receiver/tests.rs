@@ -1,4 +1,4 @@
-//! Backups that arrive whole, in part, changed, and where they cannot be written.
+//! Tests of receiving backups: complete, incomplete, corrupt, and to unwritable paths.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -56,7 +56,7 @@ fn an_existing_file_is_never_replaced() {
     assert!(matches!(IncomingBackup::create(&bench.path()), Err(BackupError::InUse { .. })));
     fs::write(bench.path(), "precious").unwrap();
     assert!(matches!(bench.receive(&bench.sent), Err(BackupError::Exists { .. })));
-    // It may also appear while the backup arrives.
+    // The target file may also appear while the backup is being received.
     let mut incoming = incoming;
     incoming.add(0, &bench.sent, bench.sent.len() as u64).unwrap();
     assert!(matches!(incoming.finish(), Err(BackupError::Exists { .. })));

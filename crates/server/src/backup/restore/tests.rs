@@ -1,4 +1,4 @@
-//! Restores: of whole and damaged backups, into new, used and half-made directories.
+//! Tests of restoring intact and corrupt backups into new, used and partially restored directories.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -31,7 +31,7 @@ impl Bench {
     fn config_with(&self, name: &str, more: &[(&str, &str)]) -> ServerConfig {
         let data_dir = self.dir.path().join(name).display().to_string();
         let flags = [("name", name), ("data-dir", &data_dir), ("initial-cluster", MEMBERS)];
-        // The first one counts.
+        // The first occurrence of a flag wins.
         let flags = more.iter().chain(&flags);
         let flags: Vec<_> = flags.map(|(flag, value)| ((*flag).to_owned(), (*value).to_owned())).collect();
         ServerConfig::from_layers(&Layers::load(&flags, &|_| None).unwrap()).unwrap()
@@ -78,16 +78,16 @@ fn each_node_restores_the_same_bytes_and_keeps_the_state() {
 fn pitfall_101_a_restored_cluster_has_an_id_that_no_other_has() {
     let bench = Bench::new(10, 10);
     let restored = bench.restore("n1").unwrap().meta;
-    // Nodes that were told the same, and did not restore the backup.
+    // Nodes with the same flags that did not restore the backup get another cluster id.
     let unrestored = bench.config("n2").bootstrap_identity(1).unwrap();
     assert_ne!(restored.cluster_id, unrestored.identity.cluster);
-    // Nodes that restored another backup of the same cluster, or with another token.
+    // The cluster id also differs for another backup of the same cluster, and for another cluster token.
     let other = Bench::new(11, 10);
     assert_ne!(other.restore("n1").unwrap().meta.cluster_id, restored.cluster_id);
     let token = bench.config_with("n2", &[("initial-cluster-token", "other")]);
     let token = restore(bench.backup.path(), &token, |_, _| {}).unwrap().meta;
     assert_ne!(token.cluster_id, restored.cluster_id);
-    // The same flags start the node that has restored, without a word.
+    // The restored node starts with the flags of the restore, without a warning.
     open_directory(&bench.config("n1")).unwrap();
     let existing = StoredIdentity {
         identity: restored.identity(),
@@ -121,7 +121,7 @@ fn every_byte_that_is_changed_and_every_cut_is_refused_and_no_directory_is_made(
         fs::write(&path, bytes).unwrap();
         let restored = restore(&path, &bench.config("n1"), |_, _| {});
         assert!(matches!(restored, Err(RestoreError::Snapshot(_))), "{what}: {restored:?}");
-        // A file that does not even begin like one is told as something else.
+        // `verify` fails outright, instead of reporting corruption, if the file lacks the snapshot prefix.
         let found = verify(&path);
         assert!(found.is_err() || found.unwrap().count() == (1, 1), "{what}");
     };
@@ -168,7 +168,7 @@ fn a_restore_that_was_cut_short_at_any_step_starts_no_node_and_can_be_repeated()
     let dir = bench.dir.path().join("n1");
     let named = snapshot_path(&dir, index);
     let temporary = named.with_extension("db.tmp");
-    // Of another backup, which was tried first.
+    // A snapshot left by an earlier attempt to restore another backup.
     let newer = snapshot_path(&dir, LogIndex::new(9));
     let bytes = fs::read(&whole.path).unwrap();
     for left in [vec![], vec![&temporary], vec![&named], vec![&named, &temporary], vec![&newer]] {
@@ -211,7 +211,7 @@ fn a_backup_in_the_directory_to_be_filled_is_refused_and_left_as_it_was() {
                 assert_eq!(fs::read(&inside).unwrap(), whole);
             }
         }
-        // As the message says. What is in the directory may be the only backup of something else.
+        // Follow the error's advice. The restore is still refused: the file in the directory may be an only backup.
         let copied = outside.join("copied.db");
         fs::copy(&inside, &copied).unwrap();
         let error = restore(&copied, &bench.config("n1"), |_, _| {}).unwrap_err();

@@ -1,4 +1,4 @@
-//! Whole and damaged directories and files.
+//! Tests of verifying intact and corrupt data directories and snapshots.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::scripted_node::{CLUSTER, NODE, snapshot_file};
 
 const KEYS: u64 = 5;
 
-/// The directory of a stopped node with a database file and a log after it.
+/// The data directory of a stopped node, with a snapshot and the log entries after it.
 struct Stopped {
     dir: tempfile::TempDir,
     file: PathBuf,
@@ -90,12 +90,12 @@ fn corruption_of_the_snapshot_or_the_log_is_detected() {
     let stopped = Stopped::new();
     flip(&stopped.file, 700);
     let findings = stopped.verify();
-    // The log does not reach back to the beginning, so without the file it is of no use.
+    // The log does not start at index 1, so it is unusable without the snapshot.
     assert_eq!(findings.count(), (2, 2), "{findings:?}");
     assert!(matches!(findings.files[0].result, Err(SnapshotError::Corrupt { .. })));
 
     let stopped = Stopped::new();
-    // Past the segment's header, in the first records, which later ones prove to have been durable.
+    // Corrupt the first records after the segment header. Later records prove that they were durable.
     flip(&stopped.dir.path().join("0000000000000001.log"), 4100);
     let findings = stopped.verify();
     assert_eq!(findings.count(), (2, 1), "{findings:?}");
@@ -110,7 +110,7 @@ fn a_file_of_another_cluster_or_index_does_not_belong_there() {
     let findings = stopped.verify();
     assert_eq!(findings.count(), (3, 1));
     let error = findings.files[0].result.as_ref().unwrap_err().to_string();
-    assert!(error.contains("it is the file of index 6"), "{error}");
+    assert!(error.contains("the file name does not match the snapshot's index 6"), "{error}");
 }
 
 #[test]
@@ -147,9 +147,9 @@ fn an_unusable_directory_is_reported_although_its_files_are_intact() {
         assert!(refusal.contains(expected), "{refusal}");
     };
     for (member_state, expected) in [
-        (MemberState::Outdated, "older than its node"),
+        (MemberState::Outdated, "is an outdated copy"),
         (MemberState::Removed, "was removed"),
-        (MemberState::Displaced, "founded by itself"),
+        (MemberState::Displaced, "bootstrapped alone"),
     ] {
         set(member_state, true);
         assert_refused(expected);
@@ -160,5 +160,5 @@ fn an_unusable_directory_is_reported_although_its_files_are_intact() {
             fs::remove_file(stopped.dir.path().join(name)).unwrap();
         }
     }
-    assert_refused("is gone, with the votes and entries");
+    assert_refused("is missing, including this node's votes");
 }

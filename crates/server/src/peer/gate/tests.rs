@@ -175,15 +175,15 @@ struct Node {
     actor: PeerHandle,
     lane: mpsc::Receiver<PeerEvent>,
     mailbox: mpsc::Receiver<ClientMessage>,
-    /// The response to the question whether a sender was removed.
+    /// The fake actor's response when asked whether a sender was removed.
     removal: Option<Refusal>,
     _stop: watch::Sender<bool>,
 }
 
-/// What came of a call.
+/// The outcome of a call to the peer service.
 #[derive(Debug)]
 enum Outcome {
-    /// The request had an effect, or got a response that is no refusal.
+    /// The request had an effect, or got a response other than a refusal.
     Served,
     Refused(Status),
 }
@@ -350,7 +350,7 @@ async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
         port.call(identity, "Handshake", hello("n2")).await.unwrap_err();
     }
     port.call("web1", "Handshake", hello("web1")).await.unwrap_err();
-    // A listed name in another cluster, whichever cluster it claims.
+    // A certificate with a listed name from another cluster is refused, whichever cluster it claims.
     port.call("other-cluster", "Handshake", hello("n2")).await.unwrap_err();
     port.call("other-cluster", "Handshake", hello_from(1, "n2")).await.unwrap_err();
     assert!(called.try_recv().is_err(), "the node would ask a non-member whether to join its cluster");
@@ -379,7 +379,7 @@ async fn no_forwarded_request_is_read_from_a_member_that_the_node_does_not_know(
 
 #[tokio::test]
 async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_fit() {
-    /// Refuses every new node in the name of cluster 2.
+    /// Refuses every join request on behalf of cluster 2.
     async fn refuse() -> axum::response::Response {
         let answer = v1::join_response::Answer::Refused.into();
         let refusal = v1::JoinResponse {

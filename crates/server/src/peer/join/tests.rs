@@ -1,4 +1,4 @@
-//! What a member answers to a new data directory, and what the new one makes of it.
+//! Tests how members answer join requests, and how a joining node interprets the answers.
 
 use super::*;
 use lograft_types::level;
@@ -64,7 +64,7 @@ fn an_awaited_node_joins_and_may_repeat_its_request() {
         "whatever the flags say"
     );
     assert_eq!(evaluate_join(CLUSTER, &membership(), &asks("n2", 12, 0)), JoinVerdict::Known);
-    // While n3 is replaced, there are two of the name. The later one counts.
+    // While n3 is being replaced, two members have its name. The newer one takes precedence.
     let mut replaced = membership();
     let mut successor = replaced.members[2].clone();
     replaced.members[2].incarnation = 13;
@@ -119,11 +119,11 @@ fn a_joining_node_distinguishes_the_join_responses() {
         JoinAnswer::MayBootstrap { own: InitialMemberInfo::default(), known }
     );
     assert!(
-        matches!(bootstraps.interpret_response(answer(Answer::New, 77)), JoinAnswer::Nothing(why) if why.contains("other first members"))
+        matches!(bootstraps.interpret_response(answer(Answer::New, 77)), JoinAnswer::Nothing(why) if why.contains("different initial members"))
     );
     assert!(
         matches!(bootstraps.interpret_response(answer(Answer::New, 0)), JoinAnswer::Nothing(_)),
-        "that one only joins"
+        "the responder may only join"
     );
     assert!(matches!(joins.interpret_response(answer(Answer::Unspecified, 0)), JoinAnswer::Nothing(_)));
     let refused = v1::JoinResponse { reason: "why".to_owned(), node_id: 3, ..answer(Answer::Refused, 0) };
@@ -142,7 +142,7 @@ fn a_joining_node_distinguishes_the_join_responses() {
         (found.identity, found.added_index),
         (Identity { cluster: CLUSTER, node: NodeId::new(3) }, LogIndex::new(4),)
     );
-    assert_eq!(found.members, members()[..2], "the voters: it is no member that counts yet");
+    assert_eq!(found.members, members()[..2], "only voters are listed, and the joining node is a learner");
     let broken = v1::JoinResponse { membership: vec![b'{'].into(), ..joined };
     assert!(matches!(joins.interpret_response(broken), JoinAnswer::Nothing(_)));
 }
@@ -164,7 +164,7 @@ fn a_node_that_has_not_restored_the_backup_is_distinguished_from_one_with_other_
     assert!(why(&restored, new(77, false)).contains("restore the backup there, too"));
     assert!(why(&restored, new(78, true)).contains("another backup"));
     assert!(why(&empty, new(CLUSTER.get(), true)).contains("restore the backup here, too"));
-    // The others may still run with what was restored from the same backup before, in a cluster of the same id.
+    // The other nodes may still run from an earlier restore of the same backup, with the same cluster id.
     for cluster in [CLUSTER.get(), 78] {
         let refused = v1::JoinResponse {
             answer: Answer::Refused.into(),
@@ -232,7 +232,7 @@ async fn an_initial_member_at_the_address_of_another_is_not_mistaken_for_it() {
     tokio::spawn(server.serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(listener)));
     let others = vec![("n1".to_owned(), url.clone()), ("n2".to_owned(), url)];
     let answers = JoiningNode { others, ..joining_node(bootstrap_cluster) }.ask_all().await;
-    assert!(matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.starts_with("n2 is at its address")));
+    assert!(matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.starts_with("the peer URL leads to n2")));
     assert!(matches!(&answers[1].1, JoinAnswer::MayBootstrap { own, .. } if own.incarnation == 12));
 }
 
@@ -261,7 +261,10 @@ async fn callers_that_settle_nothing_delay_the_bootstrap_but_cannot_block_it() {
     let started = Instant::now();
     let result =
         tokio::time::timeout(20 * CALLER_PERIOD, node.ask(&mut callers, &watch::Sender::default())).await;
-    assert_eq!(result.expect("it is not blocked"), Ok(JoinResult::Bootstrap(BTreeMap::new())));
+    assert_eq!(
+        result.expect("callers cannot block the bootstrap"),
+        Ok(JoinResult::Bootstrap(BTreeMap::new()))
+    );
     assert!(started.elapsed() >= CALLER_PERIOD);
 }
 

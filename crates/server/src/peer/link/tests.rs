@@ -19,13 +19,13 @@ const PEER: NodeId = NodeId::new(2);
 const ANOTHER: NodeId = NodeId::new(3);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A link to a peer, and what goes in and comes out at both ends.
+/// A link to a fake peer, with access to both ends.
 struct Bench {
     outbox: Arc<Outbox>,
-    /// Where the link looks for the peer.
+    /// The peer URLs that the link dials.
     looked_for: watch::Sender<Vec<String>>,
     actor: PeerHandle,
-    /// What the actor would receive.
+    /// The events that the link sends to the actor.
     lane: mpsc::Receiver<PeerEvent>,
     peer: AtPeer,
     log: Log<HostOs>,
@@ -72,10 +72,10 @@ impl Bench {
         Self { outbox, looked_for, actor, lane, peer, log, link, data }
     }
 
-    /// The next event for the actor, except those with which a link begins.
+    /// Returns the next event for the actor, skipping those from link setup.
     async fn next_event(&mut self) -> Event {
         loop {
-            let event = timeout(TIMEOUT, self.lane.recv()).await.expect("the actor is told");
+            let event = timeout(TIMEOUT, self.lane.recv()).await.expect("the actor receives an event");
             match event.expect("the link lives") {
                 PeerEvent::Event(
                     Event::Handshake { .. } | Event::Linked { .. } | Event::Unreachable { .. },
@@ -86,7 +86,7 @@ impl Bench {
         }
     }
 
-    /// Fills the actor's lane, which nobody empties for now. Returns how many messages wait there.
+    /// Fills the actor's lane, which nothing is draining. Returns the number of queued messages.
     fn fill_the_lane(&self) -> usize {
         while self.actor.refused().now_or_never().is_some() {}
         self.lane.len()
@@ -99,7 +99,7 @@ impl Bench {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(TIMEOUT, waits).await.expect("there is a place for it");
+        timeout(TIMEOUT, waits).await.expect("the lane has a free slot");
     }
 
     /// Puts a write for the leader into the outbox, as soon as there is a link.
@@ -115,7 +115,7 @@ impl Bench {
         timeout(TIMEOUT, linked).await.expect("a link");
     }
 
-    /// The link ends, and reports only that it is gone.
+    /// Asserts that the link exits and reports nothing but its loss.
     async fn ends(&mut self) {
         let event = self.next_event().await;
         assert!(matches!(event, Event::LinkLost { to: PEER }), "{event:?}");
@@ -123,7 +123,7 @@ impl Bench {
         assert!(self.lane.is_empty(), "each request is reported once");
     }
 
-    /// The link opens its streams.
+    /// Lets the link open its streams.
     async fn opened(&mut self) -> (Appends, Forwards) {
         self.peer.opened().await
     }
@@ -148,7 +148,7 @@ async fn a_request_that_expires_in_the_outbox_was_not_taken_and_others_leave_wit
         matches!(&event, Event::ForwardDone { id: ForwardId(1), result: Err(ForwardFailure::NotTaken) });
     assert!(is_not_taken, "{event:?}");
     let left = next(&mut forwards).await;
-    assert_eq!(left.id, 2, "the first one never left");
+    assert_eq!(left.id, 2, "the first request was never sent");
     assert!((1..=59_980).contains(&left.timeout_ms), "{}", left.timeout_ms);
     // The actor gets the response once, however often the peer sends it.
     for answer in [read_at(2, 9), read_at(2, 9), read_at(1, 9)] {
@@ -197,7 +197,7 @@ async fn a_broken_link_reports_lost_and_unsent_requests() {
     let Event::ForwardDone { id: ForwardId(1), result: Err(ForwardFailure::Lost { .. }) } =
         bench.next_event().await
     else {
-        panic!("nobody can tell whether the write was applied")
+        panic!("the write's outcome must be unknown")
     };
     assert!(matches!(bench.next_event().await, Event::LinkLost { to: PEER }), "the core sends nothing twice");
 
@@ -207,7 +207,7 @@ async fn a_broken_link_reports_lost_and_unsent_requests() {
     let Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::NotTaken) } =
         bench.next_event().await
     else {
-        panic!("it certainly never left")
+        panic!("the request must be reported as unsent")
     };
     assert!(matches!(bench.next_event().await, Event::LinkLost { to: PEER }));
 }
@@ -217,7 +217,7 @@ async fn a_replaced_session_drains_without_holding_up_anything_but_entries() {
     let claims = PeerClaims { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL };
     let mut bench = Bench::over(claims, Dialer::default().with_max_age(Duration::from_secs(2))).await;
     let (mut heartbeats, mut forwards) = bench.opened().await;
-    let mut entries = bench.peer.entries.take().expect("it is open");
+    let mut entries = bench.peer.entries.take().expect("the entry stream is open");
     assert_closed_in_order(&mut entries).await;
 
     // Entries are still in transit, so the session keeps serving.
@@ -251,7 +251,7 @@ async fn a_replaced_session_drains_without_holding_up_anything_but_entries() {
 }
 
 async fn assert_closed_in_order<Q, A>(stream: &mut testing::Stream<Q, A>) {
-    let end = timeout(TIMEOUT, stream.requests.message()).await.expect("it is closed");
+    let end = timeout(TIMEOUT, stream.requests.message()).await.expect("the stream is closed");
     assert!(end.expect("in order").is_none());
 }
 
@@ -263,7 +263,7 @@ async fn pitfall_95_a_requests_outcome_is_reported_although_the_link_breaks_whil
     assert_eq!(next(&mut forwards).await.id, 1);
     let full = bench.fill_the_lane();
     forwards.answers.send(read_at(1, 9)).await.unwrap();
-    // This request has timed out before it can leave.
+    // This request times out before it can be sent.
     bench.forward(2, 0).await;
     bench.waits_in_the_lane(full + 2).await;
     drop((appends, forwards));
@@ -291,7 +291,7 @@ async fn a_closed_link_reports_lost_and_unsent_requests_and_exits() {
     let event = bench.next_event().await;
     let is_lost =
         matches!(&event, Event::ForwardDone { id: ForwardId(1), result: Err(ForwardFailure::Lost { .. }) });
-    assert!(is_lost, "nobody can tell whether the write was applied: {event:?}");
+    assert!(is_lost, "the write's outcome must be unknown: {event:?}");
     bench.ends().await;
     timeout(TIMEOUT, appends.answers.closed()).await.expect("the connection is closed");
 
@@ -302,7 +302,7 @@ async fn a_closed_link_reports_lost_and_unsent_requests_and_exits() {
     let event = bench.next_event().await;
     let is_not_taken =
         matches!(&event, Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::NotTaken) });
-    assert!(is_not_taken, "it certainly never left: {event:?}");
+    assert!(is_not_taken, "the request must be reported as unsent: {event:?}");
     bench.ends().await;
 }
 
@@ -312,7 +312,7 @@ async fn a_link_keeps_serving_until_its_replacement_is_connected() {
     let (mut heartbeats, mut forwards) = bench.opened().await;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     bench.looked_for.send_replace(vec![format!("http://{}", silent.local_addr().unwrap())]);
-    let _attempt = timeout(TIMEOUT, silent.accept()).await.expect("it dials the new URL");
+    let _attempt = timeout(TIMEOUT, silent.accept()).await.expect("the link dials the new URL");
     bench.outbox.push(PeerMessage::Heartbeat(heartbeat(7)));
     assert_eq!(next(&mut heartbeats).await.request_id, 7);
     bench.forward(1, 60_000).await;
@@ -321,7 +321,7 @@ async fn a_link_keeps_serving_until_its_replacement_is_connected() {
     let mut moved =
         testing::peer(PeerClaims { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL }).await;
     bench.looked_for.send_replace(vec![moved.url.clone()]);
-    assert_closed_in_order(&mut bench.peer.entries.take().expect("it is open")).await;
+    assert_closed_in_order(&mut bench.peer.entries.take().expect("the entry stream is open")).await;
     let _streams = moved.opened().await;
 }
 
@@ -336,7 +336,7 @@ async fn heartbeats_pass_entries_that_the_peer_does_not_read() {
         let request = AppendEntries { entries, ..heartbeat(request_id) };
         bench.outbox.push(PeerMessage::Append { request, payloads: Payloads::Cached(vec![entry.clone()]) });
     }
-    assert_eq!(next(bench.peer.entries.as_mut().expect("it is open")).await.request_id, 1);
+    assert_eq!(next(bench.peer.entries.as_mut().expect("the entry stream is open")).await.request_id, 1);
     bench.outbox.push(PeerMessage::Heartbeat(heartbeat(17)));
     assert_eq!(next(&mut heartbeats).await.request_id, 17);
 }
@@ -346,7 +346,7 @@ async fn a_peer_is_found_although_its_other_address_accepts_connections_and_hang
     let mut bench = Bench::new().await;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let urls = vec![format!("http://{}", silent.local_addr().unwrap()), bench.peer.url.clone()];
-    // Its patience with a peer that is silent is as long as that of this test.
+    // The link's timeout for an unresponsive peer is as long as this test's timeout.
     bench.looked_for.send_replace(Vec::new());
     bench.looked_for.send_replace(urls);
     let _streams = bench.opened().await;
@@ -408,7 +408,7 @@ async fn entries_that_were_replaced_or_are_not_there_yet_do_not_leave() {
     bench.outbox.push(request(2, &[(2, 3), (2, 4)]));
     bench.outbox.push(request(3, &[(2, 9)]));
     bench.outbox.push(request(4, &[(1, 1), (2, 2)]));
-    let left = next(bench.peer.entries.as_mut().expect("it is open")).await;
+    let left = next(bench.peer.entries.as_mut().expect("the entry stream is open")).await;
     let ids: Vec<_> = left.entries.iter().map(|entry| (entry.term, entry.index)).collect();
     assert_eq!((left.request_id, ids), (4, vec![(1, 1), (2, 2)]));
 }
@@ -431,7 +431,7 @@ async fn a_corrupt_log_entry_is_reported_to_the_node() {
     let wanted = &*entries[1].payload;
     let at = bytes.windows(wanted.len()).position(|found| found == wanted).unwrap();
     bytes[at] ^= 1;
-    // In place: the log has mapped the file.
+    // Corrupt the file in place, because the log has it memory-mapped.
     let file = std::fs::File::options().write(true).open(&path).unwrap();
     file.write_all_at(&bytes[at..=at], at as u64).unwrap();
     let meta = |entry: &Entry| EntryMeta { id: entry.id, size_bytes: 1 };
@@ -508,7 +508,7 @@ async fn a_notice_is_held_only_while_the_peer_reports_no_clients() {
     bench.outbox.push(notice(2));
     assert_eq!(next(&mut appends).await.request_id, 2);
     bench.outbox.push(notice(3));
-    // Whatever could leave has left when this has come back.
+    // Once this response has reached the actor, the link has sent everything it could.
     appends.answers.send(Ok(answer(true))).await.unwrap();
     bench.next_event().await;
     bench.outbox.push(notice(4));

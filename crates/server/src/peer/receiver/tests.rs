@@ -27,7 +27,7 @@ const NEXT_LEADER: NodeId = NodeId::new(3);
 const WAIT: Duration = Duration::from_secs(20);
 const CHUNK: u64 = 64 << 10;
 
-/// A node that receives, and a file for it.
+/// A receiving node, and a snapshot to send to it.
 struct Bench {
     client: RaftClient<Channel>,
     actor: PeerHandle,
@@ -36,7 +36,7 @@ struct Bench {
     stop: watch::Sender<bool>,
 }
 
-/// A file at its sender.
+/// A snapshot on the sender's side.
 struct Source {
     info: SnapshotInfo,
     bytes: Vec<u8>,
@@ -69,7 +69,7 @@ impl Source {
     }
 }
 
-/// A stream to the node.
+/// A snapshot stream to the node under test.
 struct Sending {
     requests: mpsc::Sender<v1::InstallSnapshotRequest>,
     answers: Streaming<v1::InstallSnapshotResponse>,
@@ -83,14 +83,14 @@ impl Sending {
 
     async fn answer(&mut self) -> Result<v1::InstallSnapshotResponse, Status> {
         let answer = timeout(WAIT, self.answers.message()).await.expect("an answer in time");
-        answer.map(|answer| answer.expect("the stream goes on"))
+        answer.map(|answer| answer.expect("the stream is still open"))
     }
 
     /// Sends the chunks from `offset` to `end`. Returns the next offset.
     async fn send_up_to(&mut self, source: &Source, mut offset: u64, end: u64) -> u64 {
         while offset < end {
             self.send(source.chunk(&self.announcement, offset)).await;
-            let answer = self.answer().await.expect("it is taken");
+            let answer = self.answer().await.expect("the chunk is accepted");
             assert!(answer.next_offset > offset && !answer.installed);
             assert_eq!((answer.from, answer.term), (IDENTITY.node.get(), self.announcement.term));
             offset = answer.next_offset;
@@ -115,7 +115,7 @@ impl Bench {
         Self::shown(None).await
     }
 
-    /// Every stream seems to come with this certificate.
+    /// Creates a test bench in which every stream appears to present this certificate.
     async fn shown(certificate: Option<Arc<Certificate>>) -> Self {
         let limits = Limits::default();
         let (handle, _script) = scripted_node::node(limits);
@@ -147,10 +147,14 @@ impl Bench {
         Sending { requests, answers: opening.unwrap().into_inner(), announcement }
     }
 
-    /// Waits until the node is told of a file, and responds with `answer`.
+    /// Waits until the node receives an install request, and responds with `answer`.
     async fn node_responds(&mut self, answer: PeerResult) -> InstallRequest {
         loop {
-            match timeout(WAIT, self.lane.recv()).await.expect("the node is asked").expect("it lives") {
+            match timeout(WAIT, self.lane.recv())
+                .await
+                .expect("the node is asked")
+                .expect("the receiver is running")
+            {
                 PeerEvent::Call { request: PeerRequest::Install(install), waiting, .. } => {
                     waiting.respond.send(answer).unwrap();
                     return install;
@@ -161,13 +165,13 @@ impl Bench {
         }
     }
 
-    /// Opens a stream with a file that the node wants. Returns the stream and the offset to begin at.
+    /// Opens a stream for a snapshot that the node needs. Returns the stream and the starting offset.
     async fn wanted(&mut self, source: &Source, from: NodeId, term: u64) -> (Sending, u64) {
         let mut sending = self.open(source.announcement(from, term)).await;
         let install = self.node_responds(Err(Refusal::SnapshotNeeded(source.info.last.index))).await;
         assert_eq!((install.leader, install.term.get(), install.received), (from, term, None));
         assert_eq!((install.file.id, install.file.last), (source.info.id, source.info.last));
-        let answer = sending.answer().await.expect("it may go on");
+        let answer = sending.answer().await.expect("the transfer is accepted");
         (sending, answer.next_offset)
     }
 
@@ -190,7 +194,7 @@ impl Bench {
         let install = self.node_responds(install_result(sending.announcement.from, term, index, true)).await;
         assert_eq!(install.received.expect("the configuration").voters.len(), 3);
         assert_eq!(install.file, SnapshotInfo { keys: 0, ..source.info });
-        let last = sending.last().await.expect("it is installed");
+        let last = sending.last().await.expect("the snapshot is installed");
         assert_eq!((last.term, last.commit_index, last.installed), (term, index, true));
         assert_eq!(last.next_offset, source.info.size_bytes);
         assert_eq!(std::fs::read(self.path(source)).unwrap(), source.bytes);
@@ -222,7 +226,7 @@ async fn a_member_that_is_removed_cannot_finish_a_file_that_it_began_under_anoth
         let Some(PeerEvent::Call { waiting, .. }) = asked else { panic!("{asked:?}") };
         bench.actor.set_members(Vec::new());
         waiting.respond.send(Err(Refusal::SnapshotNeeded(source.info.last.index))).unwrap();
-        let offset = sending.answer().await.expect("its first message was proved").next_offset;
+        let offset = sending.answer().await.expect("the first message was authenticated").next_offset;
         assert_eq!(offset == source.info.size_bytes, is_sent_ahead);
         if !is_sent_ahead {
             sending.send(source.chunk(&sending.announcement, offset)).await;
@@ -262,15 +266,15 @@ async fn pitfall_41_46_a_transfer_resumes_where_the_sender_died_even_under_anoth
     let (mut sending, again) = bench.wanted(&source, LEADER, 3).await;
     assert_eq!(again, offset);
     let offset = sending.send_up_to(&source, offset, 3 * CHUNK).await;
-    // This sender only stops leading: its stream stays open.
+    // This sender merely loses leadership: its stream stays open.
     let (next, again) = bench.wanted(&source, NEXT_LEADER, 4).await;
     assert_eq!(again, offset);
-    let replaced = sending.answer().await.expect_err("its turn is over");
+    let replaced = sending.answer().await.expect_err("the stream was preempted");
     assert_eq!(replaced.code(), Code::Aborted, "{replaced}");
-    // A transfer that an old leader begins now does not take the turn.
+    // A transfer that a deposed leader starts now does not preempt the current one.
     let mut old = bench.open(source.announcement(LEADER, 3)).await;
     bench.node_responds(Err(Refusal::SnapshotNeeded(source.info.last.index))).await;
-    assert_eq!(old.answer().await.expect_err("it is too late").code(), Code::Aborted);
+    assert_eq!(old.answer().await.expect_err("the sender's term is stale").code(), Code::Aborted);
     bench.arrives(&source, next, offset).await;
 }
 
@@ -280,8 +284,8 @@ async fn pitfall_41_another_snapshot_replaces_a_partial_one() {
     let (mut sending, offset) = bench.wanted(&first, LEADER, 3).await;
     sending.send_up_to(&first, offset, 2 * CHUNK).await;
     let (next, offset) = bench.wanted(&second, LEADER, 3).await;
-    assert_eq!(offset, 0, "nothing of it is here");
-    assert_eq!(sending.answer().await.expect_err("its turn is over").code(), Code::Aborted);
+    assert_eq!(offset, 0, "no part of this snapshot was received");
+    assert_eq!(sending.answer().await.expect_err("the stream was preempted").code(), Code::Aborted);
     bench.arrives(&second, next, offset).await;
 }
 
@@ -305,7 +309,7 @@ async fn an_invalid_chunk_is_refused_and_changes_nothing() {
     let offset = sending.send_up_to(&source, offset, CHUNK).await;
     // A chunk that has arrived before is acknowledged again.
     sending.send(source.chunk(&sending.announcement, 0)).await;
-    assert_eq!(sending.answer().await.expect("it is known").next_offset, offset);
+    assert_eq!(sending.answer().await.expect("a duplicate chunk is acknowledged").next_offset, offset);
     drop(sending);
 
     let good = source.chunk(&source.announcement(LEADER, 3), offset);
@@ -391,9 +395,9 @@ async fn a_snapshot_that_differs_from_its_announcement_is_dropped_without_notify
     ] {
         (source.info, source.bytes) = (info, bytes);
         let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
-        assert_eq!(offset, 0, "nothing is left of the one before");
+        assert_eq!(offset, 0, "the previous snapshot was discarded");
         sending.send_up_to(&source, offset, info.size_bytes).await;
-        let refused = sending.last().await.expect_err("it is not believed");
+        let refused = sending.last().await.expect_err("the snapshot fails verification");
         assert_eq!(refused.code(), Code::DataLoss, "{refused}");
         assert_eq!(bench.names(), [""; 0]);
     }

@@ -1,4 +1,4 @@
-//! A leader's stream of appends, as its follower serves it.
+//! The follower's side of an `AppendEntries` stream.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,12 +19,13 @@ use lograft_actor::tasks::spawn;
 use lograft_actor::{Activity, PeerHandle};
 use lograft_proto::v1;
 
-/// Begins to hand these requests to the actor, of which `max_requests` may be unanswered at a time. Returns their responses.
+/// Starts passing `requests` to the actor, with at most `max_requests` in flight. Returns the response stream.
 ///
-/// A notice that matches gets none. Each response says whether anybody waits here for the next notice.
+/// A successful commit notice gets no response. Each response reports whether this node has clients waiting for
+/// commits.
 ///
 /// # Errors
-/// The node has stopped.
+/// Fails with `UNAVAILABLE` if the node has stopped.
 pub(super) async fn open(
     actor: PeerHandle,
     auth: PeerAuth,
@@ -32,7 +33,7 @@ pub(super) async fn open(
     requests: Streaming<v1::AppendEntriesRequest>,
     max_requests: usize,
 ) -> Result<BoxStream<v1::AppendEntriesResponse>, Status> {
-    // One more than there can be requests: for the refusal of an invalid message.
+    // One extra slot, for the refusal of an invalid message.
     let (answers, answered) = mpsc::channel(max_requests + 1);
     let reply_to = actor.stream_opened(&answers, activity).await.map_err(gone)?;
     let (slots, notice) = (Arc::new(Semaphore::new(max_requests)), Arc::default());
@@ -60,7 +61,7 @@ pub(super) async fn open(
                     Ok(v1::AppendEntriesResponse { has_no_clients, ..response })
                 })
             }
-            Ok(_) => Some(Err(Status::internal("an append got the response to something else"))),
+            Ok(_) => Some(Err(Status::internal("unexpected response type for AppendEntries"))),
             Err(refusal) => Some(Err(refused(&refusal))),
         }
     })))
@@ -72,27 +73,27 @@ struct AppendReceiver {
     auth: PeerAuth,
     reply_to: raft::ReplyTo,
     answers: mpsc::Sender<PeerResult>,
-    /// One for each request that may be unanswered at a time.
+    /// One permit for each request that may be in flight.
     slots: Arc<Semaphore>,
     /// The number of slots.
     max_requests: usize,
-    /// The id of the latest notice, until its response is made.
+    /// The request id of the latest commit notice, until its response is produced.
     notice: Arc<Mutex<Option<u64>>>,
 }
 
 impl AppendReceiver {
     async fn run(mut self, mut stream: Streaming<v1::AppendEntriesRequest>) {
         let in_order = self.receive(&mut stream).await;
-        // An actor that has ended has no streams.
+        // Ignore the error: the actor has already stopped.
         let _ = self.actor.stream_ended(self.reply_to, in_order).await;
     }
 
-    /// Reads until the stream ends. Returns whether its sender closed it in order.
+    /// Reads until the stream ends. Returns whether the sender closed it gracefully.
     async fn receive(&mut self, stream: &mut Streaming<v1::AppendEntriesRequest>) -> bool {
         loop {
             let message = tokio::select! {
                 message = self.next_message(stream) => message,
-                // The receiver of the responses is gone; no more of them are wanted.
+                // The response stream was dropped, so stop reading requests.
                 () = self.answers.closed() => return false,
             };
             match message {
@@ -104,13 +105,13 @@ impl AppendReceiver {
                     }
                     Err(refusal) => {
                         let _ = self.actor.refused().await;
-                        // The channel has a place reserved for this.
+                        // The channel has a slot reserved for this refusal.
                         let _ = self.answers.try_send(Err(refusal));
                     }
                 },
                 Ok(None) => return self.answered().await,
                 Err(status) => {
-                    debug!(status = wording::status_message(&status), "a stream of appends broke");
+                    debug!(status = wording::status_message(&status), "AppendEntries stream failed");
                     return false;
                 }
             }

@@ -1,4 +1,4 @@
-//! A follower's stream of forwarded requests, as its leader serves it.
+//! The leader's side of a stream of forwarded requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(super) async fn receive(
             message = next => message,
             // Needed even while all slots are in use, because then none will be released.
             () = answers.closed() => return,
-            // The node has answered every request that it took, and takes no more.
+            // The node is shutting down: it has answered every accepted request and accepts no more.
             _ = stopping.wait_for(|stop| *stop) => return,
         };
         let Ok(Some(mut message)) = message else { return };
@@ -55,13 +55,14 @@ pub(super) async fn receive(
             Err(status) => Err(RequestError::Refused(status.message().to_owned())),
         };
         if let Err(error) = taken {
-            // The channel has a place for each request that may be unanswered.
+            // The channel has a slot for each request in flight.
             let _ = answers.try_send(ForwardResult { id, result: Err(error) });
         }
     }
 }
 
-/// A command that this node cannot apply must not enter the log: it would stop every node.
+/// Decodes and validates a forwarded request. A command that cannot be applied must not enter the log, where it would
+/// stop every node.
 ///
 /// The node that admitted the command has checked it against its own size limits.
 pub(in crate::peer) fn forwarded_request(

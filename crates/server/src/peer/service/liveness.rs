@@ -1,4 +1,4 @@
-//! A leader's stream of [pulses](crate::peer::liveness), as its follower serves it.
+//! The follower's side of a stream of [liveness heartbeats](crate::peer::liveness).
 
 use lograft_node::Envelope;
 use tonic::{Status, Streaming};
@@ -9,11 +9,11 @@ use crate::peer::wire;
 use lograft_actor::Activity;
 use lograft_proto::v1;
 
-/// Registers the stream with the actor, which takes the `activity` of its connection as the sender's sign of life. Then
-/// reads it until it ends or the node stops.
+/// Registers the stream with the actor, whose failure detector monitors the connection's `activity`. Then reads the
+/// stream until it ends or the node stops.
 ///
 /// # Errors
-/// The sender is refused, or the node has stopped.
+/// Fails if the sender is refused or the node has stopped.
 pub(super) async fn receive(
     service: RaftService,
     auth: PeerAuth,

@@ -25,7 +25,7 @@ const IDENTITY: Identity = Identity { cluster: scripted_node::CLUSTER, node: scr
 const PEER: NodeId = NodeId::new(2);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A client of the service, and what the actor would receive.
+/// Starts the service. Returns a client, and the receiver of the events meant for the actor.
 async fn open(limits: Limits) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>) {
     let (handle, _script) = scripted_node::node(limits);
     let (client, lane, _stop, _server) = open_for(handle).await;
@@ -87,7 +87,7 @@ fn matched(request_id: u64) -> PeerResult {
 }
 
 async fn next_event(lane: &mut mpsc::Receiver<PeerEvent>) -> PeerEvent {
-    timeout(TIMEOUT, lane.recv()).await.expect("the actor receives it").expect("the service is alive")
+    timeout(TIMEOUT, lane.recv()).await.expect("the actor receives the event").expect("the service is alive")
 }
 
 async fn expect_opened(lane: &mut mpsc::Receiver<PeerEvent>) -> (ReplyTo, mpsc::Sender<PeerResult>) {
@@ -119,7 +119,7 @@ async fn a_notice_gets_a_response_only_if_it_does_not_match() {
         result: AppendResult::Conflict { conflict: lograft_types::EntryId::ORIGIN },
         ..second
     };
-    // The next request is read only if the one before it has given its slot back.
+    // The next request is read only after the previous one has released its slot.
     for response in [matched(1), Ok((PEER, raft::Response::AppendEntries(refused))), matched(3)] {
         expect_append(&mut lane).await;
         to_peer.try_send(response).unwrap();
@@ -252,7 +252,11 @@ fn forward(id: u64) -> v1::ForwardRequest {
 }
 
 async fn expect_forward(mailbox: &mut mpsc::Receiver<ClientMessage>) -> PendingForward {
-    match timeout(TIMEOUT, mailbox.recv()).await.expect("it is handed over").expect("the service is alive") {
+    match timeout(TIMEOUT, mailbox.recv())
+        .await
+        .expect("the request reaches the actor")
+        .expect("the service is alive")
+    {
         ClientMessage::Forward(forward) => forward,
         other => panic!("{other:?}"),
     }

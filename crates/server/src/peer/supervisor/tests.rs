@@ -22,7 +22,7 @@ use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, RequestOptions};
 
 const N2: NodeId = NodeId::new(2);
 const N3: NodeId = NodeId::new(3);
-/// A node that the configuration lacks.
+/// A node that is not in the configuration.
 const N4: NodeId = NodeId::new(4);
 
 /// Node 1 of three. Node 2 is served by the test, and node 3 has no address.
@@ -62,7 +62,7 @@ impl Bench {
         let member = |id: NodeId, peer_urls| Member { id, name: format!("n{id}"), peer_urls };
         let config = NodeConfig {
             limits: Limits { request_timeout_ms: 60_000, ..Limits::default() },
-            // It never campaigns.
+            // A very long election timeout keeps the node from campaigning.
             raft: raft::Config { election_timeout_ticks: 100_000, ..raft::Config::new(IDENTITY.node) },
             ..NodeConfig::new(IDENTITY, INCARNATION, "n1")
         };
@@ -80,7 +80,7 @@ impl Bench {
         Self { handle, peers, n2, actor, supervisor, _data: data }
     }
 
-    /// A node says where it is.
+    /// Delivers a handshake in which `from` advertises the URL of `at`.
     async fn handshake(&self, from: NodeId, at: &AtPeer) {
         let handshake_info = HandshakeInfo {
             name: format!("n{from}"),
@@ -90,7 +90,7 @@ impl Bench {
         self.peers.handshake(from, handshake_info, DiskWatermark::default()).await.unwrap();
     }
 
-    /// A leader's heartbeat arrives.
+    /// Delivers a heartbeat from `leader`.
     async fn leads(&self, leader: NodeId, term: u64) {
         let (responses, _answered) = mpsc::channel(4);
         let reply_to = self.peers.stream_opened(&responses, Default::default()).await.unwrap();
@@ -108,7 +108,7 @@ impl Bench {
         self.peers.append(envelope, reply_to, PeerRequest::Append(heartbeat)).await.unwrap();
     }
 
-    /// A client asks for a write.
+    /// Submits a client write.
     fn ask(&self) -> JoinHandle<Result<ClientResponse, RequestError>> {
         let handle = self.handle.clone();
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
@@ -117,7 +117,7 @@ impl Bench {
     }
 }
 
-/// The client learns that the outcome of its write is unknown.
+/// Asserts that the write fails with an unknown outcome.
 async fn is_lost(asked: JoinHandle<Result<ClientResponse, RequestError>>) {
     let result = timeout(TIMEOUT, asked).await.expect("in time").unwrap();
     assert!(matches!(result, Err(RequestError::UnknownOutcome { .. })), "{result:?}");
@@ -136,9 +136,9 @@ async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_an
     let (appends_here, mut to_here) = here.opened().await;
     assert_eq!(next(&mut to_here).await.to, N4.get());
 
-    // The node has a new address. The request that had left gets no response, and the next one goes to the new address.
+    // The leader has a new address. The request in flight gets no response, and the next one goes to the new address.
     bench.handshake(N4, &there).await;
-    let mut entries = here.entries.take().expect("it is open");
+    let mut entries = here.entries.take().expect("the entry stream is open");
     let no_more = timeout(TIMEOUT, entries.requests.message()).await.expect("the link is replaced");
     assert!(no_more.expect("in order").is_none());
     drop(entries);
@@ -150,7 +150,7 @@ async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_an
     let (_appends_there, mut to_there) = there.opened().await;
     assert_eq!(next(&mut to_there).await.to, N4.get());
 
-    // Another node leads.
+    // Another node becomes the leader.
     bench.leads(N2, 2).await;
     is_lost(second).await;
     timeout(TIMEOUT, to_there.answers.closed()).await.expect("the link has ended");

@@ -1,4 +1,4 @@
-//! The courier over a real connection, with the test in place of the peer and of the actor.
+//! Tests the snapshot sender over a real connection, with the test in place of the peer and the actor.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ const WAIT: Duration = Duration::from_secs(20);
 
 type Answers<T> = ReceiverStream<Result<T, Status>>;
 
-/// A transfer at the peer.
+/// A snapshot transfer as the peer receives it.
 struct Incoming {
     requests: Streaming<v1::InstallSnapshotRequest>,
     answers: mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
@@ -51,14 +51,14 @@ impl Raft for Peer {
     }
 
     async fn join(&self, _: Request<v1::JoinRequest>) -> Result<Answer<v1::JoinResponse>, Status> {
-        Err(Status::unimplemented("no new node asks here"))
+        Err(Status::unimplemented("the fake peer does not serve Join"))
     }
 
     async fn status(
         &self,
         _: Request<v1::MemberStatusRequest>,
     ) -> Result<Answer<v1::MemberStatusResponse>, Status> {
-        Err(Status::unimplemented("nobody asks here"))
+        Err(Status::unimplemented("the fake peer does not serve Status"))
     }
 
     type AppendEntriesStream = Answers<v1::AppendEntriesResponse>;
@@ -89,14 +89,14 @@ impl Raft for Peer {
         &self,
         _: Request<v1::TimeoutNowRequest>,
     ) -> Result<Answer<v1::TimeoutNowResponse>, Status> {
-        Err(Status::unimplemented("nobody hands over"))
+        Err(Status::unimplemented("the fake peer does not serve TimeoutNow"))
     }
 
     async fn liveness(
         &self,
         _: Request<Streaming<v1::LivenessRequest>>,
     ) -> Result<Answer<v1::LivenessResponse>, Status> {
-        Err(Status::unimplemented("this peer takes no pulses"))
+        Err(Status::unimplemented("the fake peer does not serve Liveness"))
     }
 
     type ForwardStream = Answers<v1::ForwardResponse>;
@@ -105,7 +105,7 @@ impl Raft for Peer {
         &self,
         _: Request<Streaming<v1::ForwardRequest>>,
     ) -> Result<Answer<Self::ForwardStream>, Status> {
-        // It stays open and silent for as long as the test.
+        // The stream stays open and idle until the test ends.
         let (answers, answered) = mpsc::channel(1);
         tokio::spawn(async move { answers.closed().await });
         Ok(Answer::new(ReceiverStream::new(answered)))
@@ -124,7 +124,7 @@ impl Raft for Peer {
     }
 }
 
-/// A courier with a file, and what comes out at both ends.
+/// A snapshot sender with a snapshot, and access to both ends.
 struct Bench {
     wanted: watch::Sender<Option<Transfer>>,
     lane: mpsc::Receiver<PeerEvent>,
@@ -177,27 +177,32 @@ impl Bench {
         self.wanted.send_replace(Some(transfer));
     }
 
-    /// A transfer begins.
+    /// Waits for a transfer of this term to start.
     async fn begins(&mut self, term: u64) -> Incoming {
-        let incoming = timeout(WAIT, self.transfers.recv()).await.expect("it begins").expect("a peer");
+        let incoming =
+            timeout(WAIT, self.transfers.recv()).await.expect("the transfer starts").expect("a peer");
         let mut incoming = incoming;
         let first = incoming.next().await;
         assert_eq!((first.term, first.leader_id, first.from), (term, 1, 1));
         assert_eq!((first.cluster_id, first.to), (CLUSTER.get(), PEER.get()));
         assert_eq!((first.snapshot_index, first.size_bytes), (4000, self.info.size_bytes));
         assert_eq!((first.snapshot_id, first.offset), (self.info.id.crc32c.into(), 0));
-        assert!(first.data.is_empty(), "it announces the file");
+        assert!(first.data.is_empty(), "the first message only announces the snapshot");
         incoming
     }
 
     async fn next_event(&mut self) -> Event {
-        match timeout(WAIT, self.lane.recv()).await.expect("the node is told").expect("it lives") {
+        match timeout(WAIT, self.lane.recv())
+            .await
+            .expect("the node receives an event")
+            .expect("the sender is running")
+        {
             PeerEvent::Event(event) => event,
             other => panic!("{other:?}"),
         }
     }
 
-    /// The node is told that the transfer of this term has failed.
+    /// Asserts that the transfer of this term is reported as failed.
     async fn fails(&mut self, term: u64) {
         let event = self.next_event().await;
         let is_failed =
@@ -205,7 +210,7 @@ impl Bench {
         assert!(is_failed, "{event:?}");
     }
 
-    /// The node is told that its file is damaged.
+    /// Asserts that the local snapshot is reported as corrupt.
     async fn expect_corruption(&mut self, wrong: &str) {
         let event = self.next_event().await;
         let Event::SnapshotCorrupt { id, reason } = event else { panic!("{event:?}") };
@@ -218,7 +223,7 @@ impl Bench {
         wire::received_to_wire(envelope, Term::new(term), next_offset)
     }
 
-    /// Takes the rest of the file, and ends the transfer.
+    /// Receives the rest of the snapshot, and completes the transfer.
     async fn arrives(&mut self, mut incoming: Incoming, term: u64, from: u64) {
         incoming.answer(self.response(term, from)).await;
         let mut offset = from;
@@ -230,7 +235,7 @@ impl Bench {
             offset += chunk.data.len() as u64;
             incoming.answer(self.response(term, offset)).await;
         }
-        // While it checks the file.
+        // The peer repeats its acknowledgement while it verifies the snapshot.
         incoming.answer(self.response(term, offset)).await;
         let last = v1::InstallSnapshotResponse {
             installed: true,
@@ -257,10 +262,10 @@ impl Incoming {
         self.answers.send(Ok(answer)).await.unwrap();
     }
 
-    /// The sender has gone. What it had sent before may still have to be taken: until then, nothing else arrives.
+    /// Waits for the sender to close the stream, draining any chunks that it had already sent.
     async fn ends(&mut self) {
         let gone = async { while let Ok(Some(_)) = self.requests.message().await {} };
-        timeout(WAIT, gone).await.expect("the courier gives it up");
+        timeout(WAIT, gone).await.expect("the sender aborts the transfer");
     }
 }
 
@@ -335,11 +340,11 @@ async fn pitfall_46_each_transfer_that_breaks_is_reported_once_and_the_next_one_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_without_a_file_or_without_a_peer_fails() {
     let mut bench = Bench::new().await;
-    // The peer is gone.
+    // The peer is down.
     drop(bench.stop.take());
     bench.want(3);
     bench.fails(3).await;
-    // The file is gone.
+    // The snapshot was deleted.
     std::fs::remove_file(snapshot_path(bench.data.path(), bench.info.last.index)).unwrap();
     bench.want(4);
     bench.expect_corruption("cannot open").await;
@@ -352,7 +357,7 @@ async fn corruption_found_by_a_peer_is_reported_only_if_the_local_snapshot_is_co
     let refuse = Status::data_loss("the checksum of block 1 is wrong");
     bench.want(3);
     bench.begins(3).await.answers.send(Err(refuse.clone())).await.unwrap();
-    // The peer's disk is to blame.
+    // The local snapshot is intact, so only the transfer is reported as failed.
     bench.fails(3).await;
 
     let path = snapshot_path(bench.data.path(), bench.info.last.index);
@@ -366,7 +371,7 @@ async fn corruption_found_by_a_peer_is_reported_only_if_the_local_snapshot_is_co
     bench.expect_corruption("the checksum of block 2 is wrong").await;
     bench.fails(4).await;
 
-    for (at, wrong) in [(20, "is damaged"), (bytes.len() - 20, "is damaged")] {
+    for (at, wrong) in [(20, "is corrupt"), (bytes.len() - 20, "is corrupt")] {
         let mut bytes = bench.bytes.clone();
         bytes[at] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
@@ -386,7 +391,7 @@ async fn pitfall_41_46_a_transfer_of_a_later_term_replaces_the_running_one() {
     bench.want(5);
     let incoming = bench.begins(5).await;
     old.ends().await;
-    // The node hears only of the new one.
+    // Only the newer transfer is reported to the node.
     bench.arrives(incoming, 5, 100_000).await;
 }
 
@@ -399,7 +404,7 @@ async fn closing_the_link_fails_the_transfer_and_stops_the_snapshot_sender() {
         drop(std::mem::replace(&mut bench.wanted, watch::channel(None).0));
         bench.fails(3).await;
         timeout(WAIT, &mut bench.snapshot_sender).await.expect("it ends").expect("in order");
-        assert!(bench.lane.is_empty(), "it is told once");
+        assert!(bench.lane.is_empty(), "the transfer is reported once");
         if let Some(mut incoming) = incoming {
             incoming.ends().await;
         }
@@ -426,7 +431,7 @@ async fn pitfall_80_heartbeats_do_not_wait_behind_a_transfer() {
     let link = tokio::spawn(link.run());
     bench.want(3);
     let incoming = bench.begins(3).await;
-    // From here on, the peer reads nothing of the transfer, and says that more may come.
+    // From here on, the peer stops reading the transfer but still lets the sender continue.
     incoming.answer(bench.response(3, 0)).await;
     let heartbeat = |request_id| {
         PeerMessage::Heartbeat(AppendEntries {

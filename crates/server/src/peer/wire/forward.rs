@@ -1,4 +1,4 @@
-//! Requests that go to the leader for a client of another node, and their responses.
+//! The wire format of client requests forwarded to the leader, and of their responses.
 
 use lograft_kv::Outcome;
 use lograft_node::{
@@ -92,7 +92,7 @@ fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
             let message = reason.clone();
             return v1::ForwardError { reason: Reason::NotHandedOver.into(), message, leader_id };
         }
-        // Requests for a database file are not forwarded.
+        // Snapshot requests are never forwarded.
         RequestError::Refused(_)
         | RequestError::NotUnderstood { .. }
         | RequestError::NothingApplied
@@ -106,7 +106,7 @@ fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
     v1::ForwardError { reason: reason.into(), message: error.to_string(), leader_id }
 }
 
-/// The result of a request forwarded to the node with the name `leader`.
+/// Decodes the result of a forwarded request. `leader` is the name of the node that it was sent to.
 pub(in crate::peer) fn forward_response_from_wire(
     wire: v1::ForwardResponse,
     leader: &str,
@@ -134,14 +134,14 @@ pub(in crate::peer) fn forward_response_from_wire(
 fn applied_from_wire(applied: v1::Applied) -> Result<ForwardResponse, ForwardFailure> {
     let (id, revision) = (entry_id(applied.term, applied.index), Revision::new(applied.revision));
     let effect = serde_json::from_slice(&applied.outcome)
-        .map_err(|_| lost("the leader's response has an effect unknown to this version: upgrade"))?;
+        .map_err(|_| lost("the leader's response has a result unknown to this version: upgrade"))?;
     Ok(ForwardResponse::Applied { id, outcome: Outcome { revision, effect } })
 }
 
 fn forward_failure(error: &v1::ForwardError, leader: &str) -> ForwardFailure {
     use v1::forward_error::Reason;
     match Reason::try_from(error.reason) {
-        // It was not taken, and another node may lead soon.
+        // The request was not accepted, so it can be retried with the next leader.
         Ok(Reason::NotLeader | Reason::ShuttingDown) => ForwardFailure::NotTaken,
         Ok(Reason::DiskFull) => ForwardFailure::Refused(RequestError::DiskFull { node: leader.to_owned() }),
         Ok(Reason::Replaced) => ForwardFailure::Refused(RequestError::Replaced),
@@ -163,10 +163,10 @@ fn lost(reason: &str) -> ForwardFailure {
     ForwardFailure::Lost { reason: reason.to_owned() }
 }
 
-/// The status that ends a stream of forwarded requests when its node stops in order. It follows the last response, so
-/// the node did not take any request that is still unanswered.
+/// The status that ends a forward stream on graceful shutdown. It follows the last response, so any request still
+/// unanswered was not accepted.
 pub(in crate::peer) fn shutdown_status() -> Status {
-    let message = "the node is shutting down: it did not take what it has not answered";
+    let message = "the node is shutting down: unanswered requests were not applied";
     let mut status = Status::unavailable(message);
     status.metadata_mut().insert(OUTCOME, MetadataValue::from_static(NOT_APPLIED));
     status
@@ -187,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    /// What the forwarding node receives of an effect, and the bytes that this takes.
+    /// Returns an effect as the forwarding node receives it, and its encoded size in bytes.
     fn sent(effect: Effect) -> (Effect, usize) {
         let outcome = Outcome { revision: Revision::new(9), effect };
         let applied = ForwardResponse::Applied { id: entry_id(1, 2), outcome };

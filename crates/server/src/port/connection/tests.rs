@@ -29,7 +29,7 @@ use lograft_proto::v1::kv_client::KvClient;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// No time limit runs out.
+/// Timeouts that no test reaches.
 const LONG: Timeouts =
     Timeouts { first_bytes: TIMEOUT, unread: TIMEOUT, idle: TIMEOUT, age: TIMEOUT, close_grace: TIMEOUT };
 
@@ -39,7 +39,7 @@ fn set(key: &str, value: impl Into<String>) -> v1::SetRequest {
     v1::SetRequest { key: key.to_owned(), value: value.into(), ..Default::default() }
 }
 
-/// A message as gRPC frames it.
+/// Encodes a message with its gRPC length prefix.
 fn framed(message: &impl Message) -> Vec<u8> {
     let bytes = message.encode_to_vec();
     let length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
@@ -77,7 +77,7 @@ async fn a_connection_over_the_limit_gets_the_reason_and_a_free_slot_is_reused()
     let refused = second.set(set("k", "w")).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
     assert!(
-        refused.message().contains("1 connections of clients")
+        refused.message().contains("1 connections from clients")
             && refused.message().contains("--max-connections")
     );
     assert_eq!(refused.metadata().get(OUTCOME).unwrap(), "not-applied");
@@ -89,22 +89,22 @@ async fn a_connection_over_the_limit_gets_the_reason_and_a_free_slot_is_reused()
         answer.starts_with("HTTP/1.1 503 ") && answer.contains("lograft-outcome: not-applied"),
         "{answer}"
     );
-    assert_eq!(port.script.seen().len(), 1, "a request that was turned away reached the node");
+    assert_eq!(port.script.seen().len(), 1, "a rejected request reached the node");
 
-    // Connections that request nothing are closed, and so are those that are too many to be told the reason.
+    // Rejected connections are closed if they send no request, or if too many already wait for their error.
     let mut crowd = Vec::new();
     for _ in 0..40 {
         crowd.push(TcpStream::connect(port.address).await.unwrap());
     }
     for mut stream in crowd {
-        let ended = timeout(TIMEOUT, stream.read(&mut [0])).await.expect("it is closed");
+        let ended = timeout(TIMEOUT, stream.read(&mut [0])).await.expect("the connection is closed");
         assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     }
-    first.set(set("k", "v")).await.expect("who has a place keeps it");
+    first.set(set("k", "v")).await.expect("an admitted connection keeps its slot");
     drop(first);
     let begun = Instant::now();
     while KvClient::new(port.channel().await).set(set("k", "v")).await.is_err() {
-        assert!(begun.elapsed() < TIMEOUT, "the place never becomes free");
+        assert!(begun.elapsed() < TIMEOUT, "the slot never becomes free");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -116,17 +116,19 @@ async fn pitfall_123_watches_leave_capacity_for_other_calls_on_their_connection(
     let mut watches = Vec::new();
     for _ in 0..1000 {
         let watch = kv.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });
-        watches.push(timeout(TIMEOUT, watch).await.expect("there is room").unwrap().into_inner());
+        watches.push(
+            timeout(TIMEOUT, watch).await.expect("the stream limit is not reached").unwrap().into_inner(),
+        );
     }
-    timeout(TIMEOUT, kv.set(set("k", "v"))).await.expect("it does not wait for a watch").unwrap();
+    timeout(TIMEOUT, kv.set(set("k", "v"))).await.expect("a Set does not wait for a watch").unwrap();
     for mut watch in watches {
-        while watch.message().await.unwrap().expect("it goes on").events.is_empty() {}
+        while watch.message().await.unwrap().expect("the watch continues").events.is_empty() {}
     }
 }
 
 #[tokio::test]
 async fn watches_of_a_large_value_reserve_memory_only_while_they_send_it() {
-    // Not all of them have room at the same time.
+    // The memory budget is too small for all watches to send at the same time.
     let port = Port::open(Limits { max_pending_bytes: 4 * MIB, ..Limits::default() }).await;
     let mut kv = KvClient::new(port.channel().await);
     let mut watches = JoinSet::new();
@@ -135,14 +137,14 @@ async fn watches_of_a_large_value_reserve_memory_only_while_they_send_it() {
         let mut watch = watch.await.unwrap().into_inner();
         watches.spawn(async move {
             let is_last = |event: &v1::Event| event.kv.as_ref().is_some_and(|kv| kv.value.starts_with('3'));
-            while !watch.message().await.unwrap().expect("it goes on").events.iter().any(is_last) {}
+            while !watch.message().await.unwrap().expect("the watch continues").events.iter().any(is_last) {}
         });
     }
     for number in 0..4 {
         kv.set(set("k", number.to_string() + &"v".repeat(MIB - KIB))).await.unwrap();
     }
     while let Some(received) =
-        timeout(TIMEOUT, watches.join_next()).await.expect("each hears the last change")
+        timeout(TIMEOUT, watches.join_next()).await.expect("each watch receives the last change")
     {
         received.unwrap();
     }
@@ -167,11 +169,11 @@ async fn a_node_works_on_a_part_of_a_connections_requests_and_the_others_wait() 
     while port.script.seen().len() == MAX_EXECUTING {
         tokio::task::yield_now().await;
     }
-    assert_eq!(port.script.seen().len(), MAX_EXECUTING + 1, "no more of the first one");
+    assert_eq!(port.script.seen().len(), MAX_EXECUTING + 1, "the first connection stays at its limit");
     port.script.release();
     beside.await.unwrap().unwrap();
     while let Some(call) = calls.join_next().await {
-        call.unwrap().expect("it has waited for its turn");
+        call.unwrap().expect("a queued request succeeds");
     }
 }
 
@@ -182,11 +184,11 @@ async fn a_connection_that_sends_no_preface_is_closed() {
     for first_bytes_sent in [Vec::new(), b"PRI".to_vec(), std::mem::take(&mut half)] {
         let mut stream = TcpStream::connect(port.address).await.unwrap();
         stream.write_all(&first_bytes_sent).await.unwrap();
-        let ended = timeout(TIMEOUT, stream.read(&mut [0])).await.expect("it is closed");
+        let ended = timeout(TIMEOUT, stream.read(&mut [0])).await.expect("the connection is closed");
         assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     }
-    // A client that has said which protocol it speaks may be silent: over HTTP/2 without a request, and over HTTP/1.1
-    // with half of one.
+    // A client that has identified its protocol may stay silent: over HTTP/2 without a request, and over HTTP/1.1
+    // in the middle of one.
     let mut kv = KvClient::new(port.channel().await);
     let mut slow = TcpStream::connect(port.address).await.unwrap();
     slow.write_all(b"GET /version HT").await.unwrap();
@@ -212,16 +214,16 @@ async fn an_idle_connection_closes_gracefully_and_one_with_a_request_stays_open(
     let mut chunk = [0; 1024];
     // GOAWAY is frame type 7.
     while !response_bytes.windows(4).any(|bytes| bytes == [0, 0, 8, 7]) {
-        let bytes = timeout(TIMEOUT, idle.read(&mut chunk)).await.expect("it is told to go away").unwrap();
-        assert!(bytes > 0, "it was closed without a word");
+        let bytes = timeout(TIMEOUT, idle.read(&mut chunk)).await.expect("the server sends GOAWAY").unwrap();
+        assert!(bytes > 0, "the connection was closed without GOAWAY");
         response_bytes.extend_from_slice(&chunk[..bytes]);
     }
     port.script.release();
     waiting.await.unwrap().expect("a connection with an open request is not idle");
-    // Half the head of a request is none.
+    // A connection with an incomplete request head counts as idle.
     let mut half = TcpStream::connect(port.address).await.unwrap();
     half.write_all(b"GET /version HT").await.unwrap();
-    let _ = timeout(TIMEOUT, half.read_to_end(&mut response_bytes)).await.expect("it is closed");
+    let _ = timeout(TIMEOUT, half.read_to_end(&mut response_bytes)).await.expect("the connection is closed");
 }
 
 #[tokio::test]
@@ -230,20 +232,24 @@ async fn an_old_connection_ends_in_order_and_no_client_sees_an_error() {
     let options = Options { endpoints: vec![port.address.to_string()], ..Options::default() };
     let client = Client::new(&options).unwrap();
     let mut watch = client.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });
-    watch.next().await.expect("it begins");
+    watch.next().await.expect("the watch starts");
     let begun = Instant::now();
     let mut received = 0;
-    // The watch keeps the first connection open, on which no other request is taken any more.
+    // The watch keeps the first connection open, although that connection accepts no new requests.
     while begun.elapsed() < 10 * SHORT {
         let revision = client.set(set("k", "v")).await.expect("a new connection").header.unwrap().revision;
-        client.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await.expect("another one");
+        client
+            .get(v1::GetRequest { key: "k".to_owned(), ..Default::default() })
+            .await
+            .expect("a read succeeds, too");
         while received < revision {
-            let update = timeout(TIMEOUT, watch.next()).await.expect("it goes on").expect("without an error");
+            let update =
+                timeout(TIMEOUT, watch.next()).await.expect("the watch continues").expect("without an error");
             received = update.header.unwrap().revision;
         }
     }
 
-    // Over HTTP/1.1, a response says that it is the last one.
+    // Over HTTP/1.1, the last response carries `connection: close`.
     let mut plain = TcpStream::connect(port.address).await.unwrap();
     let is_last = async |stream: &mut TcpStream| {
         stream.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
@@ -256,7 +262,7 @@ async fn an_old_connection_ends_in_order_and_no_client_sees_an_error() {
     while !is_last(&mut plain).await {
         tokio::time::sleep(SHORT / 4).await;
     }
-    assert_eq!(timeout(TIMEOUT, plain.read(&mut [0])).await.expect("it ends").unwrap(), 0);
+    assert_eq!(timeout(TIMEOUT, plain.read(&mut [0])).await.expect("the connection closes").unwrap(), 0);
 }
 
 #[tokio::test]
@@ -287,7 +293,7 @@ async fn half_sent_bodies_fill_their_budget_and_no_more_and_give_it_back() {
         let (channel, half) = (channel.clone(), half.clone());
         halves.spawn(async move { status(&call(channel, "Set", half, false).await) });
     }
-    // Eight of them do not fit into 4 MiB and are refused at once. The others are refused when their time is up.
+    // Eight of the bodies do not fit into 4 MiB and are rejected at once. The others time out.
     let mut refused = 0;
     while let Some(status) = halves.join_next().await {
         let status = status.unwrap();
@@ -295,7 +301,7 @@ async fn half_sent_bodies_fill_their_budget_and_no_more_and_give_it_back() {
         refused += usize::from(first);
         assert!(first || status.code() == Code::DeadlineExceeded, "{status:?}");
         assert!(
-            !first || status.message().contains("max-pending-bytes is used up (limit 2097152)"),
+            !first || status.message().contains("max-pending-bytes is exhausted (limit 2097152)"),
             "{status:?}"
         );
         assert_eq!(status.metadata().get(OUTCOME).unwrap(), "not-applied");
@@ -304,7 +310,7 @@ async fn half_sent_bodies_fill_their_budget_and_no_more_and_give_it_back() {
     assert!(port.script.seen().is_empty());
     let mut kv = KvClient::new(channel);
     for _ in 0..16 {
-        kv.set(set("k", "v".repeat(MIB))).await.expect("all of the budget is back");
+        kv.set(set("k", "v".repeat(MIB))).await.expect("the whole budget was released");
     }
 }
 
@@ -331,7 +337,7 @@ async fn lists_wait_for_reserved_memory_and_all_reading_clients_are_served() {
         }
     }
     while let Some(listed) = lists.join_next().await {
-        assert_eq!(listed.unwrap().expect("it waits for its turn").into_inner().kvs.len(), 3);
+        assert_eq!(listed.unwrap().expect("the List waits for memory").into_inner().kvs.len(), 3);
     }
 }
 
@@ -353,7 +359,13 @@ async fn a_client_that_does_not_read_blocks_only_itself_and_loses_its_connection
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");
     let mut others = KvClient::new(port.channel().await);
     assert_eq!(
-        others.list(v1::ListRequest::default()).await.expect("a share of its own").into_inner().kvs.len(),
+        others
+            .list(v1::ListRequest::default())
+            .await
+            .expect("another connection has its own quota")
+            .into_inner()
+            .kvs
+            .len(),
         3
     );
 
@@ -366,7 +378,8 @@ async fn a_client_that_does_not_read_blocks_only_itself_and_loses_its_connection
         }
         Ok::<_, usize>(bytes)
     };
-    let broken = timeout(TIMEOUT, read).await.expect("it ends").expect_err("the connection is closed");
+    let broken =
+        timeout(TIMEOUT, read).await.expect("the connection closes").expect_err("the connection is closed");
     assert!(broken < 3 * MIB, "{broken}");
 }
 

@@ -1,4 +1,4 @@
-//! What a request may reserve, and what it is refused before it takes memory.
+//! Tests of admission control: how much memory a request may reserve, and which requests are rejected first.
 
 use std::io::Write;
 
@@ -44,7 +44,7 @@ async fn an_unauthenticated_client_gets_a_small_allowance_and_takes_nothing_from
     released(&port).await;
 }
 
-/// The body may repeat a write that was applied while the client's token was valid.
+/// The outcome is unknown, because the body may repeat a write that was applied while the client's token was valid.
 #[tokio::test]
 async fn the_large_body_of_an_unauthenticated_client_is_refused_undecoded() {
     let (port, _) = port().await;
@@ -101,7 +101,7 @@ async fn an_unread_refusal_of_a_request_that_was_not_admitted_has_a_time_limit()
     connection.closed().await;
 }
 
-/// Updates the key `k` if it has a revision that it never has, or else gets it.
+/// A transaction whose comparison always fails: it would update the key `k`, but gets it instead.
 fn update_or_get() -> v1::TxnRequest {
     let operation = |op| vec![v1::Op { op: Some(op) }];
     let operand = Some(v1::compare::Operand::ModRevision(1_000_000));
@@ -192,7 +192,7 @@ async fn the_size_limit_and_the_decode_guard_apply_after_decompression() {
     let (port, _) = port().await;
     let too_large = gzip(&set_of_wire_size(Limits::default().max_request_bytes + 1).encode_to_vec());
     let fits = gzip(&set("k", "v".repeat(MIB)).encode_to_vec());
-    // Without the guard, this is decoded and has too many operations.
+    // Without the decode guard, this transaction would be decoded and only then rejected for too many operations.
     let operation = v1::Op { op: Some(v1::op::Op::Get(get("k"))) };
     let many =
         gzip(&v1::TxnRequest { success: vec![operation; 20_000], ..Default::default() }.encode_to_vec());
@@ -267,7 +267,7 @@ async fn nothing_is_reserved_for_a_message_that_is_only_announced() {
 
 #[tokio::test]
 async fn a_stream_ends_that_sends_far_ahead_of_its_responses() {
-    /// A user's memory for streams.
+    /// One user's memory limit for streams.
     const MAX_QUEUED_BYTES: usize = 192 * MIB;
     let port = Port::open_with(long_timeout_limits(), 9, long_timeouts()).await;
     let mut connection = Http2Connection::open(port.address).await;

@@ -8,7 +8,7 @@ use crate::port::connection::Timeouts;
 
 const VALUE_BYTES: usize = 256 * KIB;
 
-/// The values of a List that is left unread.
+/// The total size of the values in a List response that is left unread.
 const LIST_BYTES: usize = 2 * MIB;
 
 /// No time limit ends a request, unless a test shortens one.
@@ -97,7 +97,7 @@ async fn unread_list(port: &Port, protocol: Protocol) -> Exchange {
     fill(port).await;
     let mut exchange = RawRequest::list(protocol).send(port).await;
     exchange.read_head().await.unwrap();
-    // A round trip, in which the server writes what it can.
+    // This round trip gives the server time to write as much of the List as it can.
     RawRequest::set(protocol, 1).send(port).await.read().await.unwrap();
     assert!(port.reserved_bytes() >= LIST_BYTES, "{}", port.reserved_bytes());
     exchange
@@ -151,7 +151,7 @@ async fn error_of_the_node(protocol: Protocol) {
     port.script.fail_with(RequestError::NoLeader { waited_ms: 5000 });
     port.script.release();
     if protocol == Protocol::Http2 {
-        // Only here can an error stay unread: in gRPC it has no body, and it fits into the buffer of a socket.
+        // Only over HTTP/2 can an error stay unread: in gRPC it has no body, and in HTTP/1.1 it fits the socket buffer.
         exchange.read_head().await.unwrap();
         assert!(port.reserved_bytes() > 0);
     }

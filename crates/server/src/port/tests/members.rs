@@ -1,4 +1,4 @@
-//! How the members are listed and changed.
+//! Tests of listing and changing members.
 
 use super::*;
 
@@ -58,19 +58,19 @@ async fn changes_that_no_configuration_could_hold_are_invalid() {
     let mut cluster = ClusterClient::new(port.channel().await);
     let five = ["http://a:1", "http://a:2", "http://a:3", "http://a:4", "http://a:5"];
     let not_a_name =
-        "is not a name: 1 to 64 letters, digits, '-', '_' and '.', not beginning with '-' or '.'";
+        "is not a valid name: use 1 to 64 letters, digits, '-', '_' and '.', not beginning with '-' or '.'";
     for (changes, message) in [
-        (vec![], "no change is given: add, promote, remove or update a member".to_owned()),
+        (vec![], "no membership change given: add, promote, remove or update a member".to_owned()),
         (vec![remove("n1"); 65], "65 changes are given, the limit is 64".to_owned()),
         (
             vec![v1::MemberChange { change: None }],
-            "a change is none of add, promote, remove and update: this node knows no other".to_owned(),
+            "unknown membership change: expected add, promote, remove or update".to_owned(),
         ),
         (vec![add("n 4", &["http://a:1"])], format!("\"n 4\" {not_a_name}")),
         (vec![add("", &["http://a:1"])], format!("\"\" {not_a_name}")),
         (
             vec![remove("n3\n")],
-            "\"n3\\n\" names no member: give a name or an id that `member list` shows".to_owned(),
+            "\"n3\\n\" is not a valid member: give a name or an id that `member list` shows".to_owned(),
         ),
         (
             vec![add("n4", &[])],
@@ -81,19 +81,18 @@ async fn changes_that_no_configuration_could_hold_are_invalid() {
         (vec![add("n4", &["n4:2380"])], "\"n4:2380\" is not a URL: write http://HOST:PORT".to_owned()),
         (
             vec![update("n3", &["http://0.0.0.0:1"])],
-            "nobody can reach http://0.0.0.0:1: advertise an address or a name that others can connect to"
-                .to_owned(),
+            "cannot advertise http://0.0.0.0:1: use a reachable host and a non-zero port".to_owned(),
         ),
         (
             vec![remove("n1"), update("n3", &["http://a:1"])],
-            "an update stands alone: send it by itself".to_owned(),
+            "an update cannot be combined with other changes: send it separately".to_owned(),
         ),
     ] {
         let request = v1::MemberChangeRequest { changes };
         assert_invalid(&cluster.member_change(request).await.unwrap_err(), &message);
     }
     assert_eq!(port.script.seen(), [], "the node is not asked");
-    let why = RequestError::NotChanged("n9 is no member: the members are n1".to_owned());
+    let why = RequestError::NotChanged("n9 is not a member: the members are n1".to_owned());
     port.script.fail_with(why.clone());
     let request = v1::MemberChangeRequest { changes: vec![remove("n9")] };
     let refused = cluster.member_change(request).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! What the ports of a node accept and refuse, whatever is asked for.
+//! Tests of which protocols, origins and connections each port accepts.
 
 use super::*;
 
@@ -42,7 +42,7 @@ async fn http1_bodies_of_unknown_length_are_read_to_their_end() {
     assert!(answer.ends_with("\r\n\r\nabcde"), "{answer}");
 }
 
-/// A page of another site can make a browser send this without asking the node first.
+/// A cross-origin page can make a browser send these content types without a CORS preflight.
 #[tokio::test]
 async fn what_is_not_declared_as_grpc_calls_nothing() {
     let (port, _) = port().await;
@@ -108,7 +108,7 @@ async fn observers_need_no_user_and_see_no_key() {
     }
     for path in ["/v1/kv/k", "/v1/kv", "/v1/backup", "/ui/", "/v1/auth"] {
         let hidden = http1(&observers, &get(path)).await;
-        assert!(hidden.starts_with("HTTP/1.1 404 ") && hidden.contains("for observers"), "{hidden}");
+        assert!(hidden.starts_with("HTTP/1.1 404 ") && hidden.contains("metrics listener"), "{hidden}");
     }
     let mut cluster = ClusterClient::new(observers.channel().await);
     cluster.status(v1::StatusRequest::default()).await.expect("lograft status needs nothing else");

@@ -121,7 +121,7 @@ impl RawRequest {
         Exchange { transport, unsent: self.body.into(), headers: None }
     }
 
-    /// Sends all of it, on a new connection.
+    /// Sends the whole request, on a new connection.
     pub(super) async fn send(self, port: &Port) -> Exchange {
         let mut exchange = self.begin(port).await;
         exchange.send_rest().await;

@@ -40,7 +40,7 @@ fn changed(change: impl FnOnce(&mut CertificateParams)) -> CertificateParams {
 fn reload(port: &Tls) -> Option<String> {
     let before = port.loaded();
     port.refresh(true);
-    let rejection = port.warnings().into_iter().find(|warning| warning.contains("the old ones still are"));
+    let rejection = port.warnings().into_iter().find(|warning| warning.contains("the old ones stay in use"));
     assert_eq!(Arc::ptr_eq(&before, &port.loaded()), rejection.is_some(), "{rejection:?}");
     rejection
 }

@@ -1,4 +1,4 @@
-//! Compaction, installs that were cut short, and how a log records the commit index.
+//! Tests of compaction, interrupted snapshot installs, and how the log records the commit index.
 
 use std::os::unix::fs::OpenOptionsExt;
 
@@ -15,7 +15,7 @@ fn segments(os: &MemOs) -> Vec<u64> {
     ids
 }
 
-/// Drops the entries up to this one, and removes the segments that are left without any.
+/// Compacts the log up to `through`, and removes the fully compacted segments.
 fn compact(log: &mut Log<MemOs>, through: u64) {
     log.commit(LogIndex::new(through));
     log.flush().unwrap();
@@ -47,7 +47,7 @@ fn whole_segments_go_and_the_rest_is_kept() {
     assert_eq!(all(&log, id(250, 3)), entries(251..=400, 3));
     let gone = log.reader().read(LogIndex::new(250), LogIndex::new(251), 10);
     assert!(matches!(gone, Err(ReadError::Gone { .. })));
-    // A start finds at least the entries that were not covered. It finds the vote too, although its record is gone.
+    // Recovery finds all entries after the snapshot, and the vote, although its original record was removed.
     for seed in 0..10 {
         let (log, recovered) = open_after(&os.crash(seed), id(250, 3)).unwrap();
         assert!(
@@ -58,20 +58,20 @@ fn whole_segments_go_and_the_rest_is_kept() {
         let kept = entries(recovered.log_start.index.get() + 1..=400, 3);
         assert_eq!(all(&log, recovered.log_start), kept);
     }
-    // And the log goes on.
+    // The log still accepts writes and compactions.
     log.append_write(&write(2, None, entries(401..=700, 3))).unwrap();
     compact(&mut log, 650);
     assert_eq!(open_after(&os.crash(1), id(650, 3)).unwrap().1.replay, entries(651..=700, 3));
 }
 
 #[test]
-#[expect(clippy::disallowed_types, reason = "what `RealOs` opens would keep the file whole")]
+#[expect(clippy::disallowed_types, reason = "opening through `RealOs` would prevent the truncation")]
 fn a_removed_segment_frees_its_space_before_it_is_closed() {
     let temporary = tempfile::tempdir().unwrap();
     let options = LogOptions { min_segment_bytes: 16 << 20, max_segment_bytes: 16 << 20, ..SMALL };
     let (mut log, _) = Log::open(RealOs, temporary.path(), IDENTITY, options, EntryId::ORIGIN).unwrap();
     let path = crate::segment::segment_path(temporary.path(), 1);
-    // It can be asked for its size, but not be read.
+    // An O_PATH descriptor can report the file's size but does not count as a reader.
     let flags = i32::try_from(rustix::fs::OFlags::PATH.bits()).unwrap();
     let oldest = std::fs::OpenOptions::new().read(true).custom_flags(flags).open(path).unwrap();
     let large = |index| Entry { payload: vec![7; 1 << 20].into(), ..entries(index..=index, 1)[0].clone() };
@@ -156,13 +156,13 @@ fn nothing_is_removed_that_a_power_cut_may_bring_back() {
     log.flush().unwrap();
     log.take_removal().unwrap().run().unwrap();
     assert_eq!(segments(&os)[0], log.active.header.id, "only the newest segment holds an entry that counts");
-    // Its start record refers to entries that are gone, and its own entries replace removed ones.
+    // The remaining segment's start record refers to removed entries, and its own entries replace removed ones.
     for seed in 0..20 {
         let (log, recovered) = open_after(&os.crash(seed), id(250, 3)).unwrap();
         assert_eq!((recovered.log_start, recovered.hard_state), (id(250, 3), hard_state(4, 0)));
         assert_eq!(all(&log, recovered.log_start), entries(251..=252, 4));
     }
-    // With a file that covers more, the log begins after the lowest entry: the term of the one before is gone.
+    // With a later snapshot, the log starts after its lowest entry, because the preceding entry's term is unknown.
     let (_, recovered) = open_after(&os.crash(1), id(251, 4)).unwrap();
     assert_eq!((recovered.log_start, recovered.replay), (id(251, 4), entries(252..=252, 4)));
 }
@@ -170,11 +170,11 @@ fn nothing_is_removed_that_a_power_cut_may_bring_back() {
 #[test]
 fn pitfall_40_an_install_that_was_cut_short_is_finished_at_the_next_start() {
     for (snapshot, expected) in [
-        // The log ends before the file.
+        // The log ends before the snapshot's index.
         (id(900, 5), vec![]),
-        // It has another entry at the file's last index.
+        // The log has a conflicting entry at the snapshot's index.
         (id(390, 4), vec![]),
-        // It has the file's last entry: the suffix is kept.
+        // The log contains the snapshot's last entry: the suffix is kept.
         (id(390, 3), entries(391..=400, 3)),
     ] {
         let (os, log) = long_log();
@@ -185,7 +185,7 @@ fn pitfall_40_an_install_that_was_cut_short_is_finished_at_the_next_start() {
             assert_eq!((recovered.replay, recovered.committed), (expected.clone(), snapshot.index));
             let kept = !expected.is_empty();
             assert_eq!(recovered.log_start, if kept { EntryId::ORIGIN } else { snapshot });
-            // The log adopts a term that only the file knows.
+            // The log adopts the snapshot's term if that is higher.
             assert_eq!(recovered.hard_state.term, snapshot.term.max(Term::new(3)));
             let next = log.last().index.get() + 1;
             log.append(&entry(next, 5, b"next")).unwrap();
@@ -211,7 +211,7 @@ fn what_an_install_dropped_goes_only_once_that_is_durable() {
                 log.flush().unwrap();
             }
             log.take_removal().expect("no entry is left").run().unwrap();
-            // If the old entries came back, the rest of them would not reach back to the file.
+            // If a crash undid the reset, there would be a gap between the snapshot and the remaining entries.
             let (_, again) = open_after(&os.crash(seed), snapshot).unwrap();
             assert_eq!((again.log_start, again.replay), (snapshot, vec![]), "seed {seed}");
         }
@@ -248,7 +248,7 @@ fn markers_and_new_segments_record_the_commit_index_never_ahead_of_the_log() {
     // A commit index past the last entry counts only up to that entry.
     log.append_write(&LogWrite { committed: LogIndex::new(9), ..write(1, None, entries(1..=5, 1)) }).unwrap();
     log.flush().unwrap();
-    assert_eq!(recorded_commit(&os), 0, "an entry's record does not tell");
+    assert_eq!(recorded_commit(&os), 0, "entry records do not store the commit index");
     log.write_sync_marker().unwrap();
     assert_eq!(recorded_commit(&os), 5);
     // A new commit index alone justifies one more marker.
@@ -261,7 +261,7 @@ fn markers_and_new_segments_record_the_commit_index_never_ahead_of_the_log() {
     assert!(log.is_unproved());
     log.write_sync_marker().unwrap();
     assert_eq!((recorded_commit(&os), log.is_unproved()), (6, false));
-    // A start writes no marker when there is nothing new to record.
+    // Opening the log writes no sync marker when there is nothing new to record.
     let (log, recovered) = open(&os);
     assert_eq!((recovered.committed.get(), os.counts().writes), (6, writes + 1));
     drop(log);

@@ -1,4 +1,4 @@
-//! Power cuts and failing flushes, each made by hand. `testing/sim/tests/crash_images.rs` tries them all.
+//! Hand-picked power failures and failing flushes. `testing/sim/tests/crash_images.rs` is the exhaustive test.
 
 use super::*;
 
@@ -109,9 +109,9 @@ fn pitfall_71_72_recovery_trusts_the_disk_and_not_the_cache() {
     os.fail_next_flush();
     log.flush().unwrap_err();
     drop(log);
-    // The process ends and starts again; the cache still shows what the disk lacks.
+    // The process restarts; the page cache still holds data that never reached the disk.
     assert_eq!(reopened(&os).entries, entries(1..=2, 1));
-    // And what a start reads after a kill is durable before it is reported.
+    // After a kill, recovery makes the unflushed entries durable before it reports them.
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(3..=5, 1))).unwrap();
     drop(log);

@@ -1,4 +1,4 @@
-//! The power fails at every step: a file is whole or not there, and an older one is there until it is removed.
+//! Power failures at every step: a new snapshot is complete or absent, and an older one survives until it is pruned.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,8 @@ use super::*;
 
 const SEEDS: u64 = 40;
 
-/// Starts a node on what each power cut after each change leaves. Returns the indexes of the newest files that were
-/// found: after any change, and after the last one.
+/// Simulates a power failure and a restart after each recorded disk change. Returns the indexes of the newest
+/// snapshots found after any change, and those found after the last change.
 ///
 /// Checks that each file in `whole` is complete or missing, and that no leftovers stay.
 fn cut_everywhere(os: &MemOs, whole: &[(u64, u64)]) -> (BTreeSet<u64>, BTreeSet<u64>) {
@@ -19,7 +19,7 @@ fn cut_everywhere(os: &MemOs, whole: &[(u64, u64)]) -> (BTreeSet<u64>, BTreeSet<
     for change in &recorded {
         last.clear();
         for seed in 0..SEEDS {
-            // Half the time, the process is killed and started again before the power cut.
+            // Half the time, the process is killed and started again before the power failure.
             let before =
                 if seed % 2 == 0 { change.after.clone() } else { started_again(&change.after.kill()) };
             let os = started_again(&before.crash(seed));
@@ -131,7 +131,7 @@ fn a_file_is_not_trusted_before_its_name_is_durable() {
     while list(&os, dir()).unwrap().len() == 1 {
         writer.step().unwrap();
     }
-    // The process is killed after the rename. The next one believes the file and removes the older one.
+    // The process is killed after the rename. Its successor accepts the new snapshot and prunes the older one.
     let os = os.kill();
     assert_eq!(newest(&os).0.unwrap().id().index, index(20));
     os.record();
@@ -153,7 +153,7 @@ fn pitfall_41_a_receiver_that_starts_again_begins_anew() {
         let mut receiver = SnapshotReceiver::begin(os.clone(), dir(), id, bytes.len() as u64).unwrap();
         receiver.chunk(0, &bytes[..cut], crc32c::crc32c(&bytes[..cut])).unwrap();
         let after = os.crash(cut as u64);
-        // Whether the next start removes the leftovers or not, they are no part of what is received next.
+        // Leftovers never become part of the next transfer, whether or not startup removes them.
         if cut % 1000 == 0 {
             remove_leftovers(&after, dir()).unwrap();
         }

@@ -1,4 +1,4 @@
-//! Files that are damaged, crafted, or from another cluster.
+//! Tests of snapshots that are corrupt, crafted, or from another cluster.
 
 use super::*;
 
@@ -10,12 +10,12 @@ fn verify(bytes: &[u8]) -> Result<(), SnapshotError> {
 }
 
 fn refused(bytes: &[u8]) -> String {
-    let error = verify(bytes).expect_err("it is damaged").to_string();
+    let error = verify(bytes).expect_err("the snapshot is corrupt").to_string();
     assert!(!error.contains('\n'), "one line: {error}");
     error
 }
 
-/// A file of these blocks, with right checksums. Each line of a block ends with a newline.
+/// Builds a snapshot of these blocks, with valid checksums. Each line of a block ends with a newline.
 fn craft(blocks: &[(Vec<u8>, u64)], change: impl Fn(&mut End)) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut end = End { keys: 0, bytes: 0, blocks: Vec::new() };
@@ -32,7 +32,7 @@ fn craft(blocks: &[(Vec<u8>, u64)], change: impl Fn(&mut End)) -> Vec<u8> {
     bytes
 }
 
-/// The first line of a file, changed.
+/// A header line with `from` replaced by `to`.
 fn header_line(from: &str, to: &str) -> Vec<u8> {
     let line = String::from_utf8(header(20, 2).encode()).unwrap();
     assert!(line.contains(from), "{line}");
@@ -79,7 +79,7 @@ fn streaming_a_corrupt_file_withholds_its_last_bytes() {
         let read: Vec<_> = std::iter::from_fn(next).collect();
         assert_eq!(read.concat(), bytes);
         for bit in (0..bytes.len() as u64 * 8).step_by(89) {
-            // It was whole when it was opened.
+            // The snapshot is corrupted only after it was opened.
             let mut corrupt = SnapshotFile::open(&os, &path(20), None).unwrap().into_bytes();
             os.flip_bit(&path(20), bit);
             let error = loop {
@@ -104,7 +104,7 @@ fn a_backup_records_its_time_and_version() {
     let id = snapshot_id(&os, 20);
     os.put(&path(20), stamped.clone());
     let file = SnapshotFile::open(&os, &path(20), Some(CLUSTER)).unwrap();
-    // It is the same database file as without this line.
+    // The backup stamp changes neither the snapshot's id nor its contents.
     assert_eq!((file.stamp(), file.id(), file.size_bytes()), (Some(&stamp), id, plain.len() as u64));
     assert_eq!(file.read_bytes(0, usize::MAX).unwrap(), plain);
     file.verify().unwrap();
@@ -144,7 +144,7 @@ fn inconsistent_files_with_valid_checksums_are_refused() {
     let first = [header_line("", ""), b"{\"key\":\"a\"}\n".to_vec()].concat();
     let blocks = [(first, 1), (b"{\"key\":\"b\"}\n".to_vec(), 1)];
     let frame = |change: fn(&mut End)| refused(&craft(&blocks, change));
-    let described = "/data/0000000000000014.db is damaged: the last line does not describe the file";
+    let described = "/data/0000000000000014.db is corrupt: the trailer does not match the file";
     assert_eq!(frame(|end| end.bytes += 1), described);
     assert_eq!(frame(|end| end.blocks.clear()), described);
     assert_eq!(frame(|end| end.blocks[0] = 1), described);
@@ -153,12 +153,11 @@ fn inconsistent_files_with_valid_checksums_are_refused() {
     assert_eq!(frame(|end| end.blocks.push(u64::MAX)), described);
     assert!(frame(|end| end.blocks[1] += 1).contains("the end of a block"));
     assert!(frame(|end| end.blocks[1] = 1).contains("the end of a block"));
-    assert!(frame(|end| end.keys = 3).ends_with("the blocks say 2 keys, the last line 3"));
+    assert!(frame(|end| end.keys = 3).ends_with("the blocks have 2 keys, the trailer 3"));
     let wrong_count = [blocks[0].clone(), (blocks[1].0.clone(), u64::MAX)];
-    assert!(refused(&craft(&wrong_count, |end| end.keys = 2)).contains("the blocks say"));
+    assert!(refused(&craft(&wrong_count, |end| end.keys = 2)).contains("the blocks have"));
     assert!(
-        refused(&with_header("\"keys\":2", "\"keys\":3"))
-            .ends_with("the header says 3 keys, the last line 2")
+        refused(&with_header("\"keys\":2", "\"keys\":3")).ends_with("the header has 3 keys, the trailer 2")
     );
 }
 
@@ -166,10 +165,10 @@ fn inconsistent_files_with_valid_checksums_are_refused() {
 fn a_header_that_no_program_wrote_is_refused() {
     let corrupt = |from: &str, to: &str| {
         let error = refused(&with_header(from, to));
-        assert!(error.contains("is damaged: "), "{error}");
+        assert!(error.contains("is corrupt: "), "{error}");
         error
     };
-    assert!(corrupt("\"format\":2", "\"format\":1").ends_with("a format that no program wrote"));
+    assert!(corrupt("\"format\":2", "\"format\":1").ends_with("an invalid format version"));
     corrupt("\"term\":3", "\"term\":0");
     corrupt("\"index\":20", "\"index\":0");
     corrupt("\"index\":20", "\"index\":9223372036854775808");
@@ -178,9 +177,9 @@ fn a_header_that_no_program_wrote_is_refused() {
     corrupt("\"cluster\":7,", "");
     corrupt("\"cluster\":7,", "\"cluster\": 7,");
     corrupt("\"voters\":[9]", "\"voters\":[]");
-    assert!(corrupt("{\"index\":0", "{\"index\":21").contains("the configuration is of index 21"));
+    assert!(corrupt("{\"index\":0", "{\"index\":21").contains("the configuration has index 21"));
     let long = with_header("\"n1\"", &format!("\"{}\"", "n".repeat(40_000)));
-    assert!(refused(&long).ends_with("it does not begin with a header"));
+    assert!(refused(&long).ends_with("the snapshot header is missing"));
 }
 
 #[test]
@@ -191,15 +190,15 @@ fn a_newer_file_is_not_corrupt_and_names_the_required_version() {
         let path = "/data/0000000000000014.db was written by a newer version";
         assert_eq!(error.to_string(), format!("{path}: {reason}"));
     };
-    let format = "it has format 3, and this version knows formats up to 2: use a newer lograft";
+    let format = "the snapshot has format 3, but this version supports formats up to 2: use a newer lograft";
     newer(&with_header("\"format\":2", "\"format\":3"), format);
     newer(b"{\"format\":3,\"anything\":\"else", format);
     let error = verify(&with_header("\"cluster\":7,", "\"cluster\":7,\"zone\":1,")).unwrap_err();
     assert!(matches!(error, SnapshotError::Newer { .. }) && error.to_string().contains("`zone`"), "{error}");
-    assert!(refused(b"{\"format\":99999999999999999999999}\n").contains("damaged"));
-    // A number that has changed since is damage like any other.
+    assert!(refused(b"{\"format\":99999999999999999999999}\n").contains("corrupt"));
+    // A format number that was altered after writing is reported as corruption.
     let changed = String::from_utf8(file_bytes(20, 12)).unwrap().replace("\"format\":2", "\"format\":3");
-    assert!(refused(changed.as_bytes()).contains("is damaged: the checksum of block 0 is wrong"));
+    assert!(refused(changed.as_bytes()).contains("is corrupt: the checksum of block 0 is wrong"));
 }
 
 #[test]
@@ -217,7 +216,7 @@ fn a_file_from_another_cluster_is_refused() {
     let open = |cluster| SnapshotFile::open(&os, &path(20), Some(ClusterId::new(cluster)));
     open(7).unwrap();
     let error = open(8).unwrap_err();
-    assert_eq!(error.to_string(), "/data/0000000000000014.db belongs to cluster 7, this is cluster 8");
+    assert_eq!(error.to_string(), "/data/0000000000000014.db belongs to cluster 7, but this is cluster 8");
     assert!(matches!(error, SnapshotError::Foreign { .. }));
 }
 
@@ -265,12 +264,14 @@ fn corrupt_files_are_skipped_for_the_newest_valid_one() {
     let messages: Vec<String> = refused.iter().map(ToString::to_string).collect();
     assert_eq!(messages.len(), 3);
     assert!(
-        messages[0].ends_with("0000000000000032.db is damaged: it is the file of index 30"),
+        messages[0].ends_with(
+            "0000000000000032.db is corrupt: the file name does not match the snapshot's index 30"
+        ),
         "{messages:?}"
     );
-    assert!(messages[1].contains("0000000000000028.db is damaged: "), "{messages:?}");
+    assert!(messages[1].contains("0000000000000028.db is corrupt: "), "{messages:?}");
     assert!(
-        messages[2].ends_with("000000000000001e.db is damaged: a line is of an unknown type"),
+        messages[2].ends_with("000000000000001e.db is corrupt: a line is of an unknown type"),
         "{messages:?}"
     );
     assert_eq!(list(&os, dir()).unwrap(), [50, 40, 30, 20, 10].map(index));

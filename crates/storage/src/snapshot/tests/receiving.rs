@@ -1,8 +1,8 @@
-//! Chunks that are damaged or out of place, and files that are not what was announced.
+//! Tests of corrupt or out-of-order chunks, and of snapshots that differ from the announced one.
 
 use super::*;
 
-/// A file that somebody sends.
+/// The bytes and id of a snapshot to send.
 fn sent() -> (Vec<u8>, SnapshotId) {
     let os = MemOs::new();
     write(&os, 20, 30);
@@ -55,9 +55,9 @@ fn chunks_are_taken_in_order_and_once() {
         "{out_of_order}"
     );
     assert_eq!(take(&mut receiver, &bytes, 0, 100).unwrap(), 100);
-    assert_eq!(take(&mut receiver, &bytes, 0, 100).unwrap(), 100, "twice");
-    assert_eq!(take(&mut receiver, &bytes, 50, 150).unwrap(), 100, "a part of it is known");
-    assert_eq!(take(&mut receiver, &bytes, 100, 100).unwrap(), 100, "nothing");
+    assert_eq!(take(&mut receiver, &bytes, 0, 100).unwrap(), 100, "a duplicate chunk is ignored");
+    assert_eq!(take(&mut receiver, &bytes, 50, 150).unwrap(), 100, "an overlapping chunk is ignored");
+    assert_eq!(take(&mut receiver, &bytes, 100, 100).unwrap(), 100, "an empty chunk changes nothing");
     take(&mut receiver, &bytes, 101, 200).unwrap_err();
     let crc = receiver.chunk(100, &bytes[100..200], 1).unwrap_err();
     assert!(matches!(crc, ReceiveError::Crc { offset: 100 }), "{crc}");
@@ -65,12 +65,12 @@ fn chunks_are_taken_in_order_and_once() {
     let past = receiver.chunk(100, &longer, crc32c::crc32c(&longer)).unwrap_err();
     assert!(matches!(past, ReceiveError::PastSize { offset: 100, .. }), "{past}");
     receiver.chunk(u64::MAX, b"x", crc32c::crc32c(b"x")).unwrap_err();
-    assert_eq!(receiver.next_offset(), 100, "nothing of that was taken");
+    assert_eq!(receiver.next_offset(), 100, "rejected chunks are not stored");
     assert!(!receiver.is_complete());
     take(&mut receiver, &bytes, 100, bytes.len()).unwrap();
     assert!(receiver.is_complete());
     let file = read_back(&mut receiver).unwrap();
-    assert_eq!(list(&os, dir()).unwrap(), [], "it has no name yet");
+    assert_eq!(list(&os, dir()).unwrap(), [], "the snapshot is not renamed yet");
     receiver.install(file).unwrap();
     assert_eq!(os.contents(&path(20)).unwrap(), bytes);
 }
@@ -157,7 +157,7 @@ fn a_full_disk_aborts_the_transfer_and_frees_its_space() {
     os.set_free_bytes(bytes.len() as u64);
     let mut receiver = begin(&os, &bytes, id);
     take(&mut receiver, &bytes, 0, 700).unwrap();
-    // The log takes some of the room.
+    // Another file, such as the log, uses up some of the free space.
     os.write_file(&dir().join("other"), &[0; 1000]).unwrap();
     let error = take(&mut receiver, &bytes, 700, bytes.len()).unwrap_err();
     assert!(matches!(&error, ReceiveError::Failed(error) if error.is_disk_full()), "{error}");
@@ -179,7 +179,7 @@ fn a_large_file_goes_to_the_disk_as_it_arrives() {
 }
 
 #[test]
-#[should_panic(expected = "all bytes are here")]
+#[should_panic(expected = "the transfer must be complete")]
 fn half_a_file_is_not_read_back() {
     let (bytes, id) = sent();
     let _ = begin(&MemOs::new(), &bytes, id).step();

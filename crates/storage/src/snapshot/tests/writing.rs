@@ -1,4 +1,4 @@
-//! What is written, and that no file is believed before it was read back from the disk.
+//! Tests of the written format, and that no snapshot is used before it was read back from the disk.
 
 use super::*;
 
@@ -91,7 +91,7 @@ fn a_large_file_goes_to_the_disk_as_it_grows_and_has_blocks_of_a_mebibyte() {
 
 #[test]
 fn a_file_that_fails_read_back_is_never_renamed() {
-    // Right after the sync, on the disk only: the page cache still shows what was written.
+    // Flip a bit right after the sync, on the disk only: the page cache still shows what was written.
     let total = file_bytes(20, 30).len() as u64;
     for bit in (0..total * 8).step_by(97) {
         let os = MemOs::new();
@@ -119,7 +119,7 @@ fn a_file_that_fails_read_back_is_never_renamed() {
 
 #[test]
 fn a_file_whose_lines_are_not_the_state_never_gets_its_name() {
-    // The check sees every block once, in order, and then the end. Whichever of these it refuses, no file appears.
+    // The check sees every block once, in order, and then the end. Rejecting any of them prevents the rename.
     let blocks = write(&MemOs::new(), 20, 30).blocks();
     assert!(blocks >= 3);
     for refused in 0..=blocks {
@@ -148,7 +148,7 @@ fn a_file_whose_lines_are_not_the_state_never_gets_its_name() {
 
 #[test]
 fn a_file_of_many_blocks_is_read_like_any_other() {
-    // The last line lists the blocks, and is longer than what is read first to find it.
+    // The trailer lists all blocks, so here it is longer than the first read at the end of the file.
     let (os, keys) = (MemOs::new(), 2500);
     let writer = |lines, portion| {
         let lines = self::lines(lines, portion);
@@ -196,14 +196,14 @@ fn a_full_disk_at_each_step_is_reported_and_leaves_nothing() {
         let error = loop {
             match writer.step() {
                 Ok(Progress::More { .. }) => {}
-                Ok(Progress::Done(_)) => panic!("it does not fit"),
+                Ok(Progress::Done(_)) => panic!("the snapshot should not fit on the disk"),
                 Err(error) => break error,
             }
         };
         assert!(error.is_disk_full(), "{error}");
         assert_eq!(newest(&os).0.unwrap().id().index, index(10), "the older file is as it was");
         writer.abort().unwrap();
-        assert_eq!(os.free_bytes(dir()).unwrap(), free_bytes, "the room is free again");
+        assert_eq!(os.free_bytes(dir()).unwrap(), free_bytes, "the space is free again");
         assert_eq!(list(&os, dir()).unwrap(), [index(10)]);
         os.set_free_bytes(total);
         write(&os, 20, 30);
@@ -222,7 +222,7 @@ fn a_file_of_the_same_index_is_replaced() {
 }
 
 #[test]
-#[should_panic(expected = "the header has the number of keys that the state has")]
+#[should_panic(expected = "the header's key count must match the state")]
 fn a_header_with_another_number_of_keys_is_our_bug() {
     let lines = lines(state_lines(20, 9), 4);
     let _ = finish(SnapshotWriter::new(MemOs::new(), dir(), header(20, 8), lines, accept_all()));
@@ -236,7 +236,7 @@ fn an_error_reading_the_state_fails_the_writer() {
     });
     let mut writer = SnapshotWriter::new(os.clone(), dir(), header(20, 8), lines, accept_all());
     writer.step().unwrap();
-    assert_eq!(writer.step().unwrap_err().to_string(), "backup is damaged: gone");
+    assert_eq!(writer.step().unwrap_err().to_string(), "backup is corrupt: gone");
     writer.abort().unwrap();
     assert!(names(&os).is_empty());
 }

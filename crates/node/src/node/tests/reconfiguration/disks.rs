@@ -1,4 +1,4 @@
-//! Changes of the voters beside disks that hang, are slow or are full.
+//! Tests of voter changes while disks hang, are slow or are full.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn a_voter_is_not_removed_beside_one_whose_disk_hangs_unnoticed() {
     assert!(refusal_reason(&bench, removed).contains("in time: n3:"), "{}", refusal_reason(&bench, removed));
     assert_eq!(appended(&bench), before);
 
-    // What an earlier probe has shown says nothing about now.
+    // An earlier probe does not count for a new request.
     bench.acknowledge_everything(N3);
     bench.ask(change(vec![remove("n2")]));
     assert_eq!(appended(&bench), before);
@@ -52,7 +52,7 @@ fn a_learner_whose_disk_hangs_unnoticed_gets_no_vote_that_a_majority_would_need(
     };
     assert_eq!(pass(&mut bench, Bench::acknowledge_heartbeat), 1);
     let waits_for = bench.node.status().members.pop().and_then(|member| member.waits_for);
-    assert_eq!(waits_for.as_deref(), Some("a flush on n2: if that lasts, look at the disk"));
+    assert_eq!(waits_for.as_deref(), Some("a flush on n2: if this persists, check the disk"));
     assert_eq!(pass(&mut bench, Bench::acknowledge_everything), 2);
 }
 
@@ -107,7 +107,7 @@ fn a_voter_is_not_replaced_beside_one_whose_disk_is_full() {
         refusal_reason(&bench, replaced)
     );
 
-    // Without room on a majority, a change is the way out.
+    // If a majority of disks is full, a membership change must remain possible as the way to recover.
     bench.full_peers = vec![N2, N3];
     replicate_to_all(&mut bench);
     bench.ask(change(vec![remove("n2"), add("n2", "http://n2:2")]));

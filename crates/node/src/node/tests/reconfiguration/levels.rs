@@ -1,4 +1,4 @@
-//! What members have to say about themselves before something new is in force.
+//! Tests of the feature levels and incarnations that members must announce before a configuration takes effect.
 
 use super::*;
 use crate::feature_level::NEXT_LEVEL_KEY;
@@ -21,7 +21,7 @@ fn the_first_configuration_waits_until_every_member_has_announced_its_level() {
     assert_eq!(first.members[0].incarnation, bench.node.config.incarnation);
     replicate_to_all(&mut bench);
     bench.ticks(500);
-    assert_eq!(appended(&bench).len(), 1, "it is appended once");
+    assert_eq!(appended(&bench).len(), 1, "the first configuration is appended once");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What a node does when its disk, or those of its followers, are nearly full.
+//! Tests of a node whose own disk, or whose followers' disks, are nearly full.
 
 use lograft_kv::Command;
 
@@ -13,7 +13,7 @@ fn delete(key: &str) -> Command {
 fn short_space_refuses_writes_and_heals_by_itself() {
     let mut bench = alone();
     write(&mut bench, "v");
-    // The next file, and two segments of 1 MiB.
+    // Space for the next snapshot and two 1 MiB segments.
     let needed = bench.node.store().size_bytes() / 50 * 51 + (64 << 10) + (2 << 20);
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: needed - 1 }]);
     let refused = bench.ask(set("k", "w"));
@@ -21,7 +21,7 @@ fn short_space_refuses_writes_and_heals_by_itself() {
     assert_eq!(bench.node.status().write_blockers, [WriteBlocker::DiskFull]);
     for consistency in [Consistency::Serializable, Consistency::Linearizable] {
         let read = bench.ask(get("k", consistency));
-        assert!(matches!(bench.response_to(read), Some(Ok(_))), "reads go on");
+        assert!(matches!(bench.response_to(read), Some(Ok(_))), "reads continue");
     }
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: needed }]);
     assert_eq!(bench.node.status().write_blockers, []);
@@ -40,7 +40,7 @@ fn the_space_of_a_snapshot_being_written_is_not_counted_twice() {
     assert!(bench.node.status().disk_full);
     bench.ask(ClientRequest::Snapshot);
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes }]);
-    assert!(bench.node.status().disk_full, "all of it is still to come");
+    assert!(bench.node.status().disk_full, "none of the snapshot is written yet");
     let (unfinished_bytes, free_bytes) = (768 << 10, free_bytes - (64 << 10));
     bench.turn([Event::Space { unfinished_bytes, free_bytes }]);
     assert!(!bench.node.status().disk_full);
@@ -57,7 +57,7 @@ fn deletes_are_taken_while_the_disk_is_nearly_full() {
     bench.persist();
     assert!(bench.applied(deleted).is_some());
     let removal = lograft_kv::AccessChange::RemoveUser { name: "eve".to_owned() };
-    assert!(lograft_kv::Command::Access(removal).only_deletes(), "and so are rights that are taken away");
+    assert!(lograft_kv::Command::Access(removal).only_deletes(), "removing a user also counts as a delete");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_leader_does_not_fill_up_the_disks_of_its_followers() {
     let refused = bench.ask(set("k", "w"));
     assert_eq!(bench.error(refused), Some(&RequestError::DiskFull { node: "n2,n3".to_owned() }));
     let deleted = bench.ask(ClientRequest::Write(delete("k")));
-    assert_eq!(bench.error(deleted), None, "a delete makes room");
+    assert_eq!(bench.error(deleted), None, "a delete frees space");
     bench.full_peers = vec![N2];
     bench.acknowledge_heartbeat(N3);
     let taken = bench.ask(set("k", "w"));
