@@ -1,15 +1,15 @@
-//! This build beside another one, or beside etcd: the same loads on two clusters of three local nodes, in turns.
+//! Compares this build with another build or with etcd, alternating the same loads on two local three-node clusters.
 //!
 //!     scripts/bench against 7b4b845 [--rounds 3] [--seconds 5] [--clients 1,64,256,1000] [--bare]
-//!     scripts/bench etcd /usr/bin/etcd [the same]
+//!     scripts/bench etcd /usr/bin/etcd [the same options]
 //!
-//! Each row is one load. Rates are medians of the rounds. The ratio is this build's rate to the other one's,
-//! first the median, then the lowest and the highest of the rounds. The machine's speed changes while this runs, and the
-//! ratios hardly do: a ratio whose spread reaches 1 shows no difference.
+//! Each row is one load. Rates are medians over the rounds. The ratio is this build's rate divided by the other's:
+//! median, then minimum and maximum. Machine speed varies during a run, but the ratios barely do. If a ratio's range
+//! includes 1, there is no measurable difference.
 //!
-//! Costs are for each operation: the processor time of the leader and of a follower in microseconds, and the bytes that
-//! the leader has written to the disk. They are all that a cluster has used from the first round of a row to the last, also
-//! between its turns: a database file or a new segment comes only now and then, and a median would have all of it or nothing.
+//! Costs are per operation: CPU microseconds of the leader and of a follower, and bytes that the leader wrote to disk.
+//! They cover the whole time from a row's first round to its last, including between turns, because snapshots and
+//! segment rolls are too rare for a median to capture.
 
 #[path = "against/bare.rs"]
 mod bare;
@@ -26,30 +26,30 @@ use bare::BareClient;
 use support::etcd::Etcd;
 use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib, start, url_flags};
 
-/// The load takes as much processor time as the leader, so it has the allocator of `lograft bench`.
+/// The load generator uses as much CPU as the leader, so it uses the same allocator as `lograft bench`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser, Debug)]
 struct Arguments {
-    /// The other build of lograft, or a program that is called etcd.
+    /// The other lograft binary, or a binary named etcd.
     other: PathBuf,
-    /// This build, if it is not the one that was built with this benchmark.
+    /// The lograft binary under test; by default, the one built with this benchmark.
     #[arg(long, default_value = PROGRAM)]
     this: PathBuf,
-    /// How often each build has its turn with each load.
+    /// Number of turns per build and load.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// How long a turn takes. Short turns flatter whoever writes database files: that work falls into the other one's turn.
+    /// Seconds per turn. Short turns favor a build whose snapshot work spills into the other build's turn.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// Numbers of clients, each with one operation in flight.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256, 1000])]
     clients: Vec<usize>,
-    /// Only these loads.
+    /// Run only these loads.
     #[arg(long, value_delimiter = ',', default_values_t = KINDS.map(|kind| kind.name.to_owned()))]
     kinds: Vec<String>,
-    /// Put the load on both builds with a client that takes less processor time than the library.
+    /// Use a minimal client for both builds, which needs less CPU than the client library.
     #[arg(long)]
     bare: bool,
     /// Cargo adds this to the arguments of a benchmark.
@@ -57,7 +57,7 @@ struct Arguments {
     bench: bool,
 }
 
-/// What the clients do.
+/// A kind of load.
 #[derive(Clone, Copy)]
 struct Kind {
     name: &'static str,
@@ -76,16 +76,16 @@ const KINDS: [Kind; 4] = [
 const CONNECTIONS: usize = 8;
 const KEYS: u64 = 100_000;
 
-/// What a cluster has done in one turn.
+/// The measurements of one cluster in one turn.
 struct Turn {
     operations: u64,
     per_second: f64,
     p99_ms: f64,
-    /// Its place among the nodes.
+    /// The leader's index among the nodes.
     leader: usize,
 }
 
-/// What a node has used since its start.
+/// A node's resource usage since it started.
 #[derive(Clone, Copy)]
 struct Usage {
     cpu_us: f64,
@@ -100,7 +100,7 @@ impl Usage {
     }
 }
 
-/// What an operation has cost.
+/// Resource usage per operation.
 struct Costs {
     leader_us: f64,
     follower_us: f64,
@@ -108,10 +108,13 @@ struct Costs {
 }
 
 impl Costs {
-    /// Of these turns of a cluster, which had used `before` until the first one.
+    /// Computes the costs over `turns`. `before` is each node's usage before the first turn.
     fn measure(cluster: &Cluster, before: &[Usage], turns: &[Turn]) -> Self {
         let leader = turns[0].leader;
-        assert!(turns.iter().all(|turn| turn.leader == leader), "the leader has changed: run it again");
+        assert!(
+            turns.iter().all(|turn| turn.leader == leader),
+            "the leader changed during the measurement; rerun the benchmark"
+        );
         let operations = turns.iter().map(|turn| turn.operations).sum::<u64>() as f64;
         let after = Usage::sample(cluster);
         let cpu_us = |node: usize| (after[node].cpu_us - before[node].cpu_us) / operations;
@@ -150,7 +153,11 @@ async fn fill<N: Node>(cluster: &Cluster) {
 async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, seconds: u64) -> Turn {
     ready::<N>(&cluster.endpoints).await;
     let leader = leader::<N>(&cluster.endpoints).await;
-    let at = cluster.endpoints.iter().position(|endpoint| *endpoint == leader).expect("it is one of them");
+    let at = cluster
+        .endpoints
+        .iter()
+        .position(|endpoint| *endpoint == leader)
+        .expect("the leader is among the endpoints");
     let plan = Plan {
         clients,
         keys: KEYS,
@@ -176,7 +183,7 @@ fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
     [values[0], values[values.len() / 2], values[values.len() - 1]]
 }
 
-/// Each pair has this build first.
+/// Prints one row of the table. In each pair, this build comes first.
 fn print_row(name: &str, clients: usize, turns: &[Vec<Turn>; 2], costs: &[Costs; 2]) {
     let medians =
         |metric: fn(&Turn) -> f64| turns.each_ref().map(|turns| spread(turns.iter().map(metric))[1]);
@@ -207,7 +214,7 @@ async fn main() {
     }
 }
 
-/// `This` speaks with this build, and `Other` with the other program.
+/// Runs the comparison. `This` is the client for this build, and `Other` the client for the other binary.
 async fn compare<This: Node, Other: Node>(arguments: &Arguments) {
     let programs: [&Path; 2] = [&arguments.this, &arguments.other];
     let clusters = [start(programs[0], 24790, url_flags), start(programs[1], 24890, url_flags)];
@@ -230,5 +237,5 @@ async fn compare<This: Node, Other: Node>(arguments: &Arguments) {
         let nodes: Vec<_> = cluster.nodes.iter().map(|node| format!("{:.0}", rss_anon_mib(node))).collect();
         nodes.join(", ")
     });
-    println!("\nOwn memory of the nodes at the end, MiB: {} / {}", memory[0], memory[1]);
+    println!("\nAnonymous memory of the nodes at the end, MiB: {} / {}", memory[0], memory[1]);
 }

@@ -2,8 +2,8 @@
 //!
 //!     scripts/bench failover [--rounds 20] [--program PATH] [--flag=--election-timeout=500ms]...
 //!
-//! Clients write through both followers, one write after another. The times are from the signal until the first of them,
-//! and until the last of them, has made a write that began after it. Each round has a new cluster.
+//! Clients write sequentially through both followers. The times run from the signal until the first client, and until
+//! the last client, completes a write that started after the signal. Each round uses a new cluster.
 
 #[expect(dead_code, reason = "nothing here measures what the nodes use")]
 mod support;
@@ -23,13 +23,13 @@ use support::{PROGRAM, leader, ready, start, url_flags};
 
 #[derive(Parser, Debug)]
 struct Arguments {
-    /// How often a leader is killed, and how often one is stopped.
+    /// Number of rounds for each signal (kill and stop).
     #[arg(long, default_value_t = 20)]
     rounds: usize,
-    /// The build of lograft.
+    /// The lograft binary to run.
     #[arg(long, default_value = PROGRAM)]
     program: PathBuf,
-    /// A further flag of the nodes, such as `--flag=--election-timeout=250ms`.
+    /// An extra flag for the nodes, such as `--flag=--election-timeout=250ms`.
     #[arg(long)]
     flag: Vec<String>,
     /// Cargo adds this to the arguments of a benchmark.
@@ -42,7 +42,7 @@ const CLIENTS_PER_FOLLOWER: usize = 8;
 /// How long the clients write before the signal.
 const WARM_UP: Duration = Duration::from_millis(200);
 
-/// Writes until a write is made that began after the signal. Returns how long after the signal that was.
+/// Writes until a write that started after the signal succeeds. Returns the time since the signal.
 async fn write_past(client: Client, signalled: Arc<OnceLock<Instant>>) -> Duration {
     loop {
         let since = signalled.get().copied();
@@ -69,7 +69,11 @@ async fn round(arguments: &Arguments, signal: Signal) -> [Duration; 2] {
         }
     }
     sleep(WARM_UP).await;
-    let at = cluster.endpoints.iter().position(|endpoint| *endpoint == leader).expect("it is one of them");
+    let at = cluster
+        .endpoints
+        .iter()
+        .position(|endpoint| *endpoint == leader)
+        .expect("the leader is among the endpoints");
     kill_process(Pid::from_child(&cluster.nodes[at]), signal).expect("the leader runs");
     signalled.get_or_init(Instant::now);
     let mut times = clients.join_all().await;

@@ -105,5 +105,8 @@ async fn main() {
     let peer = load::<Etcd>(&[leader::<Etcd>(&cluster.endpoints).await], &arguments).await;
     row("etcd, at the leader", &peer);
     memory_and_idle("etcd", &cluster).await;
-    println!("lograft / etcd: {:.2} times the operations a second", per_second(&lograft) / per_second(&peer));
+    println!(
+        "lograft / etcd: {:.2} times the operations per second",
+        per_second(&lograft) / per_second(&peer)
+    );
 }

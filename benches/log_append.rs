@@ -58,7 +58,7 @@ fn run(dir: &Path) -> Result<(), Box<dyn Error>> {
     let (mapped, written, reopened) = (median(mapped), median(written), median(reopened));
     let show = |name: &str, (time, bytes): (Duration, u64)| {
         let ratio = time.as_secs_f64() / written.0.as_secs_f64();
-        println!("{name:<28} {time:>10.1?}   {ratio:.2} × pwrite   {bytes} bytes a flush");
+        println!("{name:<28} {time:>10.1?}   {ratio:.2} × pwrite   {bytes} bytes per flush");
     };
     show("pwrite, fdatasync", written);
     show("mapping, fdatasync", mapped);

@@ -2,7 +2,7 @@
 //! benchmark; `docs/decisions/ordered-map.md` has the figures.
 //!
 //! `cargo bench --bench ordered_map [-- KEYS]` (1,000,000 by default) fills each candidate in its own process, so
-//! that only the candidate's memory is counted, and prints a row of microseconds (of processor time) and bytes for
+//! that only the candidate's memory is counted, and prints a row of microseconds (of CPU time) and bytes for
 //! each. Keys are 16 bytes in random order, values 256 bytes. Every candidate holds what the store holds: the key,
 //! and a shared value with its revisions.
 //!
@@ -31,7 +31,7 @@ trait Candidate: Clone + Default {
     fn delete(&mut self, key: &Key) -> bool;
     /// Sums the sizes of up to `count` pairs from `start` on.
     fn range(&self, start: &[u8], count: usize) -> usize;
-    /// These keys are about to be used. Only our map does anything about it.
+    /// Hints that these keys are about to be used. Only Lograft's map implements it.
     fn prefetch(&self, _keys: &[Key]) {}
 }
 
@@ -131,7 +131,7 @@ fn main() {
     let measured = arguments.iter().any(|argument| argument == "--bench");
     let default = if measured { 1_000_000 } else { 1_000 };
     let keys: u64 = arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or(default);
-    println!("{keys} keys; microseconds of processor time for one operation; bytes of RssAnon for a key\n");
+    println!("{keys} keys; CPU microseconds per operation; RssAnon bytes per key\n");
     println!(
         "| {:12} | {:>8} | {:>9} | {:>10} | {:>6} | {:>9} | {:>7} | {:>8} | {:>12} | {:>9} | {:>11} |",
         "map",
@@ -147,7 +147,7 @@ fn main() {
         "+10% cloned"
     );
     println!("|{}|", ["---"; 11].join("|"));
-    let this = std::env::current_exe().expect("a path of its own");
+    let this = std::env::current_exe().expect("the current executable has a path");
     for (name, _) in CANDIDATES {
         let status = Command::new(&this).args(["measure", name, &keys.to_string()]).status();
         assert!(status.is_ok_and(|status| status.success()), "{name} failed");
@@ -166,7 +166,7 @@ fn measure<M: Candidate>(keys: u64) {
     let overwrite = per_operation(some, |n| {
         black_box(map.put(key(random(n) % keys), stored(n)));
     });
-    // The same, as a node applies entries.
+    // Repeat the writes in prefetched groups, as a node does when it applies entries.
     let group = 32;
     let prefetched = per_operation(some.div_ceil(group), |n| {
         let wanted: Vec<Key> = (0..group).map(|at| key(random(keys + n * group + at) % keys)).collect();
@@ -175,7 +175,7 @@ fn measure<M: Candidate>(keys: u64) {
     }) / group as f64;
     let wanted: Vec<Key> = (0..some).map(|n| key(random(n + 1) % keys)).collect();
     let get = per_operation(some, |n| {
-        black_box(map.get(&wanted[n as usize])).expect("it was put");
+        black_box(map.get(&wanted[n as usize])).expect("the key was inserted");
     });
     let range = per_operation(some / 20 + 1, |n| {
         black_box(map.range(&wanted[n as usize], 100));
@@ -203,7 +203,7 @@ fn measure<M: Candidate>(keys: u64) {
     );
 }
 
-/// The mean microseconds of processor time per call. Processor time hardly depends on the machine's other load.
+/// The mean microseconds of CPU time per call. CPU time hardly depends on the machine's other load.
 fn per_operation(count: u64, mut operation: impl FnMut(u64)) -> f64 {
     let start = cpu_seconds();
     (0..count).for_each(&mut operation);

@@ -1,12 +1,12 @@
-//! What database files cost and what they buy, on three local nodes: the figures of `docs/decisions/snapshots.md`.
+//! Measures the cost and benefit of snapshots on three local nodes, for `docs/decisions/snapshots.md`.
 //!
 //!     scripts/bench snapshots [--keys 1000000] [--rounds 10] [--only latency,disk,start,memory,away,backup]
 //!
-//! - `latency`: the p99 of Sets from 64 clients, alternating between windows with and without a file being written.
+//! - `latency`: the p99 of Sets from 64 clients, alternating between windows with and without a snapshot being written.
 //! - `disk`: the bytes of each data directory, sampled each second while ten times the state is written.
 //! - `start`: from the start of a process to its first linearizable read: alone, and three at once.
-//! - `memory`: the memory of the map, and how much more is used while a file is written under load.
-//! - `away`: a follower is killed, misses as many Sets as there are keys, and comes back under load.
+//! - `memory`: the memory of the map, and how much more is used while a snapshot is written under load.
+//! - `away`: a follower is killed, misses as many Sets as there are keys, and restarts under load.
 //! - `backup`: a backup of a loaded cluster; everything is deleted and restored, and every key is compared.
 //!
 //! It uses the program of the same build, `lograft bench` included. Machines are noisy: compare figures of one run.
@@ -23,10 +23,10 @@ use tokio::time::Instant;
 
 #[derive(Parser, Debug)]
 struct Arguments {
-    /// Keys of 20 bytes with values of 256 bytes.
+    /// Number of keys (20-byte keys, 256-byte values).
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
-    /// How often what alternates is repeated, and how often the follower is away.
+    /// Number of rounds for the alternating measurements and for `away`.
     #[arg(long, default_value_t = 10)]
     rounds: u32,
     #[arg(long, value_delimiter = ',')]
@@ -43,7 +43,7 @@ const PAIR_BYTES: u64 = 20 + 256;
 /// The longest wait for any step. After this time the benchmark fails instead of hanging.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Nodes of one cluster. Kills its processes when it ends, however it ends.
+/// The nodes of one cluster. Kills their processes when dropped.
 struct Cluster {
     names: Vec<String>,
     nodes: Vec<Option<Child>>,
@@ -106,7 +106,7 @@ impl Cluster {
     /// Kills a node as a crash would: its process gets no chance to clean up.
     fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.nodes[node].take() {
-            // It may have exited already.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -141,7 +141,7 @@ impl Cluster {
         line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
     }
 
-    /// The size in bytes of a data directory, and the part of it that is a file still being written.
+    /// The size of a data directory in bytes, and how much of that is an unfinished snapshot.
     fn disk(&self, node: usize) -> (u64, u64) {
         let (mut all, mut unfinished) = (0, 0);
         for file in fs::read_dir(self.dir(node)).into_iter().flatten().flatten() {
@@ -156,20 +156,20 @@ impl Cluster {
         (0..self.nodes.len()).any(|node| self.disk(node).1 > 0)
     }
 
-    /// Waits until the directories have not changed for two seconds: by then, nodes have deleted what a new file
-    /// replaces.
+    /// Waits until the data directories are unchanged for two seconds. By then, nodes have deleted the files that a new
+    /// snapshot supersedes.
     fn rest(&self) {
         let files = || (0..self.nodes.len()).map(|node| self.disk(node)).collect::<Vec<_>>();
-        until("the directories rest", || {
+        until("the data directories stop changing", || {
             let before = files();
             thread::sleep(Duration::from_secs(2));
             (files() == before && !self.is_writing()).then_some(())
         });
     }
 
-    /// Waits until no file is being written and all nodes have applied the same index.
+    /// Waits until no snapshot is being written and all nodes have applied the same index.
     fn settle(&self) {
-        until("all nodes have applied the same", || {
+        until("all nodes have applied the same index", || {
             let applied: Vec<u64> =
                 (0..self.nodes.len()).map(|node| self.number(node, "applied_index")).collect();
             let same = applied.iter().all(|index| *index == applied[0] && *index > 0);
@@ -189,7 +189,7 @@ impl Cluster {
             all.extend(["--clients", "64"]);
         }
         all.extend(arguments);
-        serde_json::from_str(&lograft(&all).expect("the load runs")).expect("it prints JSON")
+        serde_json::from_str(&lograft(&all).expect("the load runs")).expect("the output is JSON")
     }
 
     fn fill(&self, keys: u64) {
@@ -214,7 +214,7 @@ fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = condition() {
             return found;
         }
-        assert!(begun.elapsed() < TIMEOUT, "waited in vain until {what}");
+        assert!(begun.elapsed() < TIMEOUT, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -236,7 +236,7 @@ fn per_second(load: &Value) -> f64 {
     load["run"]["writes"]["per_second"].as_f64().unwrap_or(f64::NAN)
 }
 
-/// Measures Sets while files are written and while none is, alternating.
+/// Measures Set latency in alternating windows with and without a snapshot being written.
 fn latency(cluster: &Cluster, arguments: &Arguments) {
     let keys = arguments.keys.to_string();
     let leader = cluster.client(cluster.leader());
@@ -257,9 +257,9 @@ fn latency(cluster: &Cluster, arguments: &Arguments) {
             let load = cluster.load(&leader, &["--keys", &keys, "--seed", &seed, "--duration", "3s"]);
             let was_written = cluster.is_writing();
             for writer in writers {
-                writer.join().expect("it does not panic").expect("the file is written");
+                writer.join().expect("the thread does not panic").expect("the snapshot is written");
             }
-            // A node may also have written a file because one was due: such a window counts as one with writing.
+            // A node may also have taken an automatic snapshot. That window counts as one with a snapshot.
             let figures = if writing || was_written { &mut with } else { &mut without };
             figures.0.push(p99_ms(&load));
             figures.1.push(per_second(&load));
@@ -267,7 +267,7 @@ fn latency(cluster: &Cluster, arguments: &Arguments) {
     }
     let (p99_without, p99_with) = (median(&mut without.0), median(&mut with.0));
     println!(
-        "latency: p99 {p99_without:.2} ms without, {p99_with:.2} ms while all nodes write a file: ratio {:.2}; \
+        "latency: p99 {p99_without:.2} ms without, {p99_with:.2} ms while all nodes write a snapshot: ratio {:.2}; \
          Sets/s {:.0} and {:.0} ({} and {} windows)",
         p99_with / p99_without,
         median(&mut without.1),
@@ -303,7 +303,7 @@ fn disk(cluster: &Cluster, arguments: &Arguments) {
                 }
                 thread::sleep(Duration::from_secs(1));
             }
-            load.join().expect("it does not panic")
+            load.join().expect("the thread does not panic")
         });
         assert!(load["fill"]["writes"]["ok"].as_u64() > Some(0), "the load writes: {load}");
     }
@@ -311,11 +311,11 @@ fn disk(cluster: &Cluster, arguments: &Arguments) {
     cluster.rest();
     let rest = (0..NODES).map(|node| cluster.disk(node).0).max().unwrap_or(0);
     let state = cluster.number(0, "snapshot_size_bytes").max(1);
-    // Two files, half a state of log and a tail, and three segments.
+    // The bound: two snapshots, a log of half the state size plus its retained tail, and three segments.
     let bound = 2 * state + state / 2 + state / 5 + 3 * (64 << 20);
     println!(
-        "disk: a file has {:.0} MiB; {:.0} MiB in a directory at rest ({:.2} of the bound {:.0}), at most {:.0} MiB under \
-         load, with one file more ({:.2} of that bound; {samples} samples)",
+        "disk: a snapshot has {:.0} MiB; {:.0} MiB in a directory at rest ({:.2} of the bound {:.0}), at most {:.0} MiB under \
+         load, with one more snapshot ({:.2} of that bound; {samples} samples)",
         mib(state),
         mib(rest),
         rest as f64 / bound as f64,
@@ -341,7 +341,7 @@ fn start(cluster: &mut Cluster, arguments: &Arguments, data: &Path) {
     alone.names = vec!["alone".to_owned()];
     alone.start_all();
     alone.fill(arguments.keys);
-    lograft(&["snapshot", "--endpoints", &alone.client(0)]).expect("the file is written");
+    lograft(&["snapshot", "--endpoints", &alone.client(0)]).expect("the snapshot is written");
     alone.load(&alone.client(0), &["--fill", &tail.to_string(), "--seed", "7"]);
     let mut one: Vec<f64> = (0..rounds)
         .map(|_| {
@@ -351,7 +351,7 @@ fn start(cluster: &mut Cluster, arguments: &Arguments, data: &Path) {
         .collect();
     drop(alone);
     for node in 0..NODES {
-        lograft(&["snapshot", "--endpoints", &cluster.client(node)]).expect("the file is written");
+        lograft(&["snapshot", "--endpoints", &cluster.client(node)]).expect("the snapshot is written");
     }
     cluster.load(&cluster.endpoints(), &["--fill", &tail.to_string(), "--seed", "8"]);
     let mut three: Vec<f64> = (0..rounds)
@@ -361,7 +361,7 @@ fn start(cluster: &mut Cluster, arguments: &Arguments, data: &Path) {
         })
         .collect();
     println!(
-        "start: {} keys and {tail} entries after the file: alone {:.2} s, three at once {:.2} s (medians of {rounds})",
+        "start: {} keys and {tail} entries after the snapshot: alone {:.2} s, three at once {:.2} s (medians of {rounds})",
         arguments.keys,
         median(&mut one),
         median(&mut three)
@@ -392,10 +392,10 @@ fn memory(cluster: &Cluster, arguments: &Arguments) {
             thread::sleep(Duration::from_millis(50));
         }
     });
-    writer.join().expect("it does not panic").expect("the file is written");
+    writer.join().expect("the thread does not panic").expect("the snapshot is written");
     let pairs = arguments.keys * PAIR_BYTES;
     println!(
-        "memory: {:.0} MiB for {:.0} MiB of keys and values: {:.2} times; {overwrites} overwrites while a file is written: \
+        "memory: {:.0} MiB for {:.0} MiB of keys and values: {:.2} times; {overwrites} overwrites while a snapshot is written: \
          {:.0} MiB, {:.2} times as much",
         mib(before),
         mib(pairs),
@@ -423,7 +423,7 @@ fn away(cluster: &mut Cluster, arguments: &Arguments) {
         by_file += u32::from(cluster.number(leader, "first_index") > had + 1);
         let begun = Instant::now();
         cluster.start(follower);
-        // The follower comes back under full load.
+        // The follower restarts under full load.
         let load = thread::scope(|scope| {
             let load = scope.spawn(|| {
                 let arguments = ["--keys", &keys, "--seed", "3", "--duration", "20s"];
@@ -438,7 +438,7 @@ fn away(cluster: &mut Cluster, arguments: &Arguments) {
                 (applied + 50_000 > leads).then_some(())
             });
             took.push(begun.elapsed().as_secs_f64());
-            load.join().expect("it does not panic")
+            load.join().expect("the thread does not panic")
         });
         assert!(per_second(&load) > 0.0);
         cluster.settle();
@@ -449,8 +449,8 @@ fn away(cluster: &mut Cluster, arguments: &Arguments) {
         assert_eq!(hashes.len(), 1, "all nodes have the same state");
     }
     println!(
-        "away: {} of {} times back after {keys} Sets ({by_file} by a file), {:.1} s at the median, {:.1} s at most, under \
-         load; Status took {slowest_status:.0} ms at most with the process that asks; terms rose by {terms_rose}",
+        "away: {} of {} times back after {keys} Sets ({by_file} via snapshot), {:.1} s at the median, {:.1} s at most, under \
+         load; Status took {slowest_status:.0} ms at most including CLI startup; terms rose by {terms_rose}",
         took.len(),
         arguments.rounds,
         median(&mut took.clone()),
@@ -460,7 +460,7 @@ fn away(cluster: &mut Cluster, arguments: &Arguments) {
 
 fn backup(cluster: &mut Cluster, arguments: &Arguments, data: &Path) {
     let file = data.join("backup.db");
-    let path = file.to_str().expect("a path of text");
+    let path = file.to_str().expect("the path is UTF-8");
     let keys = arguments.keys.to_string();
     let leader = cluster.client(cluster.leader());
     // The backup is taken under load. The restored state is compared with the backup's own hash.
@@ -468,15 +468,15 @@ fn backup(cluster: &mut Cluster, arguments: &Arguments, data: &Path) {
     thread::scope(|scope| {
         let load =
             scope.spawn(|| cluster.load(&leader, &["--keys", &keys, "--seed", "5", "--duration", "5s"]));
-        lograft(&["backup", path, "--endpoints", &cluster.endpoints()]).expect("the backup is whole");
-        load.join().expect("it does not panic");
+        lograft(&["backup", path, "--endpoints", &cluster.endpoints()]).expect("the backup is complete");
+        load.join().expect("the thread does not panic");
     });
     let took = begun.elapsed().as_secs_f64();
-    lograft(&["verify", path]).expect("the backup is whole");
+    lograft(&["verify", path]).expect("the backup is complete");
     let header = first_line(&file);
     cluster.kill_all();
     for node in 0..NODES {
-        fs::remove_dir_all(cluster.dir(node)).expect("the directory was there");
+        fs::remove_dir_all(cluster.dir(node)).expect("the directory exists");
     }
     let begun = Instant::now();
     for node in 0..NODES {
@@ -507,8 +507,8 @@ fn backup(cluster: &mut Cluster, arguments: &Arguments, data: &Path) {
 fn first_line(file: &Path) -> Value {
     use std::io::BufRead;
     let mut line = String::new();
-    let opened = fs::File::open(file).expect("the backup is there");
-    std::io::BufReader::new(opened).read_line(&mut line).expect("it can be read");
+    let opened = fs::File::open(file).expect("the backup exists");
+    std::io::BufReader::new(opened).read_line(&mut line).expect("the backup is readable");
     serde_json::from_str(&line).expect("a header")
 }
 

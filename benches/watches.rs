@@ -1,16 +1,16 @@
-//! What watches cost: the figures of `docs/decisions/watches.md`.
+//! Measures the cost of watches, for `docs/decisions/watches.md`.
 //!
 //!     scripts/bench watches [--only memory,delivery,diff,quiet] [--keys 1000000] [--seconds 20]
 //!                           [--value-bytes 64]
 //!
-//! LOGRAFT is the program of the nodes; without it, they are of this build.
+//! The nodes run the binary named by LOGRAFT, or by default this build.
 //!
-//! - `memory`: a node with 10,000 watches, before and after each of them was told a change.
-//! - `delivery`: a cluster of three nodes, 1,000 clients that watch one prefix, and 1,000 Sets a second below it.
-//! - `diff`: what a client receives that was away while 1 % of the keys changed, beside a list of all keys.
-//! - `quiet`: Sets beside 5,000 watches of ranges in which nothing changes.
+//! - `memory`: a node with 10,000 watches, before and after each of them received a change.
+//! - `delivery`: a cluster of three nodes, 1,000 clients that watch one prefix, and 1,000 Sets per second below it.
+//! - `diff`: catch-up traffic of a watch after 1 % of the keys changed, compared with listing all keys.
+//! - `quiet`: Set throughput with 5,000 watches of ranges in which nothing changes.
 //!
-//! The clients are in this process, and share the processor with the nodes. Machines are noisy: compare figures of one run.
+//! The clients run in this process and share the CPUs with the nodes. Compare figures only within one run.
 
 use std::collections::BTreeMap;
 use std::process::{Child, Command, Stdio};
@@ -37,13 +37,13 @@ use tonic_prost::ProstCodec;
 struct Arguments {
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Keys of the difference, of 20 bytes with values of 256 bytes.
+    /// Number of keys for `diff` (20-byte keys, 256-byte values).
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
-    /// How long changes are delivered, and how long Sets are counted.
+    /// Duration of `delivery` and `quiet`, in seconds.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// The length of the values that are delivered.
+    /// Value size for `delivery`.
     #[arg(long, default_value_t = 64)]
     value_bytes: usize,
     /// Cargo adds this to the arguments of a benchmark.
@@ -94,7 +94,8 @@ impl Cluster {
         let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).expect("it runs");
         let node = children.split_whitespace().next().expect("a node");
         let status = std::fs::read_to_string(format!("/proc/{node}/status")).expect("it runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux tells it");
+        let line =
+            status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("/proc reports RssAnon");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10
     }
 }
@@ -102,7 +103,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         let pid = rustix::process::Pid::from_child(&self.process);
-        // It may have ended already.
+        // The process may have exited already.
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         let _ = self.process.wait();
     }
@@ -132,7 +133,7 @@ async fn write(client: &Client, keys: impl Iterator<Item = u64>, letter: &str) -
             in_flight.push(client.set(set(&format!("bench/{key:014}"), value.clone())));
         }
         let Some(written) = in_flight.next().await else { return last };
-        last = last.max(written.expect("it is stored").header.expect("a header").revision);
+        last = last.max(written.expect("the write succeeds").header.expect("a header").revision);
     }
 }
 
@@ -150,7 +151,7 @@ async fn memory() {
             watches.spawn(async move {
                 let mut watch = client.watch(v1::WatchRequest { key, ..Default::default() });
                 loop {
-                    watch.next().await.expect("the node serves it");
+                    watch.next().await.expect("the node serves the watch");
                     received.fetch_add(1, Ordering::Relaxed);
                 }
             });
@@ -164,7 +165,7 @@ async fn memory() {
     let after_event = cluster.memory();
     println!(
         "memory: {:.0} MiB without a watch; {all} watches on {CONNECTIONS} connections take {:.0} MiB, {:.1} KiB each; \
-         {:.0} MiB after each was told a change",
+         {:.0} MiB after each received a change",
         mib(before),
         mib(idle - before),
         (idle - before) as f64 / all as f64 / 1024.0,
@@ -175,13 +176,13 @@ async fn memory() {
 async fn until(condition: impl Fn() -> bool) {
     let begun = Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < TIMEOUT, "it never happens");
+        assert!(begun.elapsed() < TIMEOUT, "timed out waiting for a condition");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Reads only the end of each response: its `position`, a number while every change is told. To decode the events would cost the clients more than the
-/// nodes, and all of them share two cores.
+/// Decodes only the trailing `position` of each response, which is a plain revision unless the response is a diff.
+/// Decoding the events would cost the clients more CPU than the nodes, which share the same two cores.
 #[derive(Default)]
 struct Ends(ProstCodec<v1::WatchRequest, v1::WatchResponse>);
 
@@ -225,7 +226,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
     const CONNECTIONS: usize = 10;
     const EACH: usize = 100;
     const RATE: u64 = 1000;
-    /// The delays of one in so many watches are noted.
+    /// Delays are recorded for one in this many watches.
     const NOTED: usize = 20;
     let cluster = Cluster::start(3).await;
     let received = Arc::new(AtomicU64::new(0));
@@ -240,7 +241,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
             watches.spawn(async move {
                 let mut watch = listen(channel, "bench/").await;
                 let mut complete = None;
-                while let Some(revision) = watch.message().await.expect("the node serves it") {
+                while let Some(revision) = watch.message().await.expect("the node serves the watch") {
                     let now = Instant::now();
                     // Each revision is a Set of one key below the prefix.
                     let revisions = complete.replace(revision).unwrap_or(revision) + 1..=revision;
@@ -257,7 +258,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
     }
     sleep(Duration::from_secs(1)).await;
     let writer = client(&cluster.endpoints[0]);
-    let mut ticks = interval(Duration::from_secs(1) / u32::try_from(RATE).expect("it is small"));
+    let mut ticks = interval(Duration::from_secs(1) / u32::try_from(RATE).expect("the rate fits in u32"));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let mut sets = JoinSet::new();
     for number in 0..RATE * seconds {
@@ -267,7 +268,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
             let asked = Instant::now();
             let answer =
                 writer.set(set(&format!("bench/{:014}", number % 1000), "x".repeat(value_bytes))).await;
-            let revision = answer.expect("it is stored").header.expect("a header").revision;
+            let revision = answer.expect("the write succeeds").header.expect("a header").revision;
             (revision, (asked, Instant::now()))
         });
     }
@@ -275,14 +276,14 @@ async fn delivery(seconds: u64, value_bytes: usize) {
     until(|| received.load(Ordering::Relaxed) >= RATE * seconds * (CONNECTIONS * EACH) as u64).await;
     watches.shutdown().await;
     let mut noted = std::mem::take(&mut *noted.lock().expect("nobody panics"));
-    // A node that was behind when the watches began has told them of what was there before.
+    // Ignore older changes, which a node that lagged when the watches started may have delivered.
     noted.retain(|(revision, _)| sets.first_key_value().is_some_and(|(first, _)| revision >= first));
     let p99_ms = |mut delays: Vec<Duration>| {
         delays.sort_unstable();
         delays[delays.len() * 99 / 100].as_secs_f64() * 1000.0
     };
     println!(
-        "delivery: {} watches of one prefix, {RATE} Sets a second of {value_bytes} bytes: p99 {:.1} ms from the response to the writer to the \
+        "delivery: {} watches of one prefix, {RATE} Sets per second of {value_bytes} bytes: p99 {:.1} ms from the response to the writer to the \
          delivery, {:.1} ms from the call; the Sets themselves {:.1} ms ({} deliveries noted)",
         CONNECTIONS * EACH,
         p99_ms(
@@ -301,7 +302,7 @@ async fn diff(keys: u64) {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster.endpoints[0]);
     let known = write(&client, 0..keys, "a").await;
-    // More than a node keeps of its latest changes.
+    // Write more changes than a node's recent history retains.
     let mut last = 0;
     for letter in ["b", "c", "d", "e", "f", "g", "h", "i", "j", "k"] {
         last = write(&client, (0..keys).step_by(100), letter).await;
@@ -311,14 +312,14 @@ async fn diff(keys: u64) {
     let (begun, mut watch) = (Instant::now(), client.watch(request));
     let (mut event_bytes, mut event_count, mut complete, mut is_diff) = (0, 0, 0, false);
     while complete < last {
-        let response = watch.next().await.expect("the node serves it");
+        let response = watch.next().await.expect("the node serves the watch");
         event_bytes += response.encoded_len();
         event_count += response.events.len();
         is_diff |= response.coalesced;
         complete = response.complete_revision;
     }
     let took = begun.elapsed();
-    assert!(is_diff, "the changes themselves are gone");
+    assert!(is_diff, "expected a diff, since the individual changes were compacted");
     let (begun, mut listed_bytes, mut start_after) = (Instant::now(), 0, String::new());
     loop {
         let list = v1::ListRequest { prefix: "bench/".to_owned(), start_after, ..Default::default() };
@@ -330,7 +331,7 @@ async fn diff(keys: u64) {
         start_after = page.kvs.last().expect("a key").key.clone();
     }
     println!(
-        "diff: 1 % of {keys} keys changed, ten times: {event_count} changes told in {:.1} MiB and {:.0} ms; a list has \
+        "diff: 1 % of {keys} keys changed, ten times: {event_count} changes delivered in {:.1} MiB and {:.0} ms; a list has \
          {:.1} MiB and takes {:.0} ms: {:.1} times the bytes",
         mib(event_bytes as u64),
         took.as_secs_f64() * 1000.0,
@@ -354,13 +355,13 @@ async fn quiet(seconds: u64) {
         let cluster = Cluster::start(1).await;
         let mut watches = Vec::new();
         for number in 0..count {
-            // Some for each connection: it takes a limited number of calls.
+            // Spread the watches over connections, because each allows a limited number of streams.
             if number % 200 == 0 {
                 watches.push((client(&cluster.endpoints[0]), Vec::new()));
             }
-            let (client, client_watches) = watches.last_mut().expect("there is one");
+            let (client, client_watches) = watches.last_mut().expect("a connection exists");
             let mut watch = client.watch(request(number));
-            watch.next().await.expect("the node serves it");
+            watch.next().await.expect("the node serves the watch");
             client_watches.push(watch);
         }
         let (writer, begun) = (client(&cluster.endpoints[0]), Instant::now());
@@ -371,7 +372,7 @@ async fn quiet(seconds: u64) {
         });
         write(&writer, keys.take_while(|_| begun.elapsed().as_secs() < seconds), "x").await;
         let rate = sets as f64 / begun.elapsed().as_secs_f64();
-        println!("quiet: {rate:.0} Sets a second beside {count} watches ({kind})");
+        println!("quiet: {rate:.0} Sets per second with {count} watches ({kind})");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The program as scripts see it: exit codes, one line on stderr, output.
+//! The command line as scripts see it: exit codes, one-line errors on stderr, and output.
 
 #[path = "support/ports.rs"]
 mod ports;
@@ -51,7 +51,7 @@ fn fails(mut command: Command, code: i32) -> String {
 #[track_caller]
 fn assert_contains(line: &str, parts: &[&str]) {
     for part in parts {
-        assert!(line.contains(part), "{line:?} does not say {part:?}");
+        assert!(line.contains(part), "{line:?} does not contain {part:?}");
     }
 }
 
@@ -108,8 +108,8 @@ fn bad_arguments_are_reported_in_one_line_with_code_128() {
         (&["fly"], &["fly"]),
         (&["get"], &["<KEY>"]),
         (&["get", "k", "--endpoints", "nowhere"], &["nowhere", "no port"]),
-        (&["get", "k", "--endpoints", ""], &["--endpoints names no endpoint"]),
-        (&["--endpoints", "a:1", "serve"], &["--endpoints is a flag of the client verbs", "serve does not"]),
+        (&["get", "k", "--endpoints", ""], &["--endpoints is empty"]),
+        (&["--endpoints", "a:1", "serve"], &["--endpoints is a client flag", "serve does not"]),
         (&["help", "fly"], &["fly"]),
         (&["get", "k", "--command-timeout", "soon"], &["soon", "5s"]),
         (&["get", "k", "--command-timeout", "5"], &["\"5\"", "5s"]),
@@ -131,7 +131,7 @@ fn bad_arguments_are_reported_in_one_line_with_code_128() {
         (&["bench", "--reads", "101"], &["--reads", "0..=100"]),
         (&["bench", "--keys", "0"], &["--keys", "1..="]),
         (&["bench", "--keys", "1000", "--key-bytes", "8"], &["--key-bytes 8", "1000 keys", "9"]),
-        (&["bench", "--distribution", "zipf", "--zipf-exponent", "0"], &["\"0\"", "above 0 and up to 10"]),
+        (&["bench", "--distribution", "zipf", "--zipf-exponent", "0"], &["\"0\"", "above 0 and at most 10"]),
         (&["bench", "--zipf-exponent", "1"], &["--zipf-exponent needs --distribution zipf"]),
         (&["bench", "--distribution", "pareto"], &["pareto", "uniform", "zipf", "sequential"]),
     ] {
@@ -146,7 +146,7 @@ fn a_contradictory_configuration_is_reported_in_one_line_with_code_128() {
         (&["--name", "n4", "--initial-cluster", three][..], &["n4", "not in --initial-cluster"][..]),
         (&["--initial-cluster", "default=http://a:1,default=http://b:1"], &["default", "twice"]),
         (&["--initial-cluster", "default=http://a:1,n2=http://a:1"], &["http://a:1", "same URL"]),
-        (&["--advertise-client-urls", "http://0.0.0.0:2379"], &["0.0.0.0", "nobody can reach"]),
+        (&["--advertise-client-urls", "http://0.0.0.0:2379"], &["0.0.0.0", "cannot advertise"]),
         (&["--listen-client-urls", "http://0.0.0.0:2379"], &["--advertise-client-urls"]),
         (&["--listen-client-urls", "https://127.0.0.1:2379"], &["TLS"]),
         (&["--election-timeout", "100ms"], &["five times"]),
@@ -210,7 +210,7 @@ fn completions_for_each_shell_name_subcommands_and_flags() {
         assert_contains(&stdout(&output), &["lograft", "serve", "max-value-bytes", "command-timeout"]);
     }
     assert_contains(&stdout(&run(&["completions", "--help"])), &["bash", "zsh", "fish"]);
-    // Client flags may stand before any verb, but are completed only for the verbs whose help lists them.
+    // Client flags may precede any subcommand, but are completed only for the subcommands whose help lists them.
     let script = stdout(&run(&["completions", "bash"]));
     let serve = script.lines().find(|line| line.contains("--initial-cluster-token")).unwrap();
     assert!(!serve.contains("--endpoints"), "{serve}");
@@ -248,7 +248,7 @@ fn colors_are_used_when_asked_for_and_never_in_what_programs_read() {
         assert!(escapes(&mut lograft(always)), "{always:?}");
         assert!(escapes(lograft(always).env("NO_COLOR", "1")), "the flag takes precedence");
     }
-    // Stdout is no terminal here.
+    // Stdout is not a terminal here, so `auto` disables colors.
     for plain in [&["--help"][..], &["--color", "auto", "--help"], &["--color=never", "serve", "--help"]] {
         assert!(!escapes(&mut lograft(plain)), "{plain:?}");
     }
@@ -306,13 +306,13 @@ fn a_set_without_a_value_and_with_nothing_on_stdin_is_invalid_input() {
     // Stdin is /dev/null, as in many scripts.
     let line = fails(lograft(&["set", "k", "--endpoints", &dead_endpoint()]), INVALID_INPUT);
     assert_contains(&line, &["no value", "stdin is empty", "''"]);
-    // These go on to the connection.
+    // An explicit "-" or empty value is valid input, so the command proceeds and fails to connect.
     for explicit in ["-", ""] {
         fails(lograft(&["set", "k", explicit, "--endpoints", &dead_endpoint()]), BAD_CONNECTION);
     }
 }
 
-/// A node of its own cluster. Dropping it kills it.
+/// A single-node cluster. Its process is killed on drop.
 struct Solo {
     process: Child,
     endpoint: String,
@@ -332,7 +332,7 @@ impl Solo {
         command.arg(format!("--listen-peer-urls=http://{peer}"));
         let process = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
         let solo = Self { process, endpoint: client, log, _dir: dir };
-        // The bound is far above what a start takes.
+        // Poll for up to 60 s, far longer than startup takes.
         for _ in 0..600 {
             if solo.run(&["health"]).status.success() {
                 return solo;
@@ -353,7 +353,7 @@ impl Solo {
 
 impl Drop for Solo {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -371,9 +371,9 @@ fn every_subcommand_alias_works_against_a_running_node() {
     assert_eq!(ok(&["get", "--fail", "k"]), "k\nv\n");
     assert_eq!(ok(&["rm", "k"]), "1\n");
     assert_eq!(ok(&["get", "k"]), "", "without the flag a missing key is no failure");
-    assert_contains(&fails(node.command(&["get", "--fail", "k"]), NO_SUCH_KEY), &["no such key"]);
+    assert_contains(&fails(node.command(&["get", "--fail", "k"]), NO_SUCH_KEY), &["key not found"]);
     assert_eq!(ok(&["set", "escape", "\x1b[31mred\x1b[0m"]), "OK\n");
-    assert_eq!(ok(&["get", "escape"]), "escape\n\x1b[31mred\x1b[0m\n", "a pipe gets what was stored");
+    assert_eq!(ok(&["get", "escape"]), "escape\n\x1b[31mred\x1b[0m\n", "piped output must not be escaped");
 
     let endpoint = &node.endpoint;
     assert_eq!(ok(&["health"]), format!("{endpoint}, healthy\n"));
@@ -390,7 +390,7 @@ fn every_subcommand_alias_works_against_a_running_node() {
     let log = std::fs::read_to_string(&node.log).unwrap();
     let lines: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let role = lines.iter().rfind(|line| line["message"] == "became leader").unwrap();
-    assert!(role["term"].is_u64(), "numbers are numbers: {role}");
+    assert!(role["term"].is_u64(), "the term must be a JSON number: {role}");
     let recovered = lines.iter().find(|line| line["message"] == "recovered the log").unwrap();
     assert!(recovered["term"].is_u64() && recovered["entries"].is_u64(), "{recovered}");
 }
@@ -432,7 +432,7 @@ fn a_watch_ends_with_its_reader_and_never_takes_an_empty_key_for_all() {
     let mut line = String::new();
     BufReader::new(watch.stdout.take().unwrap()).read_line(&mut line).unwrap();
     assert_eq!(line, "SET\n");
-    // The reader is gone, and nothing changes any more.
+    // The watch must exit because its stdout is closed, although no further event arrives.
     assert_eq!(watch.wait().unwrap().code(), Some(OK));
     assert_contains(&fails(node.command(&["watch", ""]), INVALID_INPUT), &["key is 0 bytes"]);
 }
@@ -499,7 +499,7 @@ fn a_bench_that_is_interrupted_prints_the_figures_until_then() {
     assert_eq!(document["interrupted"], true);
     assert!(document["run"]["writes"]["ok"].as_u64().unwrap() > 0, "{document}");
     assert!(document["check"].is_null(), "{document}");
-    assert_contains(&String::from_utf8(output.stderr).unwrap(), &["interrupted: the figures"]);
+    assert_contains(&String::from_utf8(output.stderr).unwrap(), &["interrupted: the results are partial"]);
 }
 
 #[test]

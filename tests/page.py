@@ -1,8 +1,8 @@
-"""Tries the page of a node in Chromium, against a real cluster of three.
+"""Tests the web console in Chromium, against a real three-node cluster.
 
     scripts/page-test [--pictures DIR]
 
-The cluster runs as `lograft cluster` does for everybody, in a directory of its own, and ends with this program.
+The cluster runs under `lograft cluster` in a temporary directory, and stops when this script exits.
 """
 
 import argparse
@@ -23,31 +23,31 @@ from selenium.common.exceptions import StaleElementReferenceException, WebDriver
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
-PATIENCE = 20
+TIMEOUT = 20
 BASE_PORT = 23790
 CLIENT_PORTS = [BASE_PORT, BASE_PORT + 2, BASE_PORT + 4]
 HOSTILE = "<img src=x onerror=\"document.title='taken over'\">"
 
 
 class Cluster:
-    """Three nodes under `lograft cluster`, which starts a killed one again after two seconds."""
+    """Three nodes under `lograft cluster`, which restarts a killed node after two seconds."""
 
     def __init__(self, program, directory):
         self.program = program
-        self.news = Path(directory) / "news"
+        self.output = Path(directory) / "output"
         command = [program, "cluster", "--base-client-port", str(BASE_PORT), "--data-dir", f"{directory}/data"]
-        with self.news.open("w") as out:
+        with self.output.open("w") as out:
             self.process = subprocess.Popen(command, stdout=out, stderr=out, stdin=subprocess.DEVNULL)
-        until("a cluster that serves", lambda: "the cluster is ready" in self.news.read_text())
+        until("a ready cluster", lambda: "the cluster is ready" in self.output.read_text())
 
     def stop(self):
         self.process.terminate()
-        self.process.wait(timeout=PATIENCE)
+        self.process.wait(timeout=TIMEOUT)
 
     def run(self, *arguments, node=0, token=None):
         environment = dict(os.environ, **({"LOGRAFT_TOKEN": token} if token else {}))
         command = [self.program, *arguments, "--endpoints", f"127.0.0.1:{CLIENT_PORTS[node]}"]
-        done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=PATIENCE)
+        done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=TIMEOUT)
         assert done.returncode == 0, f"{arguments}: {done.stderr}"
         return done.stdout
 
@@ -56,12 +56,12 @@ class Cluster:
         return next(member["name"] for member in status["members"] if member["id"] == status["leader_id"])
 
     def kill(self, name):
-        line = [line for line in self.news.read_text().splitlines() if re.match(rf".*\b{name}\b.*pid \d+", line)][-1]
+        line = [line for line in self.output.read_text().splitlines() if re.match(rf".*\b{name}\b.*pid \d+", line)][-1]
         os.kill(int(re.search(r"pid (\d+)", line)[1]), signal.SIGKILL)
 
 
-def until(what, holds, limit=PATIENCE):
-    """Waits until `holds` returns something true, and returns it and how long that took in seconds."""
+def until(what, holds, limit=TIMEOUT):
+    """Waits until `holds` returns a truthy value. Returns that value, and the elapsed time in seconds."""
     begun = time.monotonic()
     while True:
         with contextlib.suppress(StaleElementReferenceException):
@@ -74,7 +74,7 @@ def until(what, holds, limit=PATIENCE):
 
 
 class Page:
-    """The page of one node in a browser."""
+    """One node's web console in a browser."""
 
     def __init__(self, browser, node):
         self.browser = browser
@@ -87,14 +87,14 @@ class Page:
     def text(self, selector):
         return self.find(selector).text
 
-    def says(self, selector, words, limit=PATIENCE):
+    def wait_for_text(self, selector, words, limit=TIMEOUT):
         return until(f"{words!r} in {selector}", lambda: words in self.text(selector), limit)[1]
 
     def press(self, selector):
         self.find(selector).click()
 
     def open(self, words):
-        """Follows a link of the tree."""
+        """Clicks the link with this text in the key tree."""
         links = lambda: [link for link in self.browser.find_elements(By.CSS_SELECTOR, "#tree a") if link.text == words]
         until(f"{words!r} in the tree", links)[0][0].click()
 
@@ -104,15 +104,15 @@ class Page:
 
 
 def cluster_is_shown(page, cluster):
-    page.says("#summary", "3 of 3 nodes answer")
-    page.says("#summary", f"{cluster.leader()} leads")
+    page.wait_for_text("#summary", "3 of 3 nodes reachable")
+    page.wait_for_text("#summary", f"{cluster.leader()} is the leader")
     assert len(page.browser.find_elements(By.CSS_SELECTOR, "#nodes tr")) == 3
     assert len(page.browser.find_elements(By.CSS_SELECTOR, "#charts svg")) >= 3
 
 
 def write_from_elsewhere_appears(page, cluster):
     cluster.run("set", "app/colour", "blue", node=2)
-    page.says("#changes", "app/colour = blue")
+    page.wait_for_text("#changes", "app/colour = blue")
     page.open("app/")
     page.open("colour")
     until("the value", lambda: page.find("#value").get_property("value") == "blue")
@@ -121,26 +121,26 @@ def write_from_elsewhere_appears(page, cluster):
 def value_is_changed_only_if_it_is_still_the_same(page, cluster):
     page.write("#value", "green")
     page.press("#save")
-    page.says("#outcome", "Saved")
+    page.wait_for_text("#outcome", "Saved")
     assert cluster.run("get", "app/colour", "--print-value-only").strip() == "green"
     cluster.run("set", "app/colour", "red")
     page.write("#value", "yellow")
     page.press("#save")
-    page.says("#outcome", "read it again")
+    page.wait_for_text("#outcome", "read it again")
     assert cluster.run("get", "app/colour", "--print-value-only").strip() == "red"
     page.press("#read")
     until("the new value", lambda: page.find("#value").get_property("value") == "red")
     for value in ("red", "green", "blue"):
-        page.says("#history", value)
+        page.wait_for_text("#history", value)
     page.press("#delete")
-    page.says("#outcome", "Deleted")
+    page.wait_for_text("#outcome", "Deleted")
 
 
 def enter_reads_a_key_and_changes_nothing(page, cluster):
     cluster.run("set", "app/shape", "round")
     page.write("#key", "app/shape")
     page.press("#save")
-    page.says("#outcome", "read it again")
+    page.wait_for_text("#outcome", "read it again")
     page.write("#key", "app/shape" + Keys.ENTER)
     until("the value", lambda: page.find("#value").get_property("value") == "round")
     assert cluster.run("get", "app/shape", "--print-value-only").strip() == "round"
@@ -148,14 +148,14 @@ def enter_reads_a_key_and_changes_nothing(page, cluster):
 
 def markup_is_text(page, cluster):
     cluster.run("set", f"app/{HOSTILE}", HOSTILE)
-    page.says("#changes", f"app/{HOSTILE} = {HOSTILE}")
+    page.wait_for_text("#changes", f"app/{HOSTILE} = {HOSTILE}")
     page.open(HOSTILE)
     until("the value", lambda: page.find("#value").get_property("value") == HOSTILE)
     assert not page.browser.find_elements(By.CSS_SELECTOR, "img")
     assert page.browser.title == "Lograft"
 
 
-def everybody_can_use_it(page, _):
+def console_is_accessible(page, _):
     for width in (1200, 360):
         page.browser.set_window_size(width, 900)
         for scheme in ("light", "dark"):
@@ -171,15 +171,15 @@ def everybody_can_use_it(page, _):
 def killed_leader_is_seen(page, cluster):
     leader = cluster.leader()
     cluster.kill(leader)
-    took = page.says("#nodes", "does not answer")
+    took = page.wait_for_text("#nodes", "unreachable")
     print(f"  seen after {took:.1f} s")
-    page.says("#events", f"{leader} does not answer")
-    until("a new leader", lambda: re.search(r"n\d leads", page.text("#summary")) and leader not in page.text("#summary"))
-    page.says("#events", f"{leader} answers again")
-    page.says("#summary", "3 of 3 nodes answer")
+    page.wait_for_text("#events", f"{leader} is unreachable")
+    until("a new leader", lambda: re.search(r"n\d is the leader", page.text("#summary")) and leader not in page.text("#summary"))
+    page.wait_for_text("#events", f"{leader} is reachable again")
+    page.wait_for_text("#summary", "3 of 3 nodes reachable")
 
 
-def rights_hold_on_the_page(page, cluster):
+def permissions_are_enforced(page, cluster):
     cluster.run("role", "set", "root", "--read", "", "--write", "", "--operator")
     cluster.run("role", "set", "viewer", "--read", "app/", "--observer", "--max-leases", "7")
     cluster.run("user", "set", "ann", "root")
@@ -187,15 +187,15 @@ def rights_hold_on_the_page(page, cluster):
     ann, bob = (cluster.run("token", "new", name).strip().splitlines()[-1].split()[-1] for name in ("ann", "bob"))
     cluster.run("auth", "enable", token=ann)
     page.browser.refresh()
-    until("a place for a token", lambda: page.find("#login").is_displayed())
+    until("the login form", lambda: page.find("#login").is_displayed())
     page.write("#token", bob)
     page.press("#login button")
-    page.says("#summary", "3 of 3 nodes answer")
-    page.says("#quota-list", "viewer: 0 of 7 leases")
+    page.wait_for_text("#summary", "3 of 3 nodes reachable")
+    page.wait_for_text("#quota-list", "viewer: 0 of 7 leases")
     page.write("#key", "app/colour")
     page.write("#value", "grey")
     page.press("#save")
-    page.says("#outcome", "no right")
+    page.wait_for_text("#outcome", "lacks permission")
     page.write("#prefix", "app/")
     page.press("#go button")
     page.open(HOSTILE)
@@ -208,9 +208,9 @@ TESTS = [
     value_is_changed_only_if_it_is_still_the_same,
     enter_reads_a_key_and_changes_nothing,
     markup_is_text,
-    everybody_can_use_it,
+    console_is_accessible,
     killed_leader_is_seen,
-    rights_hold_on_the_page,
+    permissions_are_enforced,
 ]
 
 
@@ -233,7 +233,7 @@ def take_pictures(page, cluster, directory):
 def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("program")
-    parser.add_argument("--pictures", type=Path, help="take pictures of the page into this directory")
+    parser.add_argument("--pictures", type=Path, help="save screenshots of the web console in this directory")
     given = parser.parse_args()
     options = webdriver.ChromeOptions()
     for flag in ("--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--disable-gpu"):

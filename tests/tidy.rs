@@ -1,5 +1,5 @@
-//! Rules that Cargo, the compiler and clippy cannot check: no paths of anyone's machine, the width of the
-//! documentation, and indirect dependencies.
+//! Rules that Cargo, the compiler and clippy cannot check: no machine-specific paths, the line width of the
+//! documentation, and forbidden indirect dependencies.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,10 +17,10 @@ const MACHINE_PATHS: [&str; 6] = [
 ];
 const MAX_DOC_COLUMNS: usize = 110;
 
-/// What people and tools leave beside the source, and the fuzzer's corpora, which are bytes.
+/// Directories to skip: generated files, and the binary fuzz corpora.
 const SKIPPED: [&str; 5] = [".git", "artifacts", "corpus", "lograft-data", "target"];
 
-/// Every text of the source, with its path.
+/// Returns the path and contents of every text file in the source tree.
 fn texts() -> Vec<(String, String)> {
     let mut texts = Vec::new();
     let mut open = vec![PathBuf::from(".")];
@@ -50,7 +50,7 @@ fn names_a_machine(_: &str, line: &str) -> bool {
     MACHINE_PATHS.iter().any(|path| line.contains(path))
 }
 
-/// Tables, links and what a program prints cannot be wrapped.
+/// Whether a Markdown line is too long. Tables, links and program output are exempt, since they cannot be wrapped.
 fn is_too_wide(name: &str, line: &str) -> bool {
     name.ends_with(".md")
         && line.chars().count() > MAX_DOC_COLUMNS
@@ -100,7 +100,8 @@ fn documentation_lines_fit_the_column_limit() {
 #[test]
 fn the_tests_named_in_the_security_policy_exist() {
     let texts = texts();
-    let (_, promises) = texts.iter().find(|(name, _)| name.ends_with("SECURITY.md")).expect("it is there");
+    let (_, promises) =
+        texts.iter().find(|(name, _)| name.ends_with("SECURITY.md")).expect("the file exists");
     let names = promises.split('`').skip(1).step_by(2).filter(|name| name.matches('_').count() > 2);
     let names: Vec<_> = names.collect();
     assert!(names.len() > 20, "{names:?}");
@@ -113,10 +114,10 @@ fn the_tests_named_in_the_security_policy_exist() {
 
 #[test]
 fn the_functions_named_in_the_code_tour_exist_at_their_links() {
-    let tour = fs::read_to_string("docs/TOUR.md").expect("it is there");
+    let tour = fs::read_to_string("docs/TOUR.md").expect("the file exists");
     let links = tour.split("[`").skip(1).map(|rest| {
         let (name, rest) = rest.split_once("`](../").expect("a link into the source");
-        (name, rest.split_once(')').expect("its end").0)
+        (name, rest.split_once(')').expect("the link's closing parenthesis").0)
     });
     let links: Vec<_> = links.collect();
     assert!(links.len() > 30, "{links:?}");

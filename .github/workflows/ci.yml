@@ -12,7 +12,7 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    # Advisories appear without a change.
+    # Weekly: advisories are published independently of commits.
     - cron: "17 4 * * 1"
 
 permissions:
@@ -31,7 +31,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The number of commits says which clusters are simulated.
+          # The simulator derives its seeds from the commit count, so fetch the full history.
           fetch-depth: 0
       # The runner owns the checkout, the container's root reads it.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

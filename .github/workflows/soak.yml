@@ -1,5 +1,5 @@
-# Runs the whole proof every night: what takes too long to judge each change. The runner needs what ci.yml needs, and
-# /dev/loop* on a kernel with ext4 and XFS: the power cuts shut down file systems on loop devices.
+# Runs the full test suite nightly, including tests too slow for every change. Besides the requirements of ci.yml, the
+# runner needs /dev/loop* and a kernel with ext4 and XFS: power cut tests shut down file systems on loop devices.
 name: soak
 
 on:

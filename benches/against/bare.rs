@@ -1,7 +1,7 @@
-//! A client of Lograft that does nothing but send a call and read its response.
+//! A minimal Lograft client that only sends a call and reads its response.
 //!
-//! The client library takes as much processor time for a call as the leader, and shares the cores with it. That hides half
-//! of any difference between two servers.
+//! The client library uses as much CPU per call as the leader and shares its cores, which hides half of any difference
+//! between two servers.
 
 use axum::http::{Request, Uri};
 use bytes::{BufMut, Bytes};
@@ -13,10 +13,10 @@ use tokio::net::TcpStream;
 
 use crate::support::Node;
 
-/// A flag for compression, and the length of the message.
+/// Size of the gRPC message prefix: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// One connection.
+/// A minimal gRPC client on one connection.
 pub(crate) struct BareClient {
     connection: SendRequest<Bytes>,
     set: Uri,
@@ -46,7 +46,7 @@ impl BareClient {
             body.flow_control().release_capacity(data.len())?;
             received.extend_from_slice(&data);
         }
-        // A refusal has only headers.
+        // An error response has its status in the headers, and no trailers.
         let status = body.trailers().await?.unwrap_or(head.headers);
         anyhow::ensure!(status.get("grpc-status").is_some_and(|code| code == "0"), "refused: {status:?}");
         Ok(A::decode(received.get(PREFIX_BYTES..).unwrap_or_default())?)

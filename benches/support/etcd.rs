@@ -1,4 +1,4 @@
-//! As much of a client of etcd as a load needs.
+//! A minimal etcd client for the load generator.
 
 use lograft::bench::{KeyContent, Target};
 use lograft::client::Error;
@@ -6,7 +6,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::Node;
 
-/// The same calls in etcd.
+/// A connection to an etcd node.
 pub(crate) struct Etcd(tonic::client::Grpc<Channel>);
 
 #[derive(Clone, PartialEq, prost::Message)]

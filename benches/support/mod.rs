@@ -1,4 +1,4 @@
-//! Clusters of three local nodes, and what they use, for the benchmarks that put a load on them.
+//! Local three-node clusters and their resource usage, for the load benchmarks.
 
 pub(crate) mod etcd;
 
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_lograft");
 const NODES: u16 = 3;
 
-/// Kills its processes when the benchmark ends, however it ends.
+/// A local cluster. Kills its processes when dropped.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Child>,
     pub(crate) endpoints: Vec<String>,

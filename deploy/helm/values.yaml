@@ -1,4 +1,4 @@
-# How many nodes begin the cluster: 3 or 5. To add one later, raise this number, and let the cluster know:
+# Number of initial members: 3 or 5. To add a node later, raise this number and add the member:
 #     kubectl exec lograft-0 -- /lograft member add lograft-3 http://lograft-3.lograft-nodes:2380
 replicas: 3
 
@@ -7,28 +7,28 @@ image:
   tag: latest
   pullPolicy: IfNotPresent
 
-# Each node has a volume of its own.
+# Each node has its own persistent volume.
 storage:
   size: 10Gi
-  # Empty: the default class. Flushes must be fast, and must be real.
+  # Storage class; empty means the default class. It must honor fsync, with low latency.
   className: ""
 
 resources:
   requests: {cpu: 250m, memory: 256Mi}
 
-# A secret with ca.crt, and with NAME.crt and NAME.key of each pod. With it, both ports speak TLS:
+# Name of a secret with ca.crt and each pod's NAME.crt and NAME.key. Enables TLS on the client and peer ports:
 #     lograft cert all lograft-0 lograft-1 lograft-2 --host lograft,lograft-nodes
 #     kubectl create secret generic lograft-certs --from-file=certs/
-# Leave certs/ca.key out of it: whoever has that can make a certificate for anybody. Each pod sees its own key only. So it
-# sees new files when it starts again: kubectl rollout restart statefulset/lograft
+# Leave certs/ca.key out of the secret: it can issue a certificate for any identity. Each pod mounts only its own key,
+# so updated files take effect after a restart: kubectl rollout restart statefulset/lograft
 tls:
   secretName: ""
-  # Clients must show a certificate of another authority, whose certificate is clients.crt in the secret:
+  # Require client certificates, issued by a separate CA whose certificate is clients.crt in the secret:
   #     lograft cert ca --dir clients && lograft cert client admin --dir clients && cp clients/ca.crt certs/clients.crt
   clientCertAuth: false
 
 # Any other setting of `lograft serve`, for example `max-value-bytes: 4MiB`.
 settings: {}
 
-# Keeps everybody but the nodes from the peer port, if the network supports that.
+# Restrict the peer port to the nodes, if the network plugin enforces policies.
 networkPolicy: true

@@ -3,15 +3,14 @@
 #     kubectl apply -f deploy/kubernetes/lograft.yaml
 #     kubectl exec lograft-0 -- /lograft status --cluster -w table
 #
-# If a pod has lost its volume, the others refuse its new, empty one until you say that it takes the place of the old
-# one. The pod then starts by itself:
+# A pod that has lost its volume cannot rejoin until you replace its member. It then starts automatically:
 #
 #     kubectl exec lograft-0 -- /lograft member replace lograft-2
 #
-# deploy/helm has more: TLS, other sizes. This file is what it makes without any.
+# This file is rendered from the chart in deploy/helm with default values. Use the chart for TLS or other sizes.
 #
-# Clients inside the cluster use http://lograft:2379. There is no TLS here: a network policy keeps everybody but the
-# nodes from the peer ports, if your network supports that.
+# Clients inside the cluster use http://lograft:2379. TLS is off: a network policy restricts the peer port to the nodes,
+# if your network plugin enforces policies.
 ---
 # Source: lograft/templates/policies.yaml
 apiVersion: networking.k8s.io/v1
@@ -35,7 +34,7 @@ kind: PodDisruptionBudget
 metadata:
   name: lograft
 spec:
-  # The others are a majority.
+  # Evict one pod at a time, so that the cluster keeps its quorum.
   maxUnavailable: 1
   selector:
     matchLabels: {app: lograft}
@@ -52,7 +51,7 @@ spec:
     - {name: client, port: 2379}
 ---
 # Source: lograft/templates/services.yaml
-# Gives each pod a name. The nodes must find each other before they are ready.
+# Headless service that gives each pod a DNS name. Nodes must resolve each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -75,7 +74,7 @@ metadata:
 spec:
   serviceName: lograft-nodes
   replicas: 3
-  # All at once: the first members found the cluster together.
+  # Start all pods at once: bootstrap needs every initial member.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: lograft}
@@ -113,10 +112,10 @@ spec:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - {name: LOGRAFT_DATA_DIR, value: /var/lib/lograft/node}
-            # Names of the services that could also be those of a site on the internet, if the namespace is called like a
-            # domain there.
+            # Allow the services' host names explicitly: they look like public domains if the namespace has the name of a
+            # top-level domain.
             - {name: LOGRAFT_ALLOWED_HOST, value: "lograft.$(NAMESPACE),.lograft-nodes.$(NAMESPACE)"}
-            # For probes and Prometheus, without TLS and without a user.
+            # Listener for probes and Prometheus, without TLS or authentication.
             - {name: LOGRAFT_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
             - {name: LOGRAFT_LISTEN_CLIENT_URLS, value: "http://0.0.0.0:2379"}
             - {name: LOGRAFT_LISTEN_PEER_URLS, value: "http://0.0.0.0:2380"}
@@ -131,7 +130,7 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 2
-          # The port accepts connections even if strangers have taken all places: they must not get the pod killed.
+          # A TCP probe succeeds even at the connection limit, so a connection flood cannot get the pod killed.
           livenessProbe:
             tcpSocket: {port: metrics}
             periodSeconds: 10

@@ -5,38 +5,38 @@ groups:
         expr: up{job="lograft"} == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Start it. If its disk is lost: lograft member replace NAME"
+          summary: "{{ $labels.instance }} is down"
+          description: "Start the node. If its disk is lost, run: lograft member replace NAME"
       - alert: LograftNoLeader
         expr: max by (job) (lograft_has_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The cluster has no leader: it serves nothing"
-          description: "A majority of the voters must run and reach each other."
+          summary: "The cluster has no leader and is unavailable"
+          description: "A majority of the voters must be running and able to reach each other."
       - alert: LograftDiskFull
         expr: lograft_disk_full == 1
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
-          description: "Make room on it. Writes go on by themselves."
+          description: "Free up disk space. Writes resume automatically."
       - alert: LograftDiskLostData
         expr: lograft_member_data_loss_total > 0
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.member }} has lost data that it had confirmed"
-          description: "Give the node another disk: lograft member replace {{ $labels.member }}"
+          summary: "The disk of {{ $labels.member }} has lost acknowledged data"
+          description: "Replace the disk, then run: lograft member replace {{ $labels.member }}"
       - alert: LograftSlowFlushes
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(lograft_stage_seconds_bucket{stage="flush"}[5m]))) > 0.1
         for: 10m
         annotations:
-          summary: "Flushes on {{ $labels.instance }} take over 100 ms"
-          description: "Every write waits for them. See: lograft doctor --data-dir DIR"
+          summary: "The p99 flush latency on {{ $labels.instance }} exceeds 100 ms"
+          description: "Slow flushes delay every write. Check the disk with: lograft doctor --data-dir DIR"
       - alert: LograftManyLeaders
         expr: increase(lograft_leader_changes_total[15m]) > 5
         annotations:
-          summary: "The leader changes often"
-          description: "Is a disk or the network slow? A longer --election-timeout bears more."
+          summary: "Frequent leader changes"
+          description: "Check disk and network latency. A longer --election-timeout tolerates more delay."
       - alert: LograftMemberLags
         expr: lograft_member_lag_entries > 10000
         for: 10m
@@ -46,14 +46,14 @@ groups:
         expr: (lograft_clients_certificate_expires_seconds > 0) - time() < 14 * 86400 or (lograft_peers_certificate_expires_seconds > 0) - time() < 14 * 86400
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Replace its file: the node reads it by itself."
+          description: "Replace the certificate file. The node reloads it automatically."
       - alert: LograftCaExpires
         expr: (lograft_clients_ca_expires_seconds > 0) - time() < 30 * 86400 or (lograft_peers_ca_expires_seconds > 0) - time() < 30 * 86400
         annotations:
           summary: "A CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Rotate the CA: see 'A certificate has expired' in OPERATIONS.md."
+          description: "See 'Rotate the CA' in docs/guide/tls.md."
       - alert: LograftAuditLogFails
         expr: increase(lograft_audit_failures_total[15m]) > 0
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log"
-          description: "Lines are missing, or changes are refused (--audit-log-required). Is its disk full?"
+          description: "Audit events are being dropped or, with --audit-log-required, changes are rejected. Check for a full disk."

@@ -18,8 +18,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: lograft, instance: n1}
             exp_annotations:
-              summary: "n1 does not answer"
-              description: "Start it. If its disk is lost: lograft member replace NAME"
+              summary: "n1 is down"
+              description: "Start the node. If its disk is lost, run: lograft member replace NAME"
       - {eval_time: 5m, alertname: LograftNoLeader}
       - eval_time: 8m
         alertname: LograftDiskFull
@@ -27,19 +27,19 @@ tests:
           - exp_labels: {job: lograft, instance: n2, severity: critical}
             exp_annotations:
               summary: "The disk of n2 is full"
-              description: "Make room on it. Writes go on by themselves."
-      # Nothing expires where there is no TLS.
+              description: "Free up disk space. Writes resume automatically."
+      # A node without TLS reports an expiry time of 0, which must not fire the alert.
       - eval_time: 1m
         alertname: LograftCertificateExpires
         exp_alerts:
           - exp_labels: {instance: n2}
             exp_annotations:
               summary: "A certificate of n2 expires in 9d 23h 59m 0s"
-              description: "Replace its file: the node reads it by itself."
+              description: "Replace the certificate file. The node reloads it automatically."
       - eval_time: 1m
         alertname: LograftCaExpires
         exp_alerts:
           - exp_labels: {instance: n2}
             exp_annotations:
               summary: "A CA of n2 expires in 19d 23h 59m 0s"
-              description: "Rotate the CA: see 'A certificate has expired' in OPERATIONS.md."
+              description: "See 'Rotate the CA' in docs/guide/tls.md."

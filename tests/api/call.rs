@@ -24,7 +24,7 @@ pub(crate) enum Protocol {
 
 #[derive(Clone, PartialEq)]
 pub(crate) struct Call {
-    /// Such as `Kv/Set`.
+    /// The service and method, such as `Kv/Set`.
     pub(crate) name: &'static str,
     pub(crate) method: MethodDescriptor,
     pub(crate) message: DynamicMessage,

@@ -15,12 +15,12 @@ use crate::ports::free_ports;
 /// After this time a test fails instead of hanging.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Replication is slow in the dev profile. A single node runs a whole table, and a cluster every seventh case.
-/// No column of a table has a multiple of this many values.
+/// The sampling step: replication is slow in the dev profile, so a single node runs a whole table and a cluster only
+/// every seventh case. No column of a table has a multiple of seven values, so the sample covers every column.
 pub(crate) const SAMPLE: usize = 7;
 
 pub(crate) struct Cluster {
-    /// The leader comes first. Once auth is enabled, these have the token of the user `root`.
+    /// The nodes' endpoints, leader first. Once auth is enabled, they carry the token of the user `root`.
     pub(crate) nodes: Vec<Endpoint>,
     _data: tempfile::TempDir,
 }

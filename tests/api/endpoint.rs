@@ -1,4 +1,4 @@
-//! Sends a [`Call`] to one node over either protocol. It never retries.
+//! Sends a [`Call`] to one node over gRPC or HTTP, without retries.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ impl Failure {
     }
 }
 
-/// The code that a JSON error document names.
+/// Parses the status code from a JSON error document.
 fn code_in(document: &str) -> Option<Code> {
     let name = serde_json::from_str::<Json>(document).ok()?["code"].as_str()?.replace('_', "");
     (1..=16).map(Code::from_i32).find(|code| format!("{code:?}").eq_ignore_ascii_case(&name))
@@ -93,7 +93,10 @@ impl Endpoint {
     /// Sends a request over gRPC that must succeed.
     pub(crate) async fn expect<T: Message + Default>(&self, call: &Call) -> T {
         let response = self.send(Protocol::Grpc, call).await;
-        response.unwrap_or_else(|failure| panic!("{call}: {failure:?}")).transcode_to().expect("its type")
+        response
+            .unwrap_or_else(|failure| panic!("{call}: {failure:?}"))
+            .transcode_to()
+            .expect("the expected response type")
     }
 
     pub(crate) async fn open(&self, protocol: Protocol, call: &Call) -> Result<Responses, Failure> {
@@ -187,7 +190,7 @@ async fn read_fields(stream: &mut BufReader<TcpStream>) -> BTreeMap<String, Stri
     fields
 }
 
-/// Encodes any message, and decodes messages of this type.
+/// A codec that encodes any message, and decodes messages of the given descriptor.
 #[derive(Clone)]
 struct DynamicCodec(MessageDescriptor);
 

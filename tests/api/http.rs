@@ -66,7 +66,7 @@ pub(crate) fn request(call: &Call, token: Option<&str>) -> Vec<u8> {
             _ if target.contains(&placeholder) => target = target.replace(&placeholder, &escaped.to_string()),
             "value" => body = raw,
             "from_revision" => query.push(format!("from={escaped}")),
-            // The route implies these.
+            // The HTTP route implies these fields.
             "progress" | "stamped" | "others" => {}
             _ => query.push(format!("{name}={escaped}")),
         }

@@ -1,6 +1,6 @@
 //! Every request shape against each missing permission.
 //!
-//! The protected keys begin with `k`. Whatever a denied caller must not learn contains the word `secret`.
+//! The protected keys begin with `k`. All data that a denied caller must not learn contains the word `secret`.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use crate::call::{Call, Protocol, call, coin, product};
 use crate::cluster::{Cluster, SAMPLE, digest};
 use crate::endpoint::{Endpoint, Failure, code};
 
-/// A set of the permissions below.
+/// A bit set of permissions, such as [`READ`] and [`WRITE`].
 type Permissions = u8;
 
 const READ: Permissions = 1;
 const WRITE: Permissions = 1 << 1;
-/// Read and write unprotected keys, and the first key of the protected range.
+/// Permission to read and write unprotected keys, and the first key of the protected range.
 const OTHER_KEYS: Permissions = 1 << 2;
 const LEASE: Permissions = 1 << 3;
 const BACKUP: Permissions = 1 << 4;
@@ -43,7 +43,7 @@ const ANY_USER: Needs = &[];
 const READS: Needs = &[READ];
 const WRITES: Needs = &[WRITE];
 const READS_AND_WRITES: Needs = &[READ, WRITE];
-/// Everything about a key except its value.
+/// The permissions that reveal a key's metadata (everything except its value).
 const METADATA: Needs = &[READ | WRITE];
 
 const SEED: &str = "
@@ -56,11 +56,11 @@ const RANGES: [&str; 3] = ["prefix:'k/'", "start:'k/a' end:'k/z'", "prefix:'k/' 
 pub(crate) struct Case {
     pub(crate) call: Call,
     needs: Vec<Permissions>,
-    /// Sent by `root` before each permitted attempt. Errors are ignored.
+    /// Requests that `root` sends before each permitted attempt. Their errors are ignored.
     setup: Vec<Call>,
-    /// The code of a permitted attempt.
+    /// The expected status code of a permitted attempt.
     permitted: Code,
-    /// It is not one of the many generated transactions, which are tried with fewer callers and encodings.
+    /// False for the many generated transactions, which are tried with fewer callers and encodings.
     is_top_level: bool,
 }
 
@@ -115,7 +115,7 @@ enum Caller {
     User(Permissions),
 }
 
-/// `position` is a valid position of a watch.
+/// Returns all cases of the permission table. `position` must be a valid watch position.
 pub(crate) fn cases(position: &str) -> Vec<Case> {
     let mut cases = key_cases();
     let ranges = [&RANGES[..], &["key:'k/key'"]].concat();
@@ -299,7 +299,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// A single node gets all cases that do not need a second member. A cluster gets the rest, and a sample of those.
+    /// Starts the cluster and selects its cases. A single node gets all but the `Cluster` methods; a larger cluster
+    /// gets all but the `Kv` methods, and a sample of the `Kv` cases.
     async fn start(size: usize, callers: fn(&Case) -> Vec<Caller>) -> Self {
         let mut cluster = Cluster::start(size, |_| {}).await;
         cluster.enable_auth().await;
@@ -331,7 +332,7 @@ impl Fixture {
         node.with_token(self.tokens.get(&caller).map(String::as_str))
     }
 
-    /// Everything that a request could change.
+    /// Returns all cluster state that a request could change.
     async fn state(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let root = &self.cluster.nodes[0];
         let keys: v1::ListResponse = root.expect(&call("Kv/List", "")).await;
@@ -354,7 +355,7 @@ impl Fixture {
                     let code = if is_user { Code::PermissionDenied } else { Code::Unauthenticated };
                     assert_eq!(failure.code, code, "{context}: {failure:?}");
                     assert!(!format!("{failure:?}").contains("secret"), "{context}: {failure:?}");
-                    // Only a user can be told that their request id is unused.
+                    // A request with an id is reported as not applied only to an authenticated caller.
                     let is_certain = is_user || !call.message.has_field_by_name("request_id");
                     if call.name.starts_with("Kv/") && case.needs.contains(&WRITE) && is_certain {
                         assert_eq!(failure.outcome(), Some("not-applied"), "{context}");

@@ -23,17 +23,17 @@ const START: u64 = 3;
 /// How a client reads.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pace {
-    /// As fast as it can.
+    /// Reads as fast as possible.
     Eager,
-    /// One response for every five writes.
+    /// Reads one response for every five writes.
     Slow,
-    /// Nothing until the last write.
+    /// Reads nothing until the last write.
     Stalled,
-    /// It hangs up after each response, and resumes from its position.
+    /// Disconnects after each response, and resumes from the last position.
     Reconnecting,
 }
 
-/// Every range with every option. Each range and each option also meets every start and every pace.
+/// Combines every key range with every option. Each range and each option also occurs with every start and pace.
 pub(crate) fn cases() -> Vec<(Call, Pace)> {
     let ranges = ["key:'w/b'", "prefix:'w/'", "start:'w/b' end:'x'", ""];
     let options =
@@ -42,7 +42,7 @@ pub(crate) fn cases() -> Vec<(Call, Pace)> {
     let paces = [Pace::Eager, Pace::Slow, Pace::Stalled, Pace::Reconnecting];
     let mut cases = Vec::new();
     for (index, request) in product(&[&ranges, &options]).iter().enumerate() {
-        // Two orthogonal Latin squares: every start meets every pace, too.
+        // Two orthogonal Latin squares, so every start also occurs with every pace.
         let (range, option) = (index / 4, index % 4);
         let (start, pace) = (starts[range ^ option], paces[[0, 2, 3, 1][range] ^ option]);
         cases.push((call("Kv/Watch", &format!("{request} {start}")), pace));
@@ -54,7 +54,7 @@ pub(crate) fn resumed(call: &Call, position: &str) -> Call {
     call.clone().with_field("position", Value::String(position.to_owned()))
 }
 
-/// Writes of which each takes one revision. The last two change every key, so every watch has a late event.
+/// Returns writes that each create one revision. The last two change every key, so every watch has a late event.
 fn script() -> Vec<Call> {
     let set = |key: &str, fill: usize, bytes: usize| {
         call("Kv/Set", key).with_field("value", Value::String(format!("{fill:04}").repeat(bytes / 4)))
@@ -148,7 +148,7 @@ impl Reader {
             let describe =
                 |event: &v1::Event| (kv(event).mod_revision, kv(event).key.clone(), event.r#type());
             assert_eq!(Some(describe(event)), expected.map(describe), "{context}");
-            assert!(Some(event) == expected, "{context}: event {:?} has other contents", describe(event));
+            assert!(Some(event) == expected, "{context}: event {:?} differs from the model", describe(event));
             self.received += 1;
         }
         if let Some(next) = self.expected.get(self.received) {

@@ -220,7 +220,7 @@ impl Fixture {
             self.cluster.set_user("writer", WRITER, &self.token).await;
         }
         for (index, (call, first)) in applied.iter().enumerate().step_by(SAMPLE) {
-            // The keys have changed since, and a limit would select others.
+            // The keys have changed since the first attempt, so a limit would select other keys.
             if !call.message.has_field_by_name("limit") {
                 self.retry(index % 2, call, &Ok(first.clone())).await;
             }
@@ -228,7 +228,7 @@ impl Fixture {
         self.assert_state("all retries").await;
     }
 
-    /// A response that is too large to be remembered makes the outcome of a retry unknown.
+    /// Checks that a retry reports an unknown outcome if the first response was too large to be cached.
     async fn retry_large_responses(&mut self) {
         for (method, request) in [
             ("Kv/Set", "key:'large' value:'small' prev_kv:true"),

@@ -1,4 +1,4 @@
-//! A hand-written stream of AppendEntries works like any peer's, and is checked like any peer's.
+//! A hand-written AppendEntries stream is processed and validated like a real peer's.
 
 use lograft::proto::v1;
 use tokio::time::timeout;
@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 
 use super::nodes::{Node, Nodes, TIMEOUT};
 
-/// What a leader of term 7 would send to this node. It takes the place of the peer that is not running.
+/// Impersonates a peer that is not running, and sends this node appends as the leader of term 7.
 struct FakeLeader<'a> {
     node: &'a Node,
     heartbeat: v1::AppendEntriesRequest,
@@ -54,7 +54,7 @@ impl<'a> FakeLeader<'a> {
     async fn send(&self, message: v1::AppendEntriesRequest) -> Result<v1::AppendEntriesResponse, Status> {
         let mut raft = self.node.raft.clone();
         let mut answers = raft.append_entries(tokio_stream::iter([message])).await?.into_inner();
-        let answer = timeout(TIMEOUT, answers.next()).await.expect("an answer in time");
+        let answer = timeout(TIMEOUT, answers.next()).await.expect("a response in time");
         answer.expect("each request gets a response")
     }
 
@@ -69,19 +69,20 @@ impl<'a> FakeLeader<'a> {
 async fn a_stream_typed_by_hand_works_like_any_peers() {
     let cluster = Nodes::with(1, 3, &[]).await;
     let hand = FakeLeader::new(&cluster.nodes[0]).await;
-    let answer = hand.send(hand.append((0, 0), &[(1, 7, "a"), (2, 7, "b")], 1)).await.expect("taken");
+    let answer =
+        hand.send(hand.append((0, 0), &[(1, 7, "a"), (2, 7, "b")], 1)).await.expect("the append is accepted");
     assert_eq!((answer.success, answer.term, answer.match_index), (true, 7, 2));
     assert_eq!(hand.value("a").await.as_deref(), Some("by hand"));
     assert_eq!(hand.value("b").await, None, "not committed yet");
 
-    // The previous entry is missing: the response is a hint.
-    let answer = hand.send(hand.append((9, 7), &[(10, 7, "z")], 1)).await.expect("answered");
+    // The previous entry is missing, so the node rejects the append with a conflict hint.
+    let answer = hand.send(hand.append((9, 7), &[(10, 7, "z")], 1)).await.expect("a response");
     assert_eq!((answer.success, answer.conflict_index), (false, 2));
-    // A heartbeat commits.
-    let answer = hand.send(hand.append((2, 7), &[], 2)).await.expect("taken");
+    // A heartbeat advances the commit index.
+    let answer = hand.send(hand.append((2, 7), &[], 2)).await.expect("the append is accepted");
     assert!(answer.success);
     assert_eq!(hand.value("b").await.as_deref(), Some("by hand"));
-    // A leader of an older term only learns the current term.
+    // An append from an older term is rejected, and its sender learns the current term.
     let old = v1::AppendEntriesRequest { term: 6, ..hand.append((2, 6), &[(3, 6, "old")], 3) };
     let answer = hand.send(old).await;
     assert!(answer.is_err() || answer.is_ok_and(|answer| !answer.success && answer.term >= 7));
@@ -92,10 +93,10 @@ async fn a_stream_typed_by_hand_works_like_any_peers() {
 async fn pitfall_24_35_invalid_peer_messages_are_refused_counted_and_change_nothing() {
     let cluster = Nodes::with(1, 3, &[]).await;
     let hand = FakeLeader::new(&cluster.nodes[0]).await;
-    hand.send(hand.append((0, 0), &[(1, 7, "a")], 1)).await.expect("taken");
+    hand.send(hand.append((0, 0), &[(1, 7, "a")], 1)).await.expect("the append is accepted");
     let before = cluster.nodes[0].status().await;
     let good = hand.append((1, 7), &[(2, 7, "b"), (3, 7, "c")], 3);
-    let unfit = [
+    let invalid = [
         (Code::FailedPrecondition, v1::AppendEntriesRequest { cluster_id: 1, ..good.clone() }),
         (Code::FailedPrecondition, v1::AppendEntriesRequest { to: 1, ..good.clone() }),
         (
@@ -112,8 +113,8 @@ async fn pitfall_24_35_invalid_peer_messages_are_refused_counted_and_change_noth
         (Code::InvalidArgument, hand.append((1, 7), &[(2, 7, "b"), (3, 5, "the term goes back")], 3)),
         (Code::InvalidArgument, hand.append((1, 7), &[(2, 8, "of a later term than its leader")], 3)),
     ];
-    for (index, (code, message)) in unfit.into_iter().enumerate() {
-        let refused = hand.send(message.clone()).await.expect_err("refused");
+    for (index, (code, message)) in invalid.into_iter().enumerate() {
+        let refused = hand.send(message.clone()).await.expect_err("the request is rejected");
         assert_eq!(refused.code(), code, "{message:?}: {refused}");
         assert!(refused.message().starts_with("refused"), "{refused}");
         let now = cluster.nodes[0].status().await;

@@ -1,11 +1,11 @@
-//! The example of the client library, run as it stands.
+//! Runs the client library's example, unmodified.
 
 use lograft::client::{Client, Options};
 use lograft::proto::v1;
 
 use super::nodes::Nodes;
 
-#[allow(dead_code, unreachable_pub, reason = "a program of its own, too")]
+#[allow(dead_code, unreachable_pub, reason = "also built as a standalone example")]
 #[path = "../../examples/coordination.rs"]
 mod coordination;
 
@@ -13,11 +13,11 @@ mod coordination;
 async fn the_example_runs_as_documented() {
     let cluster = Nodes::three().await;
     let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
-    let client = Client::new(&Options { endpoints, ..Options::default() }).expect("addresses");
-    coordination::coordinate(&client).await.expect("it ends well");
+    let client = Client::new(&Options { endpoints, ..Options::default() }).expect("valid endpoints");
+    coordination::coordinate(&client).await.expect("the example succeeds");
     let list = client.list(v1::ListRequest::default()).await.expect("list");
     let kvs: Vec<_> = list.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect();
     let expected =
         [("config/limit", "20"), ("result", "clean")].map(|(key, value)| (key.into(), value.into()));
-    assert_eq!(kvs, expected, "and no lock and no leader are left");
+    assert_eq!(kvs, expected, "no lock or election key may remain");
 }

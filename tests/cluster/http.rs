@@ -6,12 +6,23 @@ use tokio::net::TcpStream;
 
 use super::nodes::{Node, Nodes};
 
-/// Returns the status and the body.
+/// Sends an HTTP request to the node. Returns the response's status code and body.
 pub(crate) async fn ask(node: &Node, method: &str, path: &str, body: &str) -> (u16, String) {
+    ask_with_headers(node, method, path, "", body).await
+}
+
+/// Returns the status and the body. Each of the extra `headers` must end with CRLF.
+pub(crate) async fn ask_with_headers(
+    node: &Node,
+    method: &str,
+    path: &str,
+    headers: &str,
+    body: &str,
+) -> (u16, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", node.client_port)).await.expect("a connection");
     let length = body.len();
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+        "{method} {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n{headers}content-length: {length}\r\n\r\n{body}"
     );
     stream.write_all(request.as_bytes()).await.expect("sent");
     let mut answer = String::new();

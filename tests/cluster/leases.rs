@@ -1,4 +1,4 @@
-//! Leases and requests with an id, through every node and every leader.
+//! Leases and request ids work through every node and survive leader changes.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::snapshots::{fill, small_files};
 fn client(cluster: &Nodes) -> Client {
     let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
     let options = Options { endpoints, command_timeout: TIMEOUT, ..Options::default() };
-    Client::new(&options).expect("addresses")
+    Client::new(&options).expect("valid endpoints")
 }
 
 /// Waits until a node no longer has a key.
@@ -28,7 +28,7 @@ async fn until_gone(node: &Node, key: &str) {
 async fn a_renewed_lease_survives_leader_changes() {
     let mut cluster = Nodes::three().await;
     let client = client(&cluster);
-    // Much longer than an election, much shorter than the test.
+    // The TTL is much longer than an election, and much shorter than the test.
     let ttl = Duration::from_secs(4);
     let lease = client.lease(ttl).await.expect("a lease");
     let set = v1::SetRequest { key: "worker".to_owned(), lease: lease.id(), ..Default::default() };
@@ -39,19 +39,19 @@ async fn a_renewed_lease_survives_leader_changes() {
         cluster.nodes[gone].begin_stop();
         cluster.nodes[gone].ended().await;
         cluster.start_again(gone).await;
-        assert!(lease.is_held(), "it was kept alive");
+        assert!(lease.is_held(), "the lease must still be held");
     }
     for node in &cluster.nodes {
         assert!(node.get("worker").await.expect("get").is_some());
     }
     let ask = v1::TimeToLiveRequest { id: lease.id(), keys: true, ..Default::default() };
-    let time = client.time_to_live(ask).await.expect("it lives");
+    let time = client.time_to_live(ask).await.expect("the lease exists");
     assert_eq!((time.ttl_ms, time.kvs[0].key.as_str()), (4000, "worker"));
-    // Its holder dies.
+    // Simulate a crash of the lease holder: keep-alives stop.
     drop(lease);
     let last_kept = Instant::now();
     until_gone(&cluster.nodes[0], "worker").await;
-    assert!(last_kept.elapsed() > ttl / 2, "it was kept alive a third of its time ago at most");
+    assert!(last_kept.elapsed() > ttl / 2, "the lease expired too soon after its last keep-alive");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,7 +88,7 @@ async fn pitfall_109_a_request_is_recognized_after_failovers_restarts_and_snapsh
     }
 }
 
-/// More watches than the responses of one connection have room for, if nobody reads them.
+/// Opens so many unread watches that their responses exceed what one connection can buffer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pitfall_123_a_lease_survives_beside_a_thousand_unread_watches() {
     let cluster = Nodes::three().await;
@@ -98,13 +98,13 @@ async fn pitfall_123_a_lease_survives_beside_a_thousand_unread_watches() {
     let mut watches = Vec::new();
     for _ in 0..1000 {
         let mut watch = client.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });
-        watch.next().await.expect("it begins");
+        watch.next().await.expect("the watch begins");
         watches.push(watch);
     }
     let begun = Instant::now();
     while begun.elapsed() < 2 * ttl {
         let set = v1::SetRequest { key: "k".to_owned(), value: "v".repeat(20_000), ..Default::default() };
-        client.set(set).await.expect("it is served");
-        assert!(lease.is_held(), "it was kept alive");
+        client.set(set).await.expect("the write succeeds");
+        assert!(lease.is_held(), "the lease must still be held");
     }
 }

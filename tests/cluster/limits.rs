@@ -4,7 +4,7 @@ use super::nodes::Nodes;
 
 const MIB: usize = 1 << 20;
 
-/// The same value through every node, also from nodes that would not accept it from a client.
+/// Asserts that every node returns the value, including nodes whose size limit would reject it from a client.
 async fn reads_back(cluster: &Nodes, key: &str, value: &str) {
     for node in &cluster.nodes {
         let found = node.get(key).await.expect("get").expect("the key exists");
@@ -35,15 +35,15 @@ async fn pitfall_93_the_limits_of_a_node_bind_its_clients_and_not_its_peers() {
     cluster.start_next_with(&[("max-value-bytes", "3MiB"), ("max-request-bytes", "4MiB")]).await;
     let large = "x".repeat(2 * MIB);
     let (lower, higher) = (&cluster.nodes[0], &cluster.nodes[2]);
-    lower.set("large", &large).await.expect_err("it is too large for a client of this node");
-    higher.set("before", "1").await.expect("the third node takes part");
+    lower.set("large", &large).await.expect_err("the value exceeds this node's limit");
+    higher.set("before", "1").await.expect("the third node accepts writes");
     let term = higher.status().await.header.expect("a header").term;
-    higher.set("large", &large).await.expect("stored, whoever leads");
-    lower.set("after", "2").await.expect("the cluster goes on");
+    higher.set("large", &large).await.expect("the value is stored regardless of the leader's limit");
+    lower.set("after", "2").await.expect("the cluster still accepts writes");
     reads_back(&cluster, "large", &large).await;
     for node in &cluster.nodes {
         let status = node.status().await;
-        assert_eq!(status.header.expect("a header").term, term, "no stream broke");
+        assert_eq!(status.header.expect("a header").term, term, "the large value caused an election");
         assert_eq!(status.refused_messages, 0);
     }
 }

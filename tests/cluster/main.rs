@@ -1,6 +1,5 @@
-//! Three nodes in one process, over loopback: every request through every node, races, reads, pages, lost
-//! leaders, large values, appends written by hand, changes of the members, nodes that were away while the log was
-//! compacted, watches, leases, and traces.
+//! In-process tests of a three-node cluster over loopback: every request through every node, pagination, leader loss,
+//! large values, hand-written appends, membership changes, snapshot installation, watches, leases, and tracing.
 
 #[path = "../support/copy.rs"]
 mod copy;
@@ -14,6 +13,7 @@ mod leases;
 mod limits;
 mod members;
 mod nodes;
+mod reference;
 mod requests;
 mod snapshots;
 mod stopping;

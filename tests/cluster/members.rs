@@ -1,4 +1,4 @@
-//! The members over gRPC and HTTP: what is refused, and why.
+//! Membership changes over gRPC and HTTP: which are rejected, and with which error.
 
 use lograft::proto::v1;
 use lograft::proto::v1::member_change::Change;
@@ -24,7 +24,7 @@ fn update(member: &str, url: &str) -> Value {
     json!({ "update": { "member": member, "peer_urls": [url] } })
 }
 
-/// The same as a message.
+/// Converts a membership change from JSON to its protobuf message.
 fn message(change: &Value) -> v1::MemberChange {
     let text = |value: &Value| value.as_str().expect("text").to_owned();
     let urls = |value: &Value| value["peer_urls"].as_array().expect("URLs").iter().map(text).collect();
@@ -50,13 +50,13 @@ async fn change(node: &Node, changes: &[Value]) -> Result<v1::MemberChangeRespon
     Ok(node.cluster.clone().member_change(v1::MemberChangeRequest { changes }).await?.into_inner())
 }
 
-/// Asks for changes that are refused, over gRPC and HTTP. Returns the one line that both give as the reason.
+/// Sends invalid changes over gRPC and HTTP. Returns the gRPC code, and the one-line error that both must report.
 async fn refused(node: &Node, changes: &[Value]) -> (Code, String) {
-    let status = change(node, changes).await.expect_err("refused");
+    let status = change(node, changes).await.expect_err("the request is rejected");
     let body = json!({ "changes": changes }).to_string();
     let (http_status, body) = ask(node, "POST", "/v1/members", &body).await;
     let document: Value = serde_json::from_str(&body).expect("JSON");
-    assert_eq!(document["message"], status.message(), "both say the same");
+    assert_eq!(document["message"], status.message(), "gRPC and HTTP must report the same error");
     let expected = if status.code() == Code::InvalidArgument { 400 } else { 412 };
     assert_eq!(http_status, expected, "{body}");
     assert!(!status.message().contains('\n'), "one line: {}", status.message());
@@ -74,36 +74,36 @@ async fn an_invalid_membership_change_is_refused_in_one_line_with_a_remedy() {
     change(node, &[add("n2", "http://127.0.0.1:1")]).await.expect("a learner");
     let (failed, invalid) = (Code::FailedPrecondition, Code::InvalidArgument);
     for (changes, code, expected) in [
-        (vec![], invalid, "no change is given: add, promote, remove or update a member"),
-        (vec![remove("n9")], failed, "n9 is no member: the members are "),
-        (vec![promote("9")], failed, "9 is no member: the members are "),
-        (vec![update("n9", "http://127.0.0.1:3")], failed, "n9 is no member: the members are "),
+        (vec![], invalid, "no membership change given: add, promote, remove or update a member"),
+        (vec![remove("n9")], failed, "n9 is not a member: the members are "),
+        (vec![promote("9")], failed, "9 is not a member: the members are "),
+        (vec![update("n9", "http://127.0.0.1:3")], failed, "n9 is not a member: the members are "),
         (
             vec![add("n2", "http://127.0.0.1:3")],
             failed,
-            "n2 is a member already, at http://127.0.0.1:1: choose another name, or move it with an update",
+            "n2 is already a member at http://127.0.0.1:1: choose another name, or change its URL with `lograft member update`",
         ),
         (vec![add("n3", &n1)], failed, " already"),
         (vec![update("n2", &n1)], failed, " already"),
         (vec![promote("n2")], failed, "too far behind to vote"),
         (vec![promote("n2")], failed, "promote it when it has caught up"),
-        (vec![remove("n1")], failed, "the last voter cannot go: promote another member first"),
+        (vec![remove("n1")], failed, "the last voter cannot be removed: promote another member first"),
         (vec![remove("n1"), promote("n2")], failed, "promote it when it has caught up"),
         (
             vec![remove("n2"), update("n1", "http://127.0.0.1:3")],
             invalid,
-            "an update stands alone: send it by itself",
+            "an update cannot be combined with other changes: send it separately",
         ),
-        (vec![add("n 3", "http://127.0.0.1:3")], invalid, "is not a name: 1 to 64 letters"),
+        (vec![add("n 3", "http://127.0.0.1:3")], invalid, "is not a valid name: use 1 to 64 letters"),
         (vec![add("n3", "127.0.0.1:3")], invalid, "is not a URL: write http://HOST:PORT"),
     ] {
         let (found, reported) = refused(node, &changes).await;
-        assert!(reported.contains(expected), "{changes:?}: {reported:?} does not say {expected:?}");
+        assert!(reported.contains(expected), "{changes:?}: {reported:?} does not contain {expected:?}");
         assert_eq!(found, code, "{reported}");
     }
-    change(node, &[remove("n2")]).await.expect("a learner goes");
+    change(node, &[remove("n2")]).await.expect("the learner is removed");
     let (_, reported) = refused(node, &[remove("n2")]).await;
-    assert_eq!(reported, "not changed: n2 is no member: the members are n1");
+    assert_eq!(reported, "not changed: n2 is not a member: the members are n1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,17 +114,18 @@ async fn without_a_majority_no_change_of_the_members_begins() {
     while !cluster.nodes[leader].status().await.all_pinned {
         pause().await;
     }
-    // The leader has just heard from the other node, and does not know yet that it leads nobody.
+    // The leader heard from the follower a moment ago, so it has not yet noticed the loss of its quorum.
     let other = &mut cluster.nodes[1 - leader];
     other.begin_stop();
     other.ended().await;
     let node = &cluster.nodes[leader];
     let before = node.status().await;
-    let refused = change(node, &[add("n3", "http://127.0.0.1:3")]).await.expect_err("nobody could commit it");
+    let refused =
+        change(node, &[add("n3", "http://127.0.0.1:3")]).await.expect_err("the change needs a quorum");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     assert_eq!(refused.metadata().get("lograft-outcome").expect("an outcome"), "not-applied");
     assert_eq!(node.status().await.configuration_index, before.configuration_index);
-    // A list that may be stale needs no majority.
+    // A serializable member list needs no quorum.
     let list = v1::MemberListRequest { serializable: true };
     let list = node.cluster.clone().member_list(list).await.expect("a list").into_inner();
     assert_eq!(list.members.len(), 2);

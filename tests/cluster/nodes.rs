@@ -17,10 +17,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::ports::free_ports;
 
-/// Nothing here takes this long on the slowest machine. After this time a test fails instead of hanging.
+/// After this time a test fails instead of hanging. No step takes this long, even on the slowest machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Nodes of a cluster. Members that were not started are missing.
+/// An in-process cluster. `nodes` omits the members that were not started.
 pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Node>,
     members: usize,
@@ -31,7 +31,7 @@ pub(crate) struct Nodes {
     data: tempfile::TempDir,
 }
 
-/// A node, as its clients and peers reach it.
+/// A running node, with gRPC clients for its client port and peer port.
 pub(crate) struct Node {
     pub(crate) client_port: u16,
     pub(crate) kv: KvClient<Channel>,
@@ -42,27 +42,26 @@ pub(crate) struct Node {
 }
 
 impl Nodes {
-    /// Three nodes that serve.
+    /// Starts three nodes, and waits until they serve requests.
     pub(crate) async fn three() -> Self {
         let nodes = Self::with(3, 3, &[]).await;
-        // Before that, the members cannot change, and the cluster keeps no tombstones.
+        // Until all members are pinned, the membership cannot change and the cluster keeps no tombstones.
         for node in &nodes.nodes {
             let begun = Instant::now();
             while !node.status().await.all_pinned {
-                assert!(begun.elapsed() < TIMEOUT, "there is no first configuration");
+                assert!(begun.elapsed() < TIMEOUT, "the initial configuration was not committed");
                 pause().await;
             }
         }
         nodes
     }
 
-    /// Starts `running` of `members` nodes with these flags, and returns when they serve if they are a
-    /// majority.
+    /// Starts `running` of `members` nodes with these flags. If they form a quorum, waits until they serve requests.
     pub(crate) async fn with(running: usize, members: usize, flags: &[(&str, &str)]) -> Self {
         Self::adjusted(running, members, flags, |_| {}).await
     }
 
-    /// The same, with limits that are not for operators.
+    /// Like [`Self::with`], but `adjust` can change internal limits that have no flag.
     pub(crate) async fn adjusted(
         running: usize,
         members: usize,
@@ -87,22 +86,22 @@ impl Nodes {
         self.start_next_with(&[]).await;
     }
 
-    /// The same, with further flags for this one.
+    /// Starts the next unstarted member, with additional flags.
     pub(crate) async fn start_next_with(&mut self, flags: &[(&str, &str)]) {
         let node = self.start(self.nodes.len(), flags).await;
         self.nodes.push(node);
     }
 
-    /// The newest database file of a member.
+    /// The path of a member's newest snapshot.
     pub(crate) fn newest_file(&self, index: usize) -> PathBuf {
         let dir = self.data.path().join(format!("n{}", index + 1));
         let paths =
             std::fs::read_dir(dir).expect("a data directory").map(|item| item.expect("an item").path());
         let files = paths.filter(|path| path.extension().is_some_and(|extension| extension == "db"));
-        files.max().expect("a database file")
+        files.max().expect("a snapshot")
     }
 
-    /// Starts a member again that has ended.
+    /// Restarts a member that has stopped.
     pub(crate) async fn start_again(&mut self, index: usize) {
         self.nodes[index] = self.start(index, &[]).await;
     }
@@ -125,10 +124,11 @@ impl Nodes {
         settings.extend(flags.iter().map(|(flag, value)| ((*flag).to_owned(), (*value).to_owned())));
         let layers = Layers::merge(&settings, &|_| None, None).expect("these settings are valid");
         let mut config = ServerConfig::from_layers(&layers).expect("these settings are valid");
-        // Cover both ways to serve clients: with threads of their own, and without.
+        // Cover both ways to serve clients: with and without dedicated client threads.
         config.client_threads = Some(2 * (index % 2));
         (self.adjust)(&mut config);
-        // Make the directory here: a node that starts without one asks the other first members, and some may not run.
+        // Create the data directory here: a node without one contacts the other initial members, which may not be
+        // running.
         bootstrap_directory(&config).expect("the directory is new, or this node's");
         Node::start(config, client_port, peer_port).await
     }
@@ -143,7 +143,7 @@ impl Nodes {
         }
     }
 
-    /// The position of the leader.
+    /// Waits for a leader, and returns its index in `nodes`.
     pub(crate) async fn leader(&self) -> usize {
         let begun = Instant::now();
         loop {
@@ -152,7 +152,7 @@ impl Nodes {
                     return index;
                 }
             }
-            assert!(begun.elapsed() < TIMEOUT, "no node leads");
+            assert!(begun.elapsed() < TIMEOUT, "no leader was elected");
             pause().await;
         }
     }
@@ -163,7 +163,7 @@ impl Node {
         let server = Server::start(config).await.expect("the server starts");
         let (stop, stopped) = oneshot::channel();
         let server = tokio::spawn(server.run(async {
-            // A dropped sender means stop, too.
+            // Dropping the sender also stops the server.
             let _: Result<(), _> = stopped.await;
         }));
         let channel = |port: u16| {
@@ -180,15 +180,15 @@ impl Node {
         }
     }
 
-    /// Tells the node to stop.
+    /// Signals the node to shut down, without waiting.
     pub(crate) fn begin_stop(&mut self) {
         drop(self.stop.take());
     }
 
-    /// Waits until the node has ended.
+    /// Waits until the node has shut down.
     pub(crate) async fn ended(&mut self) -> ActorEnd {
         let server = self.server.take().expect("the node runs");
-        timeout(TIMEOUT, server).await.expect("the node ends").expect("the node does not panic")
+        timeout(TIMEOUT, server).await.expect("the node shuts down").expect("the node does not panic")
     }
 
     pub(crate) async fn status(&self) -> v1::StatusResponse {
@@ -219,17 +219,17 @@ impl Node {
         Ok(self.kv.clone().get(request).await?.into_inner().kv)
     }
 
-    /// Waits until no request is open on this node.
+    /// Waits until the node has no pending requests.
     pub(crate) async fn idle(&self) {
         let begun = Instant::now();
         while self.status().await.pending_requests > 0 {
-            assert!(begun.elapsed() < TIMEOUT, "a request is never answered");
+            assert!(begun.elapsed() < TIMEOUT, "a request is still pending");
             pause().await;
         }
     }
 }
 
-/// The pause between two looks at something that is about to happen.
+/// Sleeps for one polling interval.
 pub(crate) async fn pause() {
     tokio::time::sleep(Duration::from_millis(10)).await;
 }

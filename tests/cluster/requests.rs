@@ -1,4 +1,4 @@
-//! Any node accepts any request, and all of them show one store.
+//! Every node accepts every request, and all nodes expose the same store.
 
 use lograft::proto::v1;
 use tokio::time::Instant;
@@ -23,14 +23,14 @@ async fn every_call_through_every_node() {
         assert_eq!(first.prev_kv, None);
         let created = first.header.expect("a header").revision;
         let second = kv.set(set("two", true)).await.expect("set").into_inner();
-        assert_eq!(second.prev_kv.expect("prev_kv").value, "one", "also if forwarded");
+        assert_eq!(second.prev_kv.expect("prev_kv").value, "one", "prev_kv must survive forwarding");
         let header = second.header.expect("a header");
         assert_eq!(header.revision, created + 1);
         node_ids.push(header.node_id);
 
         let own = v1::GetRequest { key: key.clone(), serializable: true, ..Default::default() };
         let seen = kv.get(own).await.expect("get").into_inner().kv.expect("the key exists");
-        assert_eq!(seen.value, "two", "who writes through a node can read that there at once");
+        assert_eq!(seen.value, "two", "a node must serve a write that it acknowledged");
 
         let found = node.get(&key).await.expect("get").expect("the key exists");
         assert_eq!((found.value.as_str(), found.version), ("two", 2));
@@ -66,14 +66,21 @@ async fn leadership_moves_through_every_node() {
     for node in &cluster.nodes {
         let before = node.status().await.leader_id;
         let request = v1::TransferLeadershipRequest::default();
-        let moved = node.cluster.clone().transfer_leadership(request).await.expect("moved").into_inner();
-        assert_ne!(moved.leader_id, before, "somebody else leads");
+        let moved = node
+            .cluster
+            .clone()
+            .transfer_leadership(request)
+            .await
+            .expect("leadership is transferred")
+            .into_inner();
+        assert_ne!(moved.leader_id, before, "the leader must change");
         let mut kv = node.kv.clone();
         kv.set(v1::SetRequest { key: "k".to_owned(), ..Default::default() }).await.expect("set");
         assert_eq!(node.status().await.leader_id, moved.leader_id);
     }
     let request = v1::TransferLeadershipRequest { to: "n9".to_owned() };
-    let refused = cluster.nodes[0].cluster.clone().transfer_leadership(request).await.expect_err("nobody");
+    let refused =
+        cluster.nodes[0].cluster.clone().transfer_leadership(request).await.expect_err("n9 is not a member");
     assert_eq!((refused.code(), refused.message().contains("n1, n2, n3")), (Code::NotFound, true));
 }
 

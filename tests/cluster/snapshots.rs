@@ -1,4 +1,4 @@
-//! A node that was away while the log was compacted takes the state from a database file.
+//! A node that was down while the log was compacted catches up by installing a snapshot.
 
 use lograft::config::ServerConfig;
 use lograft::proto::v1;
@@ -7,10 +7,10 @@ use tokio::time::{Duration, Instant, timeout};
 
 use super::nodes::{Node, Nodes, TIMEOUT, pause};
 
-/// No status may take longer, whatever the node is doing. The node needs a millisecond; the rest is for a busy machine.
+/// The deadline for a Status call, whatever the node is doing. It needs 1 ms; the rest allows for a busy machine.
 const PROMPT: Duration = Duration::from_secs(2);
 
-/// Files are written often, and the log is compacted soon after.
+/// Lowers the limits so that snapshots are frequent and the log is compacted soon after each.
 pub(super) fn small_files(config: &mut ServerConfig) {
     config.limits.snapshot_count = 50;
     config.limits.min_snapshot_bytes = 4 << 10;
@@ -19,7 +19,7 @@ pub(super) fn small_files(config: &mut ServerConfig) {
     config.limits.max_segment_bytes = 256 << 10;
 }
 
-/// Writes through a node until its log holds nothing from before. Returns how many keys it has written.
+/// Writes through a node until all its earlier log entries are compacted. Returns the number of keys written.
 pub(super) async fn fill(node: &Node) -> usize {
     let before = node.status().await.last_index;
     let value = "v".repeat(200);
@@ -59,9 +59,9 @@ async fn a_node_that_was_away_while_the_log_was_compacted_installs_a_snapshot() 
     let all = agree(&cluster).await;
     for status in &all {
         assert_eq!(status.state_hash, all[0].state_hash);
-        assert_eq!(status.header.as_ref().expect("a header").term, term, "nobody had to campaign");
+        assert_eq!(status.header.as_ref().expect("a header").term, term, "an unexpected election occurred");
         assert_eq!(status.keys, keys);
-        assert!(status.first_index > 1, "the log begins after the file");
+        assert!(status.first_index > 1, "the log must be compacted");
         assert!(status.snapshot_index > 0 && status.snapshot_size_bytes > 200 * keys / 2, "{status:?}");
         assert_eq!(status.refused_messages, 0);
     }
@@ -93,11 +93,11 @@ async fn pitfall_42_43_44_a_node_that_was_away_comes_back_under_load_with_the_sa
     cluster.nodes[away].ended().await;
     let keys = fill(&cluster.nodes[leader]).await as u64;
     let leading = cluster.nodes[leader].status().await;
-    assert!(leading.first_index > last + 1, "what it needs next is gone");
+    assert!(leading.first_index > last + 1, "the follower's next entry must be compacted");
     let progress: Vec<_> = leading.members.iter().map(|member| member.progress.as_str()).collect();
     assert!(progress.contains(&"snapshot"), "{progress:?}");
     let term = leading.header.expect("a header").term;
-    // Clients go on writing meanwhile.
+    // Clients keep writing while the node catches up.
     let (done, stopped) = watch::channel(false);
     let writers: Vec<_> = (0..4)
         .map(|writer| {
@@ -117,12 +117,13 @@ async fn pitfall_42_43_44_a_node_that_was_away_comes_back_under_load_with_the_sa
     cluster.start_again(away).await;
     let begun = Instant::now();
     loop {
-        let status = timeout(PROMPT, cluster.nodes[away].status()).await.expect("it answers meanwhile");
+        let status =
+            timeout(PROMPT, cluster.nodes[away].status()).await.expect("Status responds during catch-up");
         let leading = cluster.nodes[leader].status().await;
         if status.keys >= keys && status.applied_index + 100 > leading.applied_index {
             break;
         }
-        assert!(begun.elapsed() < TIMEOUT, "it never catches up: {status:?}");
+        assert!(begun.elapsed() < TIMEOUT, "the follower did not catch up: {status:?}");
     }
     done.send_replace(true);
     for writer in writers {
@@ -131,6 +132,6 @@ async fn pitfall_42_43_44_a_node_that_was_away_comes_back_under_load_with_the_sa
     let all = agree(&cluster).await;
     for status in &all {
         assert_eq!((&status.state_hash, status.keys), (&all[0].state_hash, all[0].keys));
-        assert_eq!(status.header.as_ref().expect("a header").term, term, "nobody had to campaign");
+        assert_eq!(status.header.as_ref().expect("a header").term, term, "an unexpected election occurred");
     }
 }

@@ -1,4 +1,4 @@
-//! A lost leader, and a node that is told to stop: each response says what is certain about the outcome.
+//! Leader loss and graceful shutdown: each failed write reports whether it was not applied or its outcome is unknown.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use super::nodes::{Nodes, TIMEOUT, pause};
 
-/// A write that is not acknowledged is UNAVAILABLE, and its message and metadata report the same outcome.
+/// Asserts that a failed write is UNAVAILABLE, and that its message and metadata report the same outcome.
 fn assert_outcome_is_reported(status: &Status) {
     assert_eq!(status.code(), Code::Unavailable, "{status}");
     let outcome = status.metadata().get("lograft-outcome").map(|outcome| outcome.to_str().expect("text"));
@@ -54,7 +54,7 @@ async fn what_was_forwarded_is_answered_when_the_leader_stops() {
     assert_eq!(cluster.nodes[leader].ended().await, ActorEnd::ShutDown);
     for writer in writers {
         let (acknowledged, unknown) = writer.await.expect("no panic");
-        assert!(unknown.is_empty(), "the leader decided all that it took: {unknown:?}");
+        assert!(unknown.is_empty(), "a graceful shutdown left unknown outcomes: {unknown:?}");
         assert!(acknowledged.len() > 50, "too few writes after the leader was lost: {}", acknowledged.len());
         for key in acknowledged {
             assert!(cluster.nodes[followers[0]].get(&key).await.expect("get").is_some(), "{key} is lost");

@@ -1,4 +1,4 @@
-//! What a collector is told of requests that are traced.
+//! The spans that an OpenTelemetry collector receives for traced requests.
 
 use std::sync::{Arc, Mutex};
 
@@ -28,7 +28,7 @@ impl TraceService for Collector {
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let scopes =
             request.into_inner().resource_spans.into_iter().flat_map(|resource| resource.scope_spans);
-        self.0.lock().expect("no test panics with it").extend(scopes.flat_map(|scope| scope.spans));
+        self.0.lock().expect("the mutex is not poisoned").extend(scopes.flat_map(|scope| scope.spans));
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }
@@ -36,7 +36,7 @@ impl TraceService for Collector {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_trace_shows_a_write_on_its_way_through_two_nodes() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let collector_url = format!("http://{}", listener.local_addr().expect("an address"));
+    let collector_url = format!("http://{}", listener.local_addr().expect("a valid address"));
     let collector = Collector::default();
     let service = TraceServiceServer::new(collector.clone());
     tokio::spawn(
@@ -52,15 +52,15 @@ async fn one_trace_shows_a_write_on_its_way_through_two_nodes() {
         request.metadata_mut().insert("traceparent", parent.parse().expect("text"));
         follower.kv.clone().set(request).await.expect("set");
     }
-    // A node that stops sends what it has.
+    // A node exports its buffered spans when it shuts down.
     for node in &mut cluster.nodes {
         node.begin_stop();
     }
     for node in &mut cluster.nodes {
         node.ended().await;
     }
-    let spans = collector.0.lock().expect("no test panics with it").clone();
-    assert!(!spans.iter().any(|span| span.trace_id == silent), "the client did not want it");
+    let spans = collector.0.lock().expect("the mutex is not poisoned").clone();
+    assert!(!spans.iter().any(|span| span.trace_id == silent), "an unsampled trace was exported");
     let below = |parent: &[u8], name: &str| {
         let found = spans
             .iter()

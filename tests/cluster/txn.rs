@@ -45,7 +45,7 @@ async fn every_operation_is_answered_through_every_node() {
         assert_eq!(results[3]["txn"]["results"][0]["get"]["kv"]["value"], "2", "{answer}");
         assert_eq!(results[4]["delete_range"]["prev_kvs"][0]["key"], "t/c", "{answer}");
         assert_eq!(results[5]["list"]["kvs"][0]["mod_revision"], answer["header"]["revision"], "{answer}");
-        // The comparison was made before the operations. It does not hold any more.
+        // The first transaction changed the compared keys, so its comparison now fails.
         let (_, body) = ask(node, "POST", "/v1/txn", &txn.to_string()).await;
         assert!(body.contains(r#""succeeded":false,"results":[]"#), "{body}");
 

@@ -1,4 +1,4 @@
-//! Watches through every node: each change is told once, in order, wherever the client goes.
+//! Watches deliver each change exactly once and in order, through every node.
 
 use lograft::proto::v1;
 use serde_json::Value;
@@ -17,7 +17,7 @@ fn request(from_revision: u64) -> v1::WatchRequest {
     v1::WatchRequest { prefix: PREFIX.to_owned(), from_revision, ..Default::default() }
 }
 
-/// What a node holds.
+/// Lists a node's keys under [`PREFIX`].
 async fn contents(node: &Node) -> Contents {
     let list = v1::ListRequest { prefix: PREFIX.to_owned(), ..Default::default() };
     let kvs = node.kv.clone().list(list).await.expect("list").into_inner().kvs;
@@ -42,7 +42,7 @@ async fn change(nodes: &[&Node], name: &str) -> u64 {
     last
 }
 
-/// A watch over HTTP. HTTP/1.0 has no chunks between the lines.
+/// Opens a watch over HTTP. It uses HTTP/1.0, so that the event stream is not chunked.
 async fn listen(node: &Node, last_event_id: u64) -> Lines<BufReader<TcpStream>> {
     let mut stream = TcpStream::connect(("127.0.0.1", node.client_port)).await.expect("a connection");
     let request = format!("GET /v1/watch?prefix={PREFIX} HTTP/1.0\r\nLast-Event-ID: {last_event_id}\r\n\r\n");
@@ -50,12 +50,14 @@ async fn listen(node: &Node, last_event_id: u64) -> Lines<BufReader<TcpStream>> 
     BufReader::new(stream).lines()
 }
 
-/// Hears events up to a revision. Returns the revisions of all changes.
+/// Reads events up to revision `last`. Returns the revision of each.
 async fn read_events(events: &mut Lines<BufReader<TcpStream>>, last: u64) -> Vec<u64> {
     let mut revisions = Vec::new();
     while revisions.last().is_none_or(|revision| *revision < last) {
         let line = timeout(TIMEOUT, events.next_line()).await.expect("an event").expect("a line");
-        let Some(data) = line.expect("no end").strip_prefix("data: ").map(str::to_owned) else { continue };
+        let Some(data) = line.expect("the watch continues").strip_prefix("data: ").map(str::to_owned) else {
+            continue;
+        };
         let document: Value = serde_json::from_str(&data).expect("JSON");
         let events = document["events"].as_array().expect("events").clone();
         revisions
@@ -70,7 +72,7 @@ async fn every_node_sends_every_change_once_and_in_order() {
     let begin = cluster.nodes[0].set("before", "").await.expect("set").header.expect("a header").revision;
     let mut watches = Vec::new();
     for node in &cluster.nodes {
-        // The second half begins later, from the same revision.
+        // These watches start before the writes. A second set starts after them, from the same revision.
         watches.push(node.kv.clone().watch(request(begin + 1)).await.expect("a watch").into_inner());
     }
     let last = change(&cluster.nodes.iter().collect::<Vec<_>>(), "first").await;
@@ -81,8 +83,9 @@ async fn every_node_sends_every_change_once_and_in_order() {
     for watch in &mut watches {
         let mut copy = Copy { complete: begin, ..Copy::default() };
         while copy.complete < last {
-            let response = timeout(TIMEOUT, watch.message()).await.expect("a response").expect("no end");
-            copy.apply(response.expect("no end"));
+            let response =
+                timeout(TIMEOUT, watch.message()).await.expect("a response").expect("the watch continues");
+            copy.apply(response.expect("the watch continues"));
         }
         assert_eq!((&copy.keys, copy.diffs), (&expected, 0));
     }
@@ -108,13 +111,14 @@ async fn pitfall_56_a_watch_receives_a_diff_when_its_node_installs_a_snapshot() 
     fill(node).await;
     let last = node.set("w/last", "").await.expect("set").header.expect("a header").revision;
     cluster.start_again(away).await;
-    // The node may not have heard of this revision yet.
+    // The restarted node may not have reached the watch's start revision yet.
     let mut watch =
         cluster.nodes[away].kv.clone().watch(request(begin + 1)).await.expect("a watch").into_inner();
     while copy.complete < last {
-        let response = timeout(TIMEOUT, watch.message()).await.expect("a response").expect("no end");
-        copy.apply(response.expect("no end"));
+        let response =
+            timeout(TIMEOUT, watch.message()).await.expect("a response").expect("the watch continues");
+        copy.apply(response.expect("the watch continues"));
     }
-    assert!(copy.diffs > 0, "the changes before the file are gone");
+    assert!(copy.diffs > 0, "expected a coalesced response after the snapshot");
     assert_eq!(copy.keys, contents(&cluster.nodes[away]).await);
 }

@@ -1,4 +1,4 @@
-//! A cluster of processes whose links pass gates, and what must hold after a round.
+//! The test bench: a multi-process cluster with fault-injecting peer links, and the checks that follow each round.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,15 @@ use crate::support::{Cluster, Node, NodeLayout, Watchers, free_ports};
 use crate::sweep::sweep;
 use crate::workload::LASTING;
 
-/// The most lines shown of a node's panic.
+/// The maximum number of log lines printed for a node's panic.
 const MAX_PANIC_LINES: usize = 40;
 
 /// A cluster, its links, and its directory.
 pub(crate) struct Bench {
     _snapshots: Snapshots,
-    /// They watch through all faults.
+    /// Watch clients that stay active through all faults.
     pub(crate) watchers: Watchers,
-    // In this order: processes end before their directory is removed.
+    // Field order matters: the processes are killed before their directory is removed.
     pub(crate) cluster: Cluster,
     pub(crate) links: Links,
     pub(crate) clock: Clock,
@@ -51,11 +51,11 @@ impl Drop for Kept {
 }
 
 impl Bench {
-    /// Starts this many nodes in directories of their own, and returns when they serve.
+    /// Starts this many nodes in temporary directories, and waits until they serve requests.
     pub(crate) async fn start(nodes: usize) -> Self {
         let directory = tempfile::Builder::new().prefix("lograft-faults-").tempdir().expect("a directory");
         let data_dirs = (0..nodes).map(|node| directory.path().join(format!("n{}", node + 1))).collect();
-        // The smallest segments allowed, so that logs roll while faults strike.
+        // Use the smallest allowed segments, so that logs roll over during faults.
         let flags = ["--max-segment-bytes=128KiB", "--max-value-bytes=16KiB"];
         Self::start_in(directory, data_dirs, &flags).await
     }
@@ -92,7 +92,7 @@ impl Bench {
         Self { _snapshots: snapshots, watchers, cluster, links, clock, history, kept }
     }
 
-    /// What the nodes have said about their database files.
+    /// Counts the snapshots that the nodes have logged as written or installed.
     pub(crate) fn files(&self) -> Files {
         Files::count(&self.cluster)
     }
@@ -108,13 +108,13 @@ impl Bench {
         self.links.heal();
         for node in &mut self.cluster.nodes {
             let ended = node.try_wait();
-            assert!(ended.is_none(), "{} ended by itself: {ended:?}\n{}", node.name, node.log_tail());
+            assert!(ended.is_none(), "{} exited unexpectedly: {ended:?}\n{}", node.name, node.log_tail());
             if node.is_started() { node.thaw() } else { node.start() }
         }
         self.cluster.ready().await;
     }
 
-    /// Reads back through every node what a workload wrote, once all nodes agree, and judges its history. No
+    /// Waits for the nodes to converge, reads a workload's keys back through every node, and checks its history. No
     /// client may be writing.
     pub(crate) async fn settle(&mut self, name: &str, mut operations: Vec<Operation>) -> Verdict {
         self.cluster.converge().await;
@@ -131,7 +131,7 @@ impl Bench {
         verdict
     }
 
-    /// Reads everything back again, and judges the history of the whole run.
+    /// Reads all keys back, and checks the history of the whole run.
     pub(crate) async fn conclude(&mut self) -> Verdict {
         self.cluster.converge().await;
         let read = self.read_back("", &self.history).await;
@@ -139,7 +139,7 @@ impl Bench {
         check(&self.history)
     }
 
-    /// A node that panicked may have been killed before it was noticed.
+    /// Searches the logs for panics: a node that panicked may have been killed before its exit was noticed.
     fn assert_no_panics(&self) {
         for node in &self.cluster.nodes {
             let log = std::fs::read_to_string(node.log_path()).expect("a log");

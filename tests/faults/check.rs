@@ -1,18 +1,18 @@
-//! Judges histories: is there an order of all operations that explains every response and contradicts no
-//! clock?
+//! The linearizability checker: is there an order of all operations that explains every response and respects real
+//! time?
 //!
-//! Each key is a register of its own, checked by the crate porcupine-rs. Three more checks cover what a
-//! search per key cannot see. A revision names only one write. The revisions in responses never go back: not
-//! between linearizable responses anywhere, and not between serializable reads within one life of a node. And
-//! an acknowledged write to a key with no other write is found by every later linearizable read; this is
-//! counted apart, because it is the promise that matters most.
+//! Each key is a separate register, checked by the crate porcupine-rs. Three more checks cover what a per-key search
+//! cannot see. First, each revision belongs to one write. Second, revisions in responses never decrease, neither
+//! between linearizable responses of any nodes, nor between serializable reads from one node between restarts. Third,
+//! an acknowledged write to a key with no other write is found by every later linearizable read; these violations are
+//! counted separately, because durability is the most important guarantee.
 //!
-//! Each value is written only once, so a value identifies the write that left it. That makes unknown outcomes
-//! cheap. If the value of an unknown write was seen, the write happened before it was first seen; if it was
-//! never seen, the write explains nothing and is left out. An unknown Delete stays open forever.
+//! Each value is written only once, so a value identifies its write. That makes writes with an unknown outcome cheap to
+//! check. If such a write's value was read, the write took effect before the first such read; otherwise it explains
+//! nothing and is omitted. A Delete with an unknown outcome may take effect at any later time.
 //!
-//! Caveats: refused writes are not in the history, so any sight of their values is a complaint. A failed
-//! condition that names a revision which no client ever saw is not searched for.
+//! Caveats: rejected writes are not in the history, so reading one of their values is a violation. A failed condition
+//! is not checked if it reports a revision that no client ever saw.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,39 +21,39 @@ use porcupine_rs::{CheckResult, Model};
 
 use crate::history::{Found, KeyRequest, Operation, Reply};
 
-/// A key whose search takes longer than this fails.
+/// The time limit for the linearizability search of one key. Exceeding it fails the check.
 const SEARCH_TIME: Duration = Duration::from_secs(60);
-/// The most lines of a history that are printed.
+/// The maximum number of operations printed for a violation.
 const SHOWN: usize = 400;
 
 /// The result of a check.
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
-    /// Keys whose history was searched.
+    /// The number of keys whose history was checked.
     pub(crate) histories: usize,
     pub(crate) violations: Vec<Violation>,
 }
 
-/// Something that cannot happen in a correct cluster.
+/// An observation that is impossible in a correct cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Violation {
     pub(crate) kind: Kind,
     pub(crate) key: String,
-    /// For people: the reason, and the operations.
+    /// A human-readable reason, followed by the operations involved.
     pub(crate) text: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// An acknowledged write is gone.
+    /// An acknowledged write was lost.
     Lost,
-    /// No order explains the history of a key.
+    /// The history of a key is not linearizable.
     NotLinearizable,
-    /// The search did not end in time.
+    /// The linearizability search timed out.
     Undecided,
-    /// A revision is older than one received before.
+    /// A response is stale: its revision is older than one received earlier, or its value is older than its revision.
     BackInTime,
-    /// A revision names two writes.
+    /// Two writes have the same revision.
     Revision,
 }
 
@@ -63,7 +63,7 @@ impl Verdict {
     }
 }
 
-/// Judges a whole history of any keys.
+/// Checks a history of operations on any number of keys.
 pub(crate) fn check(operations: &[Operation]) -> Verdict {
     let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
@@ -103,17 +103,17 @@ fn violation(kind: Kind, key: &str, why: &str, operations: &[&Operation]) -> Vio
 // ---------------------------------------------------------------------------------------------------------------------
 // One key: a register.
 
-/// What a key holds, as a number that stands for its value; `None` if the key does not exist.
+/// A key's value, interned as a number; `None` if the key does not exist.
 type State = Option<u32>;
 
-/// An operation, as the register sees it.
+/// An operation of the register model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Step {
-    /// The state before it; `None`: any.
+    /// The state required before the step; `None` accepts any state.
     needs: Option<State>,
-    /// The state after it; `None`: unchanged.
+    /// The state after the step; `None` leaves it unchanged.
     leaves: Option<State>,
-    /// It may have had no effect without any client knowing.
+    /// Whether the step may have had no effect: its outcome is unknown, and its condition may have failed.
     may_miss: bool,
 }
 
@@ -138,12 +138,12 @@ impl Model for RegisterModel {
     }
 }
 
-/// A key's history, in the checker's terms.
+/// A key's history, converted for porcupine-rs.
 struct Register {
     history: Vec<porcupine_rs::Operation<RegisterModel>>,
     /// The value that each revision stored, as far as clients learned it.
     values: BTreeMap<u64, String>,
-    /// Revisions that stored two values, and values stored twice.
+    /// Descriptions of revisions that were seen with two different values.
     misnamed: Vec<String>,
     numbers: BTreeMap<String, u32>,
 }
@@ -169,8 +169,8 @@ impl Register {
                 seen.entry(state).or_default().push((operation.asked_at, operation.replied_at));
             }
         }
-        // An unknown Set that requires absence and has happened needs something that removed the key: perhaps
-        // an unknown Delete.
+        // If a create-only Set with an unknown outcome took effect, the key was absent before it. A Delete with an
+        // unknown outcome may be the explanation.
         for operation in operations.iter().filter(|operation| operation.is_unknown()) {
             let KeyRequest::Set { value, only_if: Some(0) } = &operation.ask else { continue };
             if seen.contains_key(&register.number(value)) {
@@ -216,7 +216,7 @@ impl Register {
         found.as_ref().and_then(|(value, _)| self.number(value))
     }
 
-    /// What a revision stored; `None` if no client learned it.
+    /// The state that a revision stored; `None` if no client observed it.
     fn state_at(&mut self, revision: u64) -> Option<State> {
         if revision == 0 {
             return Some(None);
@@ -225,7 +225,7 @@ impl Register {
         Some(self.number(&value))
     }
 
-    /// An operation with a known outcome; `None` if it says nothing about the register.
+    /// Converts an operation with a known outcome; `None` if it does not constrain the register.
     fn known(&mut self, operation: &Operation) -> Option<Step> {
         let certain = |needs, leaves| Some(Step { needs: Some(needs), leaves, may_miss: false });
         match (&operation.ask, &operation.reply) {
@@ -241,7 +241,7 @@ impl Register {
         }
     }
 
-    /// A write with an unknown outcome, if it explains anything.
+    /// Converts a write with an unknown outcome; `None` if no observed state depends on it.
     fn unknown(
         &mut self,
         operation: &Operation,
@@ -260,8 +260,7 @@ impl Register {
         if leaves.is_some() {
             let first_reply = seen.iter().map(|(_, replied_at)| *replied_at).min()?;
             let step = Step { needs, leaves: Some(leaves), may_miss: false };
-            // If its value was seen before it was sent, nothing can explain that: the operation comes too
-            // late in any case.
+            // If the value was read before this write was sent, the history is illegal with any return time.
             return Some(entry(operation, first_reply.max(operation.asked_at), step));
         }
         let explains = seen.iter().any(|(_, replied_at)| *replied_at >= operation.asked_at);
@@ -278,10 +277,10 @@ fn search(key: &str, operations: &[&Operation], register: &Register) -> Option<V
     match porcupine_rs::check_operations_timeout(&register.history, SEARCH_TIME) {
         CheckResult::Ok => None,
         CheckResult::Illegal => {
-            Some(violation(Kind::NotLinearizable, key, "no order explains this history", operations))
+            Some(violation(Kind::NotLinearizable, key, "the history is not linearizable", operations))
         }
         CheckResult::Unknown => {
-            Some(violation(Kind::Undecided, key, "the search for an order took too long", operations))
+            Some(violation(Kind::Undecided, key, "the linearizability search timed out", operations))
         }
     }
 }
@@ -310,7 +309,7 @@ fn stale_for_their_revision(key: &str, operations: &[&Operation], register: &Reg
         _ => None,
     });
     let writes: BTreeSet<u64> = register.values.keys().copied().chain(deleted).collect();
-    // If no client received the response of a Delete, its revision is not known.
+    // The revision of a Delete with an unknown outcome is missing from `writes`.
     let may_be_deleted = operations.iter().any(|operation| {
         matches!((&operation.ask, &operation.reply), (KeyRequest::Delete { .. }, Reply::Unknown { .. }))
     });
@@ -351,18 +350,18 @@ fn revisions_that_name_two_writes(operations: &[Operation]) -> Vec<Violation> {
     violations
 }
 
-/// A linearizable response has a revision no older than any received before its request was sent.
+/// Checks that no linearizable response has an older revision than one received before its request was sent.
 fn linearizable_answers_from_the_past(operations: &[Operation]) -> Option<Violation> {
     let linearizable = operations.iter().filter_map(|operation| match (&operation.ask, &operation.reply) {
         (KeyRequest::Get { serializable: true }, _) => None,
         (_, Reply::Got { revision, .. } | Reply::Applied { revision, .. }) => Some((operation, *revision)),
         _ => None,
     });
-    went_back(linearizable.collect(), "anywhere")
+    went_back(linearizable.collect(), "in the cluster")
 }
 
-/// Within one life of a node its map only advances. The response to a write is not read from the map of the
-/// node asked.
+/// Checks that the revisions of reads from one node never decrease between restarts. Writes are exempt: their responses
+/// do not come from the contacted node's state machine.
 fn reads_that_went_back(operations: &[Operation]) -> Vec<Violation> {
     let mut by_generation: BTreeMap<(usize, u64), Vec<(&Operation, u64)>> = BTreeMap::new();
     for operation in operations {
@@ -370,7 +369,10 @@ fn reads_that_went_back(operations: &[Operation]) -> Vec<Violation> {
             by_generation.entry((operation.node, generation)).or_default().push((operation, *revision));
         }
     }
-    by_generation.into_values().filter_map(|reads| went_back(reads, "in this life of the node")).collect()
+    by_generation
+        .into_values()
+        .filter_map(|reads| went_back(reads, "on this node since its last restart"))
+        .collect()
 }
 
 fn went_back(answers: Vec<(&Operation, u64)>, scope: &str) -> Option<Violation> {

@@ -1,4 +1,4 @@
-//! The checker can fail: impossible histories, each with the complaint it must cause.
+//! Tests of the checker itself: each impossible history must cause the expected violation.
 
 use crate::check::{Kind, check};
 use crate::history::{Found, KeyRequest, Operation, Reply};
@@ -49,7 +49,7 @@ fn kinds(operations: &[Operation]) -> Vec<Kind> {
 fn what_happened_in_some_order_is_linearizable() {
     let history = [
         set((0, 10), "a", None, 2),
-        // Concurrent: the second came first.
+        // Two concurrent writes: the one sent second took effect first.
         set((20, 90), "b", found("c", 3), 4),
         set((30, 80), "c", found("a", 2), 3),
         get((85, 95), found("b", 4), 4),
@@ -92,7 +92,7 @@ fn an_unknown_write_may_have_happened_or_not() {
     let maybe = unknown_set((20, 30), "b");
     assert_eq!(kinds(&[begin.clone(), maybe.clone(), get((40, 50), found("a", 2), 2)]), []);
     assert_eq!(kinds(&[begin.clone(), maybe.clone(), get((40, 50), found("b", 3), 3)]), []);
-    // It may happen late, but it must not be undone.
+    // A write with an unknown outcome may take effect late, but must never be undone.
     let late =
         [begin.clone(), maybe.clone(), get((40, 50), found("a", 2), 2), get((60, 70), found("b", 3), 3)];
     assert_eq!(kinds(&late), []);

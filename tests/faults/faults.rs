@@ -1,4 +1,4 @@
-//! The faults of a running cluster. A fault leaves the repair to [`Bench::heal`].
+//! The faults that are injected into a running cluster. [`Bench::heal`] reverts them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use crate::support::{TIMEOUT, pause};
 /// How long links stay cut and nodes frozen, in milliseconds. Nodes wait 1000 to 1500 ms for a leader before
 /// they elect another.
 const LENGTH_MS: (u64, u64) = (1800, 3200);
-/// How long a fault lasts after another leader was elected, in milliseconds: the old one must not serve
-/// meanwhile.
+/// How long a fault continues after a new leader is elected, in milliseconds. The old leader must not serve requests
+/// during that time.
 const DEPOSED_MS: (u64, u64) = (300, 1500);
 /// How long a killed node stays down, in milliseconds: from less than an election to more than one.
 const AWAY_MS: (u64, u64) = (50, 2500);
-/// How long a flapping link, or one step of a mixture, keeps its state, in milliseconds.
+/// How long a flapping link, or one step of [`Fault::Mixture`], keeps its state, in milliseconds.
 const STEP_MS: (u64, u64) = (100, 900);
 
 /// A kind of fault.
@@ -46,7 +46,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// All of them, ordered so that the first few differ most.
+    /// All faults, ordered so that a short run covers the most varied ones.
     pub(crate) const ALL: [Self; 14] = [
         Self::KillLeader,
         Self::DeafenLeader,
@@ -84,7 +84,7 @@ impl Fault {
         }
     }
 
-    /// Strikes, and returns when the fault has lasted long enough. Returns what was done.
+    /// Injects the fault and waits for its duration. Returns a description for the test output.
     pub(crate) async fn strike(self, bench: &mut Bench, chance: &mut Chance) -> String {
         let leader = bench.cluster.leader().await;
         let nodes = bench.cluster.nodes.len();
@@ -121,9 +121,9 @@ impl Fault {
                 let count = chance.between(1, others.len() as u64);
                 let mut frozen = others;
                 chance.shuffle(&mut frozen);
-                frozen.truncate(usize::try_from(count).expect("few"));
+                frozen.truncate(usize::try_from(count).expect("a small count"));
                 frozen.iter().for_each(|node| bench.cluster.nodes[*node].freeze());
-                format!("{count} of them, {}", lasts(chance, LENGTH_MS).await)
+                format!("{count} frozen, {}", lasts(chance, LENGTH_MS).await)
             }
             Self::MuteLeader => {
                 others.iter().for_each(|other| bench.links.set(leader, *other, gate));
@@ -157,15 +157,14 @@ impl Fault {
     }
 }
 
-/// Lets a fault last, and returns how long.
+/// Sleeps for a random time within the range, and returns that duration as text.
 async fn lasts(chance: &mut Chance, (low, high): (u64, u64)) -> String {
     let length_ms = chance.between(low, high);
     sleep(Duration::from_millis(length_ms)).await;
     format!("{length_ms} ms")
 }
 
-/// Waits until the others have elected a leader: only then is the old one's cut, freeze or end known to be
-/// real.
+/// Waits until the other nodes elect a new leader, which proves that the fault took effect, then a little longer.
 async fn deposed(bench: &Bench, old: usize, chance: &mut Chance) -> String {
     let begun = Instant::now();
     loop {
@@ -190,7 +189,7 @@ async fn restart_all(bench: &mut Bench, chance: &mut Chance) -> String {
     for index in &order {
         let node = &mut bench.cluster.nodes[*index];
         let status = block_in_place(|| node.terminate());
-        assert!(status.success(), "{} ends with {status}\n{}", node.name, node.log_tail());
+        assert!(status.success(), "{} exited with {status}\n{}", node.name, node.log_tail());
         node.start();
         node.eventually_gets("back", |_| true).await;
     }
@@ -222,17 +221,17 @@ async fn move_leader(bench: &mut Bench, chance: &mut Chance) -> String {
     format!("{moved} of {tries} times")
 }
 
-/// A node loses its data directory. A new one takes its place under the same name, either in one change or in two: the
-/// old member is removed, then the new one is added.
+/// Wipes a node's data directory and replaces the member with a new one of the same name, either in one membership
+/// change or in two (remove, then add).
 async fn replace(bench: &mut Bench, gone: usize, chance: &mut Chance) -> String {
     let node = &mut bench.cluster.nodes[gone];
     let name = node.name.clone();
     node.kill();
-    std::fs::remove_dir_all(&node.data_dir).expect("the directory was there");
+    std::fs::remove_dir_all(&node.data_dir).expect("the data directory exists");
     let others = bench.cluster.nodes.iter().filter(|node| node.name != name);
     let endpoints = others.map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
     let options = Options { endpoints, command_timeout: TIMEOUT, ..Options::default() };
-    let client = Client::new(&options).expect("addresses");
+    let client = Client::new(&options).expect("valid endpoints");
     let old = until_listed(&client, &name, |member| member.pinned).await;
 
     let remove = Change::Remove(v1::RemoveMember { member: old.id.to_string() });
@@ -241,7 +240,7 @@ async fn replace(bench: &mut Bench, gone: usize, chance: &mut Chance) -> String 
     let at_once = chance.percent(50);
     let steps: Vec<_> = changes.chunks(if at_once { 2 } else { 1 }).map(<[_]>::to_vec).collect();
     for step in steps {
-        // The others may have to elect a leader first.
+        // The remaining nodes may have to elect a leader first.
         let begun = Instant::now();
         while let Err(error) = client.member_change(step.clone()).await {
             assert!(begun.elapsed() < TIMEOUT, "{name} cannot be replaced: {error}");
@@ -252,10 +251,10 @@ async fn replace(bench: &mut Bench, gone: usize, chance: &mut Chance) -> String 
     bench.cluster.nodes[gone].start();
     until_listed(&client, &name, |member| member.id != old.id && member.pinned && !member.learner).await;
     let how = if at_once { "in one change" } else { "in two changes" };
-    format!("{name}, {how}, has a vote {} ms after its start", begun.elapsed().as_millis())
+    format!("{name}, {how}, became a voter {} ms after its start", begun.elapsed().as_millis())
 }
 
-/// Waits until the member of this name is as wanted.
+/// Waits until the member with this name satisfies `wanted`.
 async fn until_listed(client: &Client, name: &str, wanted: impl Fn(&v1::Member) -> bool) -> v1::Member {
     let begun = Instant::now();
     loop {
@@ -265,7 +264,7 @@ async fn until_listed(client: &Client, name: &str, wanted: impl Fn(&v1::Member) 
         {
             return member;
         }
-        assert!(begun.elapsed() < TIMEOUT, "{name} is not as wanted");
+        assert!(begun.elapsed() < TIMEOUT, "member {name} did not reach the expected state");
         pause().await;
     }
 }
@@ -282,7 +281,7 @@ fn draw_gates(bench: &Bench, chance: &mut Chance) {
     }
 }
 
-/// Several faults, one on top of another.
+/// Injects several random faults that overlap.
 async fn mix(bench: &mut Bench, chance: &mut Chance) -> String {
     let (mut done, mut frozen) = (Vec::new(), BTreeSet::new());
     for _ in 0..chance.between(4, 8) {
@@ -314,7 +313,7 @@ async fn mix(bench: &mut Bench, chance: &mut Chance) -> String {
             }
             _ => {
                 draw_gates(bench, chance);
-                "gates drawn".to_owned()
+                "gates randomized".to_owned()
             }
         });
         lasts(chance, STEP_MS).await;

@@ -1,4 +1,4 @@
-//! The gates between nodes do what rounds rely on: each governs one direction, whichever node dialled.
+//! Tests of the link proxy: each gate controls one direction between two nodes, whichever node opened the connection.
 
 use std::io;
 
@@ -30,22 +30,22 @@ async fn connected() -> (Links, TcpStream, TcpStream) {
     let links = Links::start(&[port, port]).await;
     let mut dialler = TcpStream::connect(("127.0.0.1", links.ports[1])).await.expect("a proxy");
     let handshake = handshake("n1", 4711);
-    dialler.write_all(&handshake).await.expect("taken");
+    dialler.write_all(&handshake).await.expect("the bytes are sent");
     let (mut reached, _) = listener.accept().await.expect("a connection");
     let mut received = vec![0; handshake.len()];
-    reached.read_exact(&mut received).await.expect("it arrives");
+    reached.read_exact(&mut received).await.expect("the bytes arrive");
     assert_eq!(received, handshake, "the bytes arrive unchanged");
     (links, dialler, reached)
 }
 
 async fn arrives(from: &mut TcpStream, to: &mut TcpStream, bytes: &[u8]) {
-    from.write_all(bytes).await.expect("taken");
+    from.write_all(bytes).await.expect("the bytes are sent");
     expect_bytes(to, bytes).await;
 }
 
 async fn expect_bytes(end: &mut TcpStream, bytes: &[u8]) {
     let mut received = vec![0; bytes.len()];
-    end.read_exact(&mut received).await.expect("it arrives");
+    end.read_exact(&mut received).await.expect("the bytes arrive");
     assert_eq!(received, bytes);
 }
 
@@ -58,14 +58,14 @@ fn nothing_for(end: &TcpStream) {
 async fn a_held_gate_stops_one_direction_and_loses_nothing() {
     let (links, mut dialler, mut reached) = connected().await;
     links.set(0, 1, Gate::Hold);
-    dialler.write_all(b"held").await.expect("taken");
+    dialler.write_all(b"held").await.expect("the bytes are sent");
     arrives(&mut reached, &mut dialler, b"the other direction").await;
     nothing_for(&reached);
     links.heal();
     expect_bytes(&mut reached, b"held").await;
 
     links.set(1, 0, Gate::Hold);
-    reached.write_all(b"an answer").await.expect("taken");
+    reached.write_all(b"an answer").await.expect("the bytes are sent");
     arrives(&mut dialler, &mut reached, b"a request").await;
     nothing_for(&dialler);
     links.heal();
@@ -76,11 +76,11 @@ async fn a_held_gate_stops_one_direction_and_loses_nothing() {
 async fn a_held_gate_hides_the_end_of_a_connection() {
     let (links, mut dialler, mut reached) = connected().await;
     links.set(0, 1, Gate::Hold);
-    dialler.shutdown().await.expect("an end");
+    dialler.shutdown().await.expect("the write side is closed");
     arrives(&mut reached, &mut dialler, b"still there").await;
     nothing_for(&reached);
     links.heal();
-    assert_eq!(reached.read(&mut [0]).await.expect("an orderly end"), 0);
+    assert_eq!(reached.read(&mut [0]).await.expect("a clean EOF"), 0);
 }
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn a_cut_gate_resets_connections_and_refuses_new_ones() {
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
     }
     let mut again = TcpStream::connect(("127.0.0.1", links.ports[1])).await.expect("a proxy");
-    again.write_all(&handshake("n1", 4711)).await.expect("taken");
+    again.write_all(&handshake("n1", 4711)).await.expect("the bytes are sent");
     let error = again.read(&mut [0]).await.expect_err("a reset");
     assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
 }

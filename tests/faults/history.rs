@@ -1,4 +1,4 @@
-//! What clients asked, what they were answered, and when.
+//! The history of client operations: requests, replies and their times.
 
 use std::fmt;
 use std::time::Instant;
@@ -9,28 +9,27 @@ pub(crate) type Found = Option<(String, u64)>;
 /// A request for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum KeyRequest {
-    /// Reads.
+    /// Reads the key.
     Get { serializable: bool },
-    /// Stores a value that no other request stores, if the key's mod_revision is `only_if`. 0 means: if it
-    /// does not exist.
+    /// Stores a unique value, if the key's mod_revision equals `only_if`. 0 requires that the key does not exist.
     Set { value: String, only_if: Option<u64> },
-    /// Removes the key, with the same kind of condition.
+    /// Removes the key, if its mod_revision equals `only_if`.
     Delete { only_if: Option<u64> },
 }
 
 /// What a client received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
-    /// The result of a read, and the revision of the map that it was read from.
+    /// The result of a read, and the store revision at which it was read.
     Got { found: Found, revision: u64 },
-    /// The write was applied and replaced this. The revision is its own, or that of the map for a Delete
-    /// without effect.
+    /// The write was applied, and `replaced` is the previous value. `revision` is the write's own, or the store's
+    /// current revision for a Delete without effect.
     Applied { replaced: Found, revision: u64 },
     /// The condition did not hold, because the key had this mod_revision; 0: there was no such key.
     Mismatch { found: u64 },
-    /// Certainly not done. For a read: no response.
+    /// The write was definitely not applied, or the read failed.
     Refused { why: String },
-    /// A write that may have happened, or may happen later, or never.
+    /// The write's outcome is unknown: it may have been applied, may be applied later, or never.
     Unknown { why: String },
 }
 
@@ -38,18 +37,18 @@ pub(crate) enum Reply {
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub(crate) client: usize,
-    /// The node that was asked, counted from 0.
+    /// The zero-based index of the contacted node.
     pub(crate) node: usize,
-    /// The life of that node that responded; `None` if it was restarted meanwhile.
+    /// The start count of the contacted node; `None` if it restarted during the request.
     pub(crate) generation: Option<u64>,
-    /// The way it was sent: "gRPC", "Txn", "HTTP" or "List".
+    /// How the request was sent: "gRPC", "Txn", "HTTP" or "List".
     pub(crate) by: &'static str,
     pub(crate) key: String,
     pub(crate) ask: KeyRequest,
     pub(crate) reply: Reply,
-    /// Nanoseconds on the run's clock.
+    /// When the request was sent, in nanoseconds since the run started.
     pub(crate) asked_at: i64,
-    /// Nanoseconds on the run's clock.
+    /// When the reply arrived, in nanoseconds since the run started.
     pub(crate) replied_at: i64,
 }
 
@@ -58,7 +57,7 @@ impl Operation {
         !matches!(self.ask, KeyRequest::Get { .. })
     }
 
-    /// Whether it may have reached the node: it was answered, or its outcome is unknown.
+    /// Whether the operation counts in the history: it was answered, or its outcome is unknown.
     pub(crate) fn counts(&self) -> bool {
         !matches!(self.reply, Reply::Refused { .. })
     }
@@ -95,26 +94,26 @@ impl fmt::Display for Operation {
         match &self.reply {
             Reply::Got { found, revision } => write!(out, " -> {} (at revision {revision})", shown(found)),
             Reply::Applied { replaced, revision } => {
-                write!(out, " -> done at revision {revision}, replaced {}", shown(replaced))
+                write!(out, " -> applied at revision {revision}, replaced {}", shown(replaced))
             }
-            Reply::Mismatch { found } => write!(out, " -> not done, mod_revision is {found}"),
-            Reply::Refused { why } => write!(out, " -> not done: {why}"),
+            Reply::Mismatch { found } => write!(out, " -> not applied, mod_revision is {found}"),
+            Reply::Refused { why } => write!(out, " -> not applied: {why}"),
             Reply::Unknown { why } => write!(out, " -> unknown: {why}"),
         }
     }
 }
 
-/// Values are padded to various sizes; their beginning identifies them.
+/// Strips the padding from a value. The remaining prefix identifies it.
 fn short(value: &str) -> &str {
     value.trim_end_matches('~')
 }
 
-/// The only clock of a run.
+/// The monotonic clock that timestamps all operations of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock(Instant);
 
 impl Clock {
-    #[expect(clippy::disallowed_methods, reason = "histories are about real time")]
+    #[expect(clippy::disallowed_methods, reason = "linearizability is defined in real time")]
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }

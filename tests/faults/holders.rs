@@ -1,4 +1,4 @@
-//! Clients that want the same lock, whatever happens to the nodes. It never has two holders at once.
+//! Clients that compete for one lock during faults, and check that it never has two holders at once.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,30 +11,30 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::{Cluster, TIMEOUT, pause};
 
-/// Every key that a holder writes begins with this.
+/// The prefix of all keys that lock holders write.
 pub(crate) const HOLDERS: &str = "holders/";
 
-/// How many there are.
+/// The number of competing clients.
 const COUNT: usize = 3;
 
-/// Short, so that leases end while a fault lasts.
+/// The lock's lease TTL. It is short, so that leases expire during a fault.
 const TTL: Duration = Duration::from_millis(1500);
 
-/// They want the lock until they are stopped.
+/// Clients that repeatedly acquire the lock until they are stopped.
 pub(crate) struct Holders {
     client: Client,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<usize>>,
 }
 
-/// Until when the last holder can rely on the lock; `None`: it has released it.
+/// The most recently acquired lock; `None` once its holder has released it.
 type Last = Arc<Mutex<Option<Arc<Lock>>>>;
 
 impl Holders {
     pub(crate) fn start(cluster: &Cluster, round: &str) -> Self {
         let endpoints: Vec<_> =
             cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
-        let client = Client::new(&Options { endpoints, ..Options::default() }).expect("addresses");
+        let client = Client::new(&Options { endpoints, ..Options::default() }).expect("valid endpoints");
         let (stop, stopped) = watch::channel(false);
         let last = Last::default();
         let tasks = (0..COUNT).map(|_| {
@@ -44,7 +44,8 @@ impl Holders {
         Self { tasks: tasks.collect(), client, stop }
     }
 
-    /// Returns how often somebody has got the lock, once no lease is left. All nodes must serve.
+    /// Stops the clients and waits until no lease is left. Returns the number of lock acquisitions. All nodes must be
+    /// up.
     pub(crate) async fn stop(self) -> usize {
         self.stop.send_replace(true);
         let mut taken = 0;
@@ -72,13 +73,13 @@ async fn take_turns(client: Client, name: String, last: Last, mut stopped: watch
             lock = client.lock(&name, TTL) => lock,
             _ = stopped.wait_for(|stop| *stop) => break,
         };
-        // No node may have served it for a while, or its lease was lost before its turn.
+        // Acquiring fails if the cluster was unavailable for a while, or if the lease expired during the wait.
         let Ok(lock) = lock.map(Arc::new) else { continue };
         let now = Instant::now();
         {
             let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
             let still_relies = last.as_ref().is_some_and(|last| last.lease().until() > now);
-            assert!(!still_relies, "a lock was given away while its holder relied on it");
+            assert!(!still_relies, "the lock was granted while the previous holder's lease was valid");
             *last = Some(Arc::clone(&lock));
         }
         taken += 1;
@@ -90,15 +91,15 @@ async fn take_turns(client: Client, name: String, last: Last, mut stopped: watch
             }
         }
         if let Some(lock) = Arc::into_inner(lock) {
-            // If no node takes it, the lease ends by itself.
+            // If the unlock fails, the lease expires anyway.
             let _ = lock.unlock().await;
         }
     }
     taken
 }
 
-/// Writes what the lock protects, for some time or until the lock is lost. Each holder has a higher revision than those
-/// before it: what stands there must never be higher than that of its writer.
+/// Writes the lock's revision to the protected key, for a while or until the lock is lost. Lock revisions increase from
+/// holder to holder, so the overwritten value must never exceed the writer's revision.
 async fn write_under(client: &Client, name: &str, lock: &Lock) {
     let begun = Instant::now();
     while lock.lease().is_held() && begun.elapsed() < TTL / 3 {
@@ -114,7 +115,7 @@ async fn write_under(client: &Client, name: &str, lock: &Lock) {
                 let before = done.prev_kv.map_or(0, |kv| kv.value.parse().expect("a revision"));
                 assert!(before <= lock.revision(), "a late write was applied");
             }
-            // The lease has ended, or nobody serves it.
+            // The lease has expired, or the cluster is unavailable.
             Err(Error::Failed(_) | Error::UnknownOutcome(_) | Error::BadConnection(_)) => {}
             Err(error) => panic!("{error}"),
         }

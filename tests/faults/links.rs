@@ -1,13 +1,12 @@
 //! The links between nodes, each of which can be held or cut in one direction.
 //!
-//! Every node advertises the port of a proxy, so every connection between two nodes passes through this
-//! process. The first message on a connection tells who dialled, because each peer request names its sender.
-//! The gate from A to B then governs all bytes from A to B: requests on connections that A made, responses on
-//! connections that B made.
+//! Every node advertises the port of a proxy, so every peer connection passes through this process. The first message
+//! on a connection identifies the dialer, because each peer request names its sender. The gate from A to B then
+//! controls all bytes from A to B: requests on connections that A opened, and responses on connections that B opened.
 //!
-//! A held gate is an unplugged cable: nothing arrives, no node is told, and what was in flight arrives when
-//! the gate opens if the connection still exists. A cut gate resets connections and refuses new ones in both
-//! directions, because no connection can live with only one.
+//! A held gate acts like an unplugged cable: nothing arrives, neither node gets an error, and bytes in flight arrive
+//! when the gate opens if the connection still exists. A cut gate resets connections and refuses new ones in both
+//! directions, because TCP needs both.
 //!
 //! Caveat: unlike a packet filter, a held gate still passes the HTTP/2 preface and the server's settings.
 
@@ -33,7 +32,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gate {
     Pass,
-    /// Nothing arrives, and no node is told.
+    /// Bytes are held back, and neither node gets an error.
     Hold,
     /// Connections are reset.
     Cut,
@@ -44,24 +43,24 @@ pub(crate) struct Links {
     gates: Arc<Gates>,
     /// The ports that the nodes advertise.
     pub(crate) ports: Vec<u16>,
-    /// Dropping the set ends the proxies.
+    /// The proxy tasks, which are aborted on drop.
     _proxies: JoinSet<()>,
 }
 
-/// Sets a gate.
+/// The channel that holds a gate's state.
 type Switch = watch::Sender<Gate>;
 
 struct Gates {
     nodes: usize,
-    /// The gate from A to B is at A times the number of nodes, plus B.
+    /// The gate from node A to node B is at index `A * nodes + B`.
     gates: Vec<Switch>,
-    /// The positions of nodes by their IDs, from their handshakes, and of new data directories by their incarnations.
+    /// Node indexes by node ID, learned from handshakes. A node with a new data directory is keyed by its incarnation.
     indexes: Mutex<BTreeMap<u64, usize>>,
-    /// What has passed all of them.
+    /// The total bytes forwarded through all gates.
     passed_bytes: AtomicU64,
 }
 
-/// The common beginning of every message between peers, and what a handshake adds.
+/// The sender field that all peer messages share.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Sender {
     #[prost(uint64, tag = "2")]
@@ -118,7 +117,7 @@ impl Gates {
         &self.gates[from * self.nodes + to]
     }
 
-    /// The sender of these bytes; `None` if they do not name it yet.
+    /// The index of the node that sent these bytes; `None` if they do not identify it yet.
     fn sender(&self, bytes: &[u8]) -> Option<usize> {
         let message = first_message(bytes)?;
         let from = Sender::decode(message).ok()?.from;
@@ -126,8 +125,8 @@ impl Gates {
         if let Some(index) = indexes.get(&from) {
             return Some(*index);
         }
-        // A node with a new data directory has no id yet. Its request has the incarnation in the field where others
-        // send their id.
+        // An unknown sender is identified by the name in its handshake or join request. A node with a new data
+        // directory has no id yet, and sends its incarnation in the `from` field.
         let hello = HandshakeRequest::decode(message).map(|hello| hello.name);
         let name = hello.or_else(|_| JoinRequest::decode(message).map(|join| join.name));
         let number: usize = name.ok()?.strip_prefix('n')?.parse().ok()?;
@@ -139,13 +138,13 @@ impl Gates {
 async fn accept(gates: Arc<Gates>, listener: TcpListener, to: usize, peer_port: u16) {
     let mut connections = JoinSet::new();
     loop {
-        let (dialled, _) = listener.accept().await.expect("connections can be taken");
+        let (dialled, _) = listener.accept().await.expect("the proxy accepts connections");
         connections.spawn(proxy(Arc::clone(&gates), dialled, to, peer_port));
         while connections.try_join_next().is_some() {}
     }
 }
 
-/// Carries one connection from the first byte to the last. Its two ends see how it ends.
+/// Proxies one connection until it closes, and propagates a close or reset to both ends.
 async fn proxy(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: u16) {
     let Ok(mut reached) = TcpStream::connect(("127.0.0.1", peer_port)).await else { return reset(&dialled) };
     // Heartbeats must not wait for more data to send.
@@ -175,7 +174,7 @@ async fn proxy(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: 
     }
 }
 
-/// Reads until the dialer has named itself. Returns its position, and the frames that it has sent.
+/// Reads until the dialer has identified itself. Returns its node index, and the frames read so far.
 async fn identify(
     gates: &Gates,
     dialled: &mut TcpStream,
@@ -201,8 +200,7 @@ async fn identify(
     }
 }
 
-/// Carries bytes in one direction while its gate is open. The end of a connection and its errors pass the
-/// gate, too.
+/// Forwards bytes in one direction while the gate is open. EOF and errors also wait for the gate.
 async fn pump(
     mut source: ReadHalf<'_>,
     mut sink: WriteHalf<'_>,
@@ -239,9 +237,9 @@ async fn is_cut(there: &Switch, back: &Switch) {
     }
 }
 
-/// Makes the end of this connection a reset.
+/// Makes the connection close with a TCP reset.
 fn reset(connection: &TcpStream) {
-    // It may be closed already.
+    // The connection may already be closed.
     let _ = connection.set_zero_linger();
 }
 

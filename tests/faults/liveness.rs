@@ -1,4 +1,4 @@
-//! A leader that runs, but is cut off or deaf, is replaced.
+//! A leader that is running but isolated, or cannot receive messages, is replaced.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use tokio::time::Instant;
 use crate::bench::Bench;
 use crate::links::{Gate, Links};
 
-/// What happens between the leader and a follower.
+/// Blocks traffic between the leader and a follower, given their indexes.
 type Silence = fn(&Links, usize, usize);
 
 const DEAF: Silence = |links, leader, follower| links.set(follower, leader, Gate::Hold);
 const CUT_OFF: Silence = |links, leader, _| links.part(&[leader], Gate::Hold);
 
-/// Silences the leader of a new cluster. Returns how long it takes until both followers have made a write, and the end of
-/// the log of one.
+/// Starts a cluster and partitions its leader. Returns the time until a write succeeds through both followers, and the
+/// tail of one follower's log.
 async fn replace_leader(silence: Silence, election_timeout: Duration) -> (Duration, String) {
     let directory = tempfile::tempdir().expect("a directory");
     let data_dirs = (1..=3).map(|node| directory.path().join(format!("n{node}"))).collect();
@@ -37,7 +37,7 @@ async fn replace_leader(silence: Silence, election_timeout: Duration) -> (Durati
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deaf_leader_is_replaced() {
-    // Writes through its followers succeed only with another leader.
+    // Writes through the followers succeed only after a new leader is elected.
     replace_leader(DEAF, Duration::from_secs(1)).await;
 }
 
@@ -45,7 +45,8 @@ async fn a_deaf_leader_is_replaced() {
 async fn a_leader_that_is_cut_off_is_replaced_before_any_election_timeout() {
     let election_timeout = Duration::from_secs(8);
     let (took, log) = replace_leader(CUT_OFF, election_timeout).await;
-    // Two fifths of it are needed. Without the failure detector, no follower would have asked for a vote yet.
+    // Failover takes two fifths of the election timeout. Without the failure detector, no follower would have
+    // campaigned yet.
     assert!(took < election_timeout * 7 / 8, "{log}");
 }
 

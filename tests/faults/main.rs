@@ -1,5 +1,5 @@
-//! Real processes, real faults: nodes are killed, frozen, restarted and cut off from each other in one
-//! direction or both, while clients work. A checker that is not ours judges the clients' histories.
+//! Fault injection on real processes: nodes are killed, frozen, restarted and partitioned in one or both directions,
+//! under client load. A third-party checker verifies that the clients' histories are linearizable.
 //!
 //! ```text
 //! cargo test --test faults                                                   a few rounds
@@ -8,12 +8,12 @@
 //! LOGRAFT_FAULT_SEED=7 cargo test --test faults                              another plan
 //! ```
 //!
-//! Meanwhile, nodes keep writing database files and compacting their logs, so a node that was away may be sent a file.
+//! Throughout, nodes write snapshots and compact their logs, so a node that was down may need a snapshot to catch up.
 //!
-//! In a round, clients work, a fault strikes, and they keep working while the cluster heals. Then all nodes
-//! must agree, show the same hash, and still hold every acknowledged write. Clients that watch must have a copy of it, and
-//! a lock never has two holders. The plan (which fault, when, on which node, for how long, and the requests) follows from
-//! the seed; how the processes react does not.
+//! In each round, a fault is injected under load, and the load continues while the cluster heals. Then all nodes must
+//! have the same state hash and every acknowledged write. Watch clients must have an exact copy of the keys, and a lock
+//! must never have had two holders. The seed determines the plan (which fault, when, on which node, for how long, and
+//! the requests), but not how the processes react.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -37,7 +37,7 @@ mod workload;
 
 use std::str::FromStr;
 
-/// A number from the environment.
+/// Parses a numeric environment variable; `None` if it is unset.
 fn setting<N: FromStr>(name: &str) -> Option<N> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is {text:?}: set it to a number")))

@@ -1,4 +1,4 @@
-//! Rounds of faults on clusters of three and five.
+//! Rounds of fault injection on clusters of three and five nodes.
 
 use lograft_fuzzing::chance::Chance;
 
@@ -12,18 +12,18 @@ use crate::snapshots::Files;
 use crate::workload::{Plan, Workload};
 
 const CLIENTS: usize = 16;
-/// Operations before a fault strikes, so that it strikes a cluster at work.
+/// The number of operations to wait for before a fault, so that the cluster is under load.
 const BEFORE: u64 = 300;
-/// Operations that each node must take after all is healed.
+/// The number of operations that each node must serve after the fault is healed.
 const AFTER: u64 = 50;
 
-/// What to run.
+/// The parameters of a run, from the `LOGRAFT_FAULT_*` environment variables.
 struct Settings {
     seed: u64,
     rounds: usize,
     /// The sizes of the clusters, which share the rounds and run one after another.
     sizes: Vec<usize>,
-    /// The least number of operations in total.
+    /// The minimum total number of operations.
     operations: u64,
 }
 
@@ -54,9 +54,9 @@ struct Tally {
     unknown: usize,
     histories: usize,
     files: Files,
-    /// Changes that were told to those who watch, and responses with differences.
+    /// The number of events that watch clients received, and the number of coalesced responses.
     watched: (usize, usize),
-    /// How often somebody has got the lock.
+    /// The number of lock acquisitions.
     locked: usize,
 }
 
@@ -84,16 +84,16 @@ async fn no_fault_loses_an_acknowledged_write_or_causes_a_stale_read() {
         verify(&settings, &bench, "the whole run", &verdict);
         tally.histories += verdict.histories;
         tally.files.add(bench.files());
-        let (changes, differences) = bench.watchers.event_counts();
-        tally.watched = (tally.watched.0 + changes, tally.watched.1 + differences);
+        let (changes, diffs) = bench.watchers.event_counts();
+        tally.watched = (tally.watched.0 + changes, tally.watched.1 + diffs);
     }
-    assert!(tally.files.written > 0, "no node wrote a database file");
-    assert!(tally.watched.0 > tally.acknowledged, "hardly anybody has watched");
-    assert!(tally.locked >= tally.rounds, "hardly anybody has got the lock");
+    assert!(tally.files.written > 0, "no node wrote a snapshot");
+    assert!(tally.watched.0 > tally.acknowledged, "the watch clients received too few events");
+    assert!(tally.locked >= tally.rounds, "the lock was acquired too rarely");
     println!(
-        "summary: real faults: {} rounds, {} operations ({} acknowledged writes, {} unknown), {} histories, {} database \
-         files written, {} installed, {} changes told to those who watch ({} differences), {} times a lock was taken and \
-         never by two at once, 0 lost, 0 not linearizable",
+        "summary: real faults: {} rounds, {} operations ({} acknowledged writes, {} unknown), {} histories, \
+         {} snapshots written, {} installed, {} watch events ({} coalesced responses), {} lock acquisitions, \
+         never two holders at once, 0 lost, 0 not linearizable",
         tally.rounds,
         tally.operations,
         tally.acknowledged,
@@ -143,7 +143,7 @@ async fn round(settings: &Settings, bench: &mut Bench, tally: &mut Tally) {
     verify(settings, bench, &format!("round {number} ({})", fault.name()), &verdict);
 }
 
-/// Ends the run if anything is wrong, and prints all that is known about it.
+/// Panics if the verdict has violations, after saving the history and printing how to reproduce the run.
 fn verify(settings: &Settings, bench: &Bench, what: &str, verdict: &Verdict) {
     if verdict.violations.is_empty() {
         return;
@@ -157,7 +157,7 @@ fn verify(settings: &Settings, bench: &Bench, what: &str, verdict: &Verdict) {
     let (lost, not_linearizable) = (verdict.count(Kind::Lost), verdict.count(Kind::NotLinearizable));
     panic!(
         "seed {seed}, {what}, {nodes} nodes: {lost} lost, {not_linearizable} not linearizable, {others} other \
-         complaints; the first about the key {key}. The plan again: LOGRAFT_FAULT_SEED={seed} \
+         violations; the first on key {key}. To reproduce: LOGRAFT_FAULT_SEED={seed} \
          LOGRAFT_FAULT_ROUNDS={rounds} LOGRAFT_FAULT_OPERATIONS={operations} LOGRAFT_FAULT_NODES={sizes} \
          cargo test --test faults",
         seed = settings.seed,

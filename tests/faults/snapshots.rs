@@ -1,5 +1,5 @@
-//! While faults strike, nodes are asked for database files all the time. So files are written, logs are compacted, and
-//! a node that comes back late is sent a file.
+//! Requests snapshots continuously during faults, so that logs are compacted and a lagging node must install a
+//! snapshot.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use tonic::transport::Endpoint;
 
 use crate::support::Cluster;
 
-/// The pause between two requests: a log grows by some entries meanwhile.
+/// The pause between snapshot requests, long enough for the log to grow by some entries.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a node may take: it may be frozen, or its disk may be.
+/// The deadline for a snapshot request, since the node or its disk may be frozen.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks the nodes for database files in turn, until it is dropped.
+/// A background task that requests a snapshot from each node in turn, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Snapshots(JoinHandle<()>);
 
@@ -25,7 +25,7 @@ impl Snapshots {
         let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.client_port).collect();
         Self(tokio::spawn(async move {
             for port in ports.iter().cycle() {
-                // A node that is down, or whose disk is sick, writes none.
+                // The request fails if the node is down or its disk is faulty.
                 let _ = timeout(REQUEST_TIMEOUT, ask(*port)).await;
                 sleep(PAUSE).await;
             }
@@ -45,7 +45,7 @@ async fn ask(port: u16) -> Result<(), Box<dyn std::error::Error + Send + Sync>> 
     Ok(())
 }
 
-/// What the nodes have said about their files.
+/// The number of snapshots written and installed, counted from the nodes' logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Files {
     pub(crate) written: usize,
@@ -55,10 +55,7 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) fn count(cluster: &Cluster) -> Self {
         let count = |text| cluster.nodes.iter().map(|node| node.logged(text).len()).sum();
-        Self {
-            written: count("wrote a database file"),
-            installed: count("takes the state from a database file"),
-        }
+        Self { written: count("wrote a snapshot"), installed: count("installing a snapshot") }
     }
 
     pub(crate) fn add(&mut self, other: Self) {

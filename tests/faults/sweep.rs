@@ -11,9 +11,9 @@ use crate::history::{Clock, KeyRequest, Operation, Reply};
 use crate::holders::HOLDERS;
 use crate::support::{Cluster, TIMEOUT, pause};
 
-/// The longest attempt at one page: the cluster is healthy.
+/// The deadline for one List request. The cluster is healthy during a sweep.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// The client number of the sweeper.
+/// The client number under which the final read-back appears in the history.
 pub(crate) const SWEEPER: usize = 999;
 
 /// Reads all keys that begin with `prefix` through a node. A List is a linearizable read of each key in its
@@ -31,7 +31,7 @@ pub(crate) async fn sweep(
         command_timeout: DEADLINE,
         ..Options::default()
     });
-    let client = client.expect("an address");
+    let client = client.expect("a valid address");
     let mut start_after = String::new();
     let mut operations = Vec::new();
     let absent: BTreeSet<&str> = asked_for.iter().copied().filter(|key| key.starts_with(prefix)).collect();
@@ -74,7 +74,7 @@ pub(crate) async fn sweep(
         let present: BTreeSet<&str> = page.kvs.iter().map(|kv| kv.key.as_str()).collect();
         let missing = absent.iter().copied().filter(here).filter(|key| !present.contains(key));
         operations.extend(missing.map(|key| read(key.to_owned(), None)));
-        // What holders of locks write is not in the history.
+        // The keys that lock holders write are not part of the history.
         let of_clients = page.kvs.iter().filter(|kv| !kv.key.starts_with(HOLDERS));
         operations
             .extend(of_clients.map(|kv| read(kv.key.clone(), Some((kv.value.clone(), kv.mod_revision)))));

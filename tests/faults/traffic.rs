@@ -1,4 +1,4 @@
-//! What a write makes nodes send each other.
+//! The peer traffic that a write causes.
 
 use lograft::proto::v1;
 
@@ -21,7 +21,7 @@ async fn a_previous_value_travels_back_from_the_leader_only_if_it_is_asked_for()
     let mut cluster = Cluster::with_layouts((0..3).map(location).collect());
     cluster.bootstrap();
     for node in &mut cluster.nodes {
-        // A new leader would send entries again.
+        // Prevent elections: a new leader would resend entries and distort the byte count.
         node.flags.push("--election-timeout=10s".to_owned());
         node.start();
     }

@@ -1,5 +1,4 @@
-//! How clients reach a node: over gRPC with the client of the command line, by single requests or by transactions, and
-//! over HTTP as curl would.
+//! The ways in which test clients send a request: as a single gRPC call, as a gRPC transaction, or over plain HTTP.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::history::{Found, KeyRequest, Reply};
 
-/// A way into one node. A connection is kept until it fails.
+/// A client of one node. It reuses its connection until that fails.
 pub(crate) enum Transport {
     Grpc(Client),
     /// Over gRPC, with each request as a transaction.
@@ -23,17 +22,17 @@ pub(crate) enum Transport {
 }
 
 impl Transport {
-    /// Over gRPC; nothing waits longer than `deadline`.
+    /// A client that sends single gRPC calls, each with this deadline.
     pub(crate) fn grpc(client_port: u16, deadline: Duration) -> Self {
         Self::Grpc(client(client_port, deadline))
     }
 
-    /// By transactions; nothing waits longer than `deadline`.
+    /// A client that wraps each request in a gRPC transaction with this deadline.
     pub(crate) fn txn(client_port: u16, deadline: Duration) -> Self {
         Self::Txn(client(client_port, deadline))
     }
 
-    /// Over HTTP; nothing waits longer than `deadline`.
+    /// A client that sends HTTP requests, each with this deadline.
     pub(crate) fn http(client_port: u16, deadline: Duration) -> Self {
         Self::Http(Http { client_port, deadline, connection: None })
     }
@@ -46,7 +45,7 @@ impl Transport {
         }
     }
 
-    /// Sends one request and returns what is certain about it.
+    /// Sends one request, and classifies its outcome.
     pub(crate) async fn ask(&mut self, key: &str, ask: &KeyRequest) -> Reply {
         match self {
             Self::Grpc(client) => ask_grpc(client, key, ask).await,
@@ -63,7 +62,7 @@ fn client(client_port: u16, deadline: Duration) -> Client {
         command_timeout: deadline,
         ..Options::default()
     };
-    Client::new(&options).expect("an address")
+    Client::new(&options).expect("a valid address")
 }
 
 /// Sends a request as a transaction. If its condition does not hold, the transaction reads the key instead.
@@ -108,7 +107,7 @@ async fn ask_txn(client: &Client, key: &str, ask: &KeyRequest) -> Reply {
         Some(Done::Get(got)) => Reply::Mismatch { found: got.kv.map_or(0, |kv| kv.mod_revision) },
         Some(Done::Set(done)) => Reply::Applied { replaced: found(done.prev_kv), revision },
         Some(Done::Delete(done)) => Reply::Applied { replaced: found(done.prev_kv), revision },
-        other => panic!("a response to something else: {other:?}"),
+        other => panic!("unexpected transaction result: {other:?}"),
     }
 }
 
@@ -136,7 +135,7 @@ async fn ask_grpc(client: &Client, key: &str, ask: &KeyRequest) -> Reply {
                 })
                 .await;
             answer.map(|done| {
-                assert_eq!(done.deleted, u64::from(done.prev_kv.is_some()), "a response contradicts itself");
+                assert_eq!(done.deleted, u64::from(done.prev_kv.is_some()), "deleted and prev_kv disagree");
                 Reply::Applied { replaced: found(done.prev_kv), revision: revision(done.header) }
             })
         }

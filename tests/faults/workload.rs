@@ -1,8 +1,8 @@
 //! Clients that write and read through every node at once, and record what they receive.
 //!
-//! A workload has a name, and its keys begin with it, so that the history of each key is short. There are
-//! keys that one client sets once, keys that many share, and a few hot ones. A few keys outlive the workload,
-//! so that some histories span all faults of a run.
+//! A workload's keys begin with its name, which keeps each key's history short. Some keys are set once by one client,
+//! some are shared by many, and a few are hot. A few keys outlive the workload, so that some histories span all faults
+//! of a run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,26 +22,26 @@ const HOT_KEYS: u64 = 5;
 const LASTING_KEYS: u64 = 20;
 /// The prefix of keys that outlive a workload.
 pub(crate) const LASTING: &str = "lasting/";
-/// How long a client waits for a response: each draws its own, in milliseconds. Some are shorter than an
+/// The range from which each client draws its request deadline, in milliseconds. Some deadlines are shorter than an
 /// election.
 const DEADLINE_MS: (u64, u64) = (300, 2000);
-/// The longest value.
+/// The maximum padding of a value, in bytes.
 const VALUE_BYTES: usize = 400;
 
 /// The parameters of a workload.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// The prefix of its keys, different for each workload of a run.
+    /// The workload's key prefix, unique within a run.
     pub(crate) name: String,
     pub(crate) clients: usize,
     pub(crate) seed: u64,
     pub(crate) clock: Clock,
 }
 
-/// Clients at work.
+/// A running set of clients.
 pub(crate) struct Workload {
     stop: Arc<AtomicBool>,
-    /// Operations that each node has taken.
+    /// For each node, the number of operations that it did not reject.
     taken: Vec<Arc<AtomicU64>>,
     clients: Vec<JoinHandle<Vec<Operation>>>,
 }
@@ -72,12 +72,12 @@ impl Workload {
         Self { stop, taken: targets.into_iter().map(|target| target.taken).collect(), clients }
     }
 
-    /// Operations that the nodes have taken so far.
+    /// The number of operations so far that were not rejected, over all nodes.
     pub(crate) fn taken(&self) -> u64 {
         self.taken.iter().map(|taken| taken.load(Ordering::Relaxed)).sum()
     }
 
-    /// Waits until the nodes have taken this many operations in total.
+    /// Waits until the nodes have accepted this many operations in total.
     pub(crate) async fn reaches(&self, operations: u64) {
         let mut before = (self.taken(), Instant::now());
         while self.taken() < operations {
@@ -89,7 +89,7 @@ impl Workload {
         }
     }
 
-    /// Waits until every node has taken this many more operations.
+    /// Waits until every node has accepted this many more operations.
     pub(crate) async fn is_taken_by_all(&self, operations: u64) {
         let begun = Instant::now();
         let goals: Vec<_> =
@@ -100,8 +100,7 @@ impl Workload {
         }
     }
 
-    /// Ends the workload and returns its operations. Each has its response, or its client has stopped waiting
-    /// for it.
+    /// Stops the workload and returns its operations. Each has completed or timed out.
     pub(crate) async fn stop(self) -> Vec<Operation> {
         self.stop.store(true, Ordering::Relaxed);
         let mut operations = Vec::new();
@@ -121,7 +120,7 @@ struct Worker {
     clock: Clock,
     chance: Chance,
     targets: Vec<Target>,
-    /// For each node one over gRPC, one over HTTP and one by transactions.
+    /// For each node, a gRPC, an HTTP and a transaction client.
     transports: Vec<[Transport; 3]>,
     /// The last known mod_revision of each key; 0: it did not exist.
     known: BTreeMap<String, u64>,

@@ -1,7 +1,7 @@
-//! What a node has to bear from clients that mean harm, with a normal client beside each.
+//! Denial-of-service attacks on a node, each with a well-behaved client running alongside.
 //!
-//! Each attack runs for a moment on many connections. No request of the normal client may fail, the node's memory stays
-//! bounded, and the node goes on. The test prints how long the normal client's requests took.
+//! Each attack runs briefly on many connections. No request of the normal client may fail, the node's memory must stay
+//! bounded, and the node must keep running. The test prints the normal client's latency.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,28 +21,28 @@ use crate::supervisor::{Supervisor, six_ports};
 use crate::support::{Cluster, set_request};
 use crate::tls::files;
 
-/// How long an attack goes on.
+/// The minimum duration of an attack.
 const ATTACK: Duration = Duration::from_millis(200);
 
-/// How long a request of the normal client may take before it counts as starved. An attack lasts until that client is served,
-/// and a new TLS connection waits for its turn among all others: on a slow machine, that takes minutes.
+/// The latency at which the normal client counts as starved. An attack continues until that client is served, and a new
+/// TLS handshake queues behind the attackers', which takes minutes on a slow machine.
 const STARVED: Duration = Duration::from_secs(600);
 
-/// The most memory that is not on disk that the node may ever have: the budgets for requests and responses that SECURITY.md
-/// names, the connections, and what the node needs anyway.
+/// The limit on the node's anonymous memory: the request and response budgets listed in SECURITY.md, connection
+/// buffers, and the node's baseline.
 const MAX_BYTES: u64 = 400 << 20;
 
-/// Connections with the same behaviour.
+/// An attack: many connections that all behave the same way.
 struct Attack {
     name: &'static str,
     connections: usize,
-    /// What each sends first.
+    /// The bytes that each connection sends first.
     first: Vec<u8>,
-    /// What each sends again and again after that; nothing: it waits.
+    /// The bytes that each connection then sends repeatedly. If empty, the connection idles.
     again: Vec<u8>,
-    /// How long each pauses between two of them.
+    /// The pause before each repetition of `again`.
     pause: Duration,
-    /// Whether it reads what the node responds.
+    /// Whether the connections read the node's responses.
     reads: bool,
 }
 
@@ -64,7 +64,7 @@ impl Attack {
         Self { connections, ..self }
     }
 
-    /// One connection, again if it ends.
+    /// Runs one attacking connection, and reconnects whenever it closes.
     async fn connection(port: u16, first: Vec<u8>, again: Vec<u8>, pause: Duration, reads: bool) {
         loop {
             let Ok(stream) = TcpStream::connect(("127.0.0.1", port)).await else { continue };
@@ -121,15 +121,15 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).expect("it is short").to_be_bytes();
+    let length = u32::try_from(payload.len()).expect("the length fits").to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// HPACK without compression.
+/// Encodes a header as an uncompressed HPACK literal.
 fn header(name: &str, value: &str) -> Vec<u8> {
     let text = |text: &str| {
-        let length = u8::try_from(text.len()).expect("it is short");
-        assert!(length < 127, "it needs no second byte");
+        let length = u8::try_from(text.len()).expect("the length fits");
+        assert!(length < 127, "the length must fit in one HPACK byte");
         [&[length], text.as_bytes()].concat()
     };
     [vec![0], text(name), text(value)].concat()
@@ -145,13 +145,13 @@ fn grpc(path: &str, more: &[(&str, &str)]) -> Vec<u8> {
     request(path, &[&[("content-type", "application/grpc")], more].concat())
 }
 
-/// The beginning of a connection, and then these frames.
+/// The HTTP/2 connection preface, followed by these frames.
 fn h2(frames: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     let begin = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
     frames.into_iter().fold(begin, |sent, frame| [sent, frame].concat())
 }
 
-/// A frame for each of many streams.
+/// Concatenates the frames that `each` returns for 1000 streams.
 fn streams(each: impl Fn(u32) -> Vec<u8>) -> Vec<u8> {
     many_streams(1000, each)
 }
@@ -175,37 +175,28 @@ fn http2() -> Vec<Attack> {
     };
     let keep_alive = stream_of("/lograft.v1.Lease/KeepAlive");
     let health = stream_of("/grpc.health.v1.Health/Watch");
-    // 1 MiB is announced.
+    // An incomplete gRPC message whose length prefix announces 1 MiB.
     let half = [&[0, 0, 16, 0, 0][..], &[0; 2000]].concat();
     let continued = frame(CONTINUATION, 0, 1, &header("x", "y").repeat(500));
-    // An entry of the dynamic table that is referred to again and again.
+    // An HPACK bomb: one dynamic table entry, referenced thousands of times.
     let bomb = [&[0x40], &header("bomb", &"x".repeat(120))[1..], &[0xbe; 15_000]].concat();
     vec![
         Attack::new("h2: nothing but a preface", h2([]), "").with(500),
         Attack::new("h2: half a preface", "PRI * HTTP/2.0\r\n", "").with(500),
-        Attack::new(
-            "h2: settings without end",
-            h2([]),
-            frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 9]).repeat(500),
-        ),
-        Attack::new(
-            "h2: settings whose answers nobody reads",
-            h2([]),
-            frame(SETTINGS, 0, 0, &[]).repeat(500),
-        )
-        .unread(),
-        Attack::new("h2: pings without end", h2([]), frame(PING, 0, 0, &[7; 8]).repeat(500)),
-        Attack::new("h2: pings whose answers nobody reads", h2([]), frame(PING, 0, 0, &[7; 8]).repeat(500))
+        Attack::new("h2: SETTINGS flood", h2([]), frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 9]).repeat(500)),
+        Attack::new("h2: SETTINGS flood, acks unread", h2([]), frame(SETTINGS, 0, 0, &[]).repeat(500))
             .unread(),
+        Attack::new("h2: PING flood", h2([]), frame(PING, 0, 0, &[7; 8]).repeat(500)),
+        Attack::new("h2: PING flood, acks unread", h2([]), frame(PING, 0, 0, &[7; 8]).repeat(500)).unread(),
         Attack::new(
             "h2: rapid reset",
             h2([streams(|stream| [open(stream), frame(RESET, 0, stream, &[0, 0, 0, 8])].concat())]),
             "",
         ),
-        Attack::new("h2: streams without end", h2([streams(open)]), "").unread(),
+        Attack::new("h2: stream flood", h2([streams(open)]), "").unread(),
         Attack::new("h2: as many streams as a connection may have", h2([many_streams(10_000, open)]), "")
             .unread(),
-        Attack::new("h2: headers without end", h2([frame(HEADERS, 0, 1, &set)]), continued),
+        Attack::new("h2: CONTINUATION flood", h2([frame(HEADERS, 0, 1, &set)]), continued),
         Attack::new(
             "h2: slow headers",
             h2([frame(HEADERS, 0, 1, &set)]),
@@ -227,25 +218,21 @@ fn http2() -> Vec<Attack> {
             h2([frame(HEADERS, END_HEADERS, 1, &[0x3f, 0xff, 0xff, 0xff, 0x7f])]),
             "",
         ),
-        Attack::new("h2: empty data without end", h2([open(1)]), frame(DATA, 0, 1, &[]).repeat(500)),
+        Attack::new("h2: empty DATA flood", h2([open(1)]), frame(DATA, 0, 1, &[]).repeat(500)),
         Attack::new("h2: padding without data", h2([open(1)]), frame(DATA, 8, 1, &[255; 256]).repeat(50)),
         Attack::new("h2: a slow body", h2([open(1)]), frame(DATA, 0, 1, &[0])).slow(),
         Attack::new("h2: data for no stream", h2([frame(DATA, 0, 77, &[0; 100])]), ""),
         Attack::new("h2: headers on stream 0", h2([frame(HEADERS, END_HEADERS, 0, &set)]), ""),
         Attack::new("h2: a frame that is too large", h2([frame(DATA, 0, 1, &vec![0; 1 << 20])]), ""),
         Attack::new("h2: a window that overflows", h2([]), frame(WINDOW, 0, 0, &[127, 255, 255, 255])),
-        Attack::new("h2: a window of nothing", h2([open(1)]), frame(WINDOW, 0, 1, &[0; 4])),
-        Attack::new(
-            "h2: priorities without end",
-            h2([]),
-            frame(PRIORITY, 0, 3, &[0, 0, 0, 1, 9]).repeat(500),
-        ),
+        Attack::new("h2: a zero window increment", h2([open(1)]), frame(WINDOW, 0, 1, &[0; 4])),
+        Attack::new("h2: PRIORITY flood", h2([]), frame(PRIORITY, 0, 3, &[0, 0, 0, 1, 9]).repeat(500)),
         Attack::new("h2: a push by the client", h2([frame(PUSH, END_HEADERS, 1, &[0, 0, 0, 2])]), ""),
-        Attack::new("h2: resets of what never was", h2([]), frame(RESET, 0, 9, &[0; 4])),
-        Attack::new("h2: goodbyes without end", h2([]), frame(GO_AWAY, 0, 0, &[0; 8]).repeat(100)),
-        Attack::new("h2: unknown frames without end", h2([]), frame(99, 0, 0, &[1; 1000]).repeat(50)),
+        Attack::new("h2: resets of an idle stream", h2([]), frame(RESET, 0, 9, &[0; 4])),
+        Attack::new("h2: GOAWAY flood", h2([]), frame(GO_AWAY, 0, 0, &[0; 8]).repeat(100)),
+        Attack::new("h2: unknown frame flood", h2([]), frame(99, 0, 0, &[1; 1000]).repeat(50)),
         Attack::new(
-            "h2: lists that nobody reads",
+            "h2: unread responses",
             h2([streams(|stream| frame(HEADERS, END_HEADERS | END_STREAM, stream, &get))]),
             "",
         )
@@ -253,7 +240,7 @@ fn http2() -> Vec<Attack> {
         Attack::new("gRPC: a message longer than its stream", call(&[], &[0, 0, 0, 9, 9, 1, 2]), ""),
         Attack::new("gRPC: a message of 4 GiB", call(&[], &[0, 255, 255, 255, 255]), ""),
         Attack::new("gRPC: half a length", call(&[], &[0, 0]), ""),
-        Attack::new("gRPC: no message", call(&[], &[0, 0, 0, 0, 5, 255, 255, 255, 255, 255]), ""),
+        Attack::new("gRPC: malformed protobuf", call(&[], &[0, 0, 0, 0, 5, 255, 255, 255, 255, 255]), ""),
         Attack::new(
             "gRPC: an unknown compression",
             call(&[("grpc-encoding", "snappy")], &[1, 0, 0, 0, 1, 1]),
@@ -266,11 +253,11 @@ fn http2() -> Vec<Attack> {
         )
         .with(100),
         Attack::new(
-            "gRPC: watches of its health without end",
+            "gRPC: health watch flood",
             h2([streams(|stream| [health(stream), frame(DATA, END_STREAM, stream, &[0; 5])].concat())]),
             "",
         ),
-        Attack::new("gRPC: a strange deadline", call(&[("grpc-timeout", "99999999999999H")], &[0; 5]), ""),
+        Attack::new("gRPC: an invalid deadline", call(&[("grpc-timeout", "99999999999999H")], &[0; 5]), ""),
     ]
 }
 
@@ -279,21 +266,22 @@ fn http1() -> Vec<Attack> {
     let get = "GET /v1/kv?prefix= HTTP/1.1\r\nhost: x\r\n\r\n";
     vec![
         Attack::new("idle connections", "", "").with(1000),
-        Attack::new("connections that end at once", "\r\n\r\n", "\r\n").with(200),
-        Attack::new("noise", [0x80, 0, 255, 10].repeat(1000), [13, 10, 0].repeat(100)),
-        Attack::new("TLS where there is none", [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3], ""),
+        Attack::new("short-lived connections", "\r\n\r\n", "\r\n").with(200),
+        Attack::new("binary garbage", [0x80, 0, 255, 10].repeat(1000), [13, 10, 0].repeat(100)),
+        Attack::new("TLS on a plaintext port", [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3], ""),
         Attack::new("slow headers", "GET / HTTP/1.1\r\nx: ", "y").slow(),
         Attack::new("a slow body", put("content-length: 100000\r\n"), "y").slow(),
-        Attack::new("a line without end", "GET /", "x".repeat(10_000)),
-        Attack::new("a header without end", "GET / HTTP/1.1\r\nx: ", "y".repeat(10_000)),
-        Attack::new("headers without end", "GET / HTTP/1.1\r\n", "x: y\r\n".repeat(1000)),
+        Attack::new("an endless request line", "GET /", "x".repeat(10_000)),
+        Attack::new("an endless header", "GET / HTTP/1.1\r\nx: ", "y".repeat(10_000)),
+        Attack::new("header flood", "GET / HTTP/1.1\r\n", "x: y\r\n".repeat(1000)),
         Attack::new(
-            "trailers without end",
+            "trailer flood",
             put("transfer-encoding: chunked\r\n") + "0\r\n",
             "x: y\r\n".repeat(1000),
         ),
-        Attack::new("a body longer than said", put("content-length: 1\r\n"), "x".repeat(10_000)),
-        Attack::new("a body shorter than said", put("content-length: 1000000\r\n") + "x", "").with(200),
+        Attack::new("a body longer than Content-Length", put("content-length: 1\r\n"), "x".repeat(10_000)),
+        Attack::new("a body shorter than Content-Length", put("content-length: 1000000\r\n") + "x", "")
+            .with(200),
         Attack::new("two lengths", put("content-length: 1\r\ncontent-length: 2\r\n") + "xy", ""),
         Attack::new(
             "a length and chunks",
@@ -308,7 +296,7 @@ fn http1() -> Vec<Attack> {
             "",
         ),
         Attack::new(
-            "a chunk extension without end",
+            "an endless chunk extension",
             put("transfer-encoding: chunked\r\n") + "1;",
             "x".repeat(10_000),
         ),
@@ -317,73 +305,77 @@ fn http1() -> Vec<Attack> {
             put("transfer-encoding: chunked\r\n"),
             format!("2710\r\n{}\r\n", "x".repeat(10_000)),
         ),
-        Attack::new("requests without end", "", get.repeat(100)),
-        Attack::new("requests whose responses nobody reads", "", get.repeat(100)).unread(),
+        Attack::new("pipelined request flood", "", get.repeat(100)),
+        Attack::new("request flood, responses unread", "", get.repeat(100)).unread(),
         Attack::new(
-            "watches of everything that nobody reads",
+            "unread watches of all keys",
             "GET /v1/watch?prefix=&initial=true HTTP/1.1\r\nhost: x\r\n\r\n",
             "",
         )
         .with(500)
         .unread(),
-        Attack::new("a promise of a body", put("content-length: 5\r\nexpect: 100-continue\r\n"), ""),
-        Attack::new("escapes that are none", "GET /v1/kv/%ff%zz%0 HTTP/1.1\r\nhost: x\r\n\r\n", ""),
-        Attack::new("a zero in a header", "GET / HTTP/1.1\r\nx: \0\r\n\r\n", ""),
+        Attack::new("100-continue without a body", put("content-length: 5\r\nexpect: 100-continue\r\n"), ""),
+        Attack::new("invalid percent escapes", "GET /v1/kv/%ff%zz%0 HTTP/1.1\r\nhost: x\r\n\r\n", ""),
+        Attack::new("a NUL byte in a header", "GET / HTTP/1.1\r\nx: \0\r\n\r\n", ""),
     ]
 }
 
-/// What a port with TLS has to bear.
+/// Attacks on a TLS port.
 fn over_tls() -> Vec<Attack> {
     let config =
         rustls::ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let config = config.expect("it has them").with_root_certificates(rustls::RootCertStore::empty());
+    let config = config
+        .expect("the default TLS versions are supported")
+        .with_root_certificates(rustls::RootCertStore::empty());
     let name = "localhost".try_into().expect("a name");
     let client = rustls::ClientConnection::new(Arc::new(config.with_no_client_auth()), name);
     let mut hello = Vec::new();
-    client.expect("a client").write_tls(&mut hello).expect("there is room");
-    // The node computes its part, and gets nonsense for it.
+    client.expect("a client").write_tls(&mut hello).expect("writing to a Vec succeeds");
+    // A valid ClientHello makes the node do the key exchange; garbage follows it.
     let broken = [&hello[..], &[23, 3, 3, 0, 2, 0, 0]].concat();
     vec![
-        Attack::new("handshakes without end", broken, "").with(200),
+        Attack::new("handshake flood", broken, "").with(200),
         Attack::new("half a handshake", hello, "").with(500),
-        Attack::new("a handshake without end", [22, 3, 1, 64, 0, 1, 0, 255, 255], [0; 1000]),
+        Attack::new("an endless handshake message", [22, 3, 1, 64, 0, 1, 0, 255, 255], [0; 1000]),
         Attack::new("plain text", "GET / HTTP/1.1\r\nhost: x\r\n\r\n", "").with(200),
     ]
 }
 
-/// The normal client: writes for as long as an attack goes on. Returns a time within which 99 % of its requests were served.
+/// Runs the normal client, which writes for the duration of an attack. Returns its p99 latency.
 async fn normal(set: impl AsyncFn(v1::SetRequest)) -> Duration {
     let mut times = Vec::new();
     let begun = Instant::now();
     while begun.elapsed() < ATTACK {
         let sent = Instant::now();
-        timeout(STARVED, set(set_request("beside", "an attack"))).await.expect("in time");
+        timeout(STARVED, set(set_request("beside", "an attack")))
+            .await
+            .expect("the normal client is not starved");
         times.push(sent.elapsed());
     }
     times.sort_unstable();
     times[times.len() * 99 / 100]
 }
 
-/// Runs the normal client. In one runtime with the attackers, it would wait for them, and not only for the node.
-fn beside_attackers(bear_all: impl AsyncFnOnce(&Handle)) {
+/// Runs the normal client and the attackers on separate runtimes, so that its latency measures only the node.
+fn beside_attackers(test: impl AsyncFnOnce(&Handle)) {
     raise_descriptor_limit().expect("this process may have more connections");
     let attackers = Runtime::new().expect("threads can be started");
-    let normal = runtime::Builder::new_current_thread().enable_all().build().expect("it needs no thread");
-    normal.block_on(bear_all(attackers.handle()));
+    let normal = runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    normal.block_on(test(attackers.handle()));
 }
 
 #[test]
 fn a_node_withstands_every_attack_and_keeps_serving_a_normal_client() {
-    beside_attackers(bear_all);
+    beside_attackers(run_plaintext_attacks);
 }
 
-async fn bear_all(attackers: &Handle) {
+async fn run_plaintext_attacks(attackers: &Handle) {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     for key in 0..300 {
-        node.set(&format!("large/{key}"), &"x".repeat(10_000)).await.expect("it is stored");
+        node.set(&format!("large/{key}"), &"x".repeat(10_000)).await.expect("the write succeeds");
     }
-    let kv = node.kv().await.expect("a place");
+    let kv = node.kv().await.expect("a connection");
     let set = async |request| drop(kv.clone().set(request).await.expect("a normal client is served"));
     let alone = normal(set).await;
     println!("{:>45}  p99 {alone:?}", "alone");
@@ -391,7 +383,7 @@ async fn bear_all(attackers: &Handle) {
         let mut connections = attack.begin(node.client_port, attackers);
         let p99 = normal(set).await;
         connections.shutdown().await;
-        // What the system still holds of the attack must not count for the next one.
+        // Drain the attack's backlog with one more request, so that it does not affect the next measurement.
         let begun = Instant::now();
         set(set_request("after", attack.name)).await;
         let after = begun.elapsed();
@@ -399,7 +391,7 @@ async fn bear_all(attackers: &Handle) {
         println!("{:>45}  p99 {p99:?}, {after:?} after it, {} MiB", attack.name, memory >> 20);
         assert!(memory < MAX_BYTES, "{}: {memory} bytes\n{}", attack.name, node.log_tail());
     }
-    assert_eq!(node.get("beside").await.expect("it serves"), Some("an attack".to_owned()));
+    assert_eq!(node.get("beside").await.expect("the node serves reads"), Some("an attack".to_owned()));
     assert!(node.logged("panicked").is_empty(), "{}", node.log_tail());
 }
 
@@ -426,7 +418,7 @@ fn a_node_with_tls_withstands_handshake_floods() {
                 request_ids: false,
                 ..Options::default()
             };
-            Client::new(&options).expect("the files are there")
+            Client::new(&options).expect("the TLS files exist")
         };
         let client = connect();
         let set = async |request| drop(client.set(request).await.expect("a normal client is served"));
@@ -446,7 +438,8 @@ fn a_node_with_tls_withstands_handshake_floods() {
 async fn a_request_of_countless_empty_elements_is_not_decoded() {
     let cluster = Cluster::start(1).await;
     let txn = v1::TxnRequest { success: vec![v1::Op::default(); 20_000], ..Default::default() };
-    let refused = cluster.nodes[0].kv().await.expect("a connection").txn(txn).await.expect_err("too many");
+    let refused =
+        cluster.nodes[0].kv().await.expect("a connection").txn(txn).await.expect_err("too many operations");
     assert_eq!(refused.code(), tonic::Code::InvalidArgument);
     assert!(refused.message().contains("fields and elements"), "{refused}");
 }

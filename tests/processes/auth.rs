@@ -1,4 +1,4 @@
-//! Rights on a cluster with certificates: who has them, who loses them, and what never shows.
+//! Authentication and permissions: revocation under load, lockout recovery, quotas, and no secrets in logs.
 
 use std::fs;
 
@@ -24,10 +24,10 @@ impl Bench {
         format!("https://127.0.0.1:{}", self.cluster.base + 2 * node)
     }
 
-    /// Runs the program as the administrator, whom the certificate names.
+    /// Runs a subcommand as the user `admin`, authenticated by client certificate.
     fn admin(&self, arguments: &[&str]) -> String {
         let tls = self.tls();
-        let file = |path: Option<std::path::PathBuf>| path.expect("it is given").display().to_string();
+        let file = |path: Option<std::path::PathBuf>| path.expect("the path is set").display().to_string();
         let (cacert, cert, key) = (file(tls.cacert), file(tls.cert), file(tls.key));
         let endpoint = self.endpoint(0);
         let connection = ["--endpoints", &endpoint, "--cacert", &cacert, "--cert", &cert, "--key", &key];
@@ -36,12 +36,12 @@ impl Bench {
         output
     }
 
-    /// A client of one node that shows this token.
+    /// Returns a client of one node that authenticates with this token.
     fn client(&self, node: u16, token: &str) -> Client {
         let endpoints = vec![self.endpoint(node)];
         let token = Some(token.to_owned());
         Client::new(&Options { endpoints, tls: self.tls(), token, ..Options::default() })
-            .expect("it is valid")
+            .expect("valid client options")
     }
 }
 
@@ -65,14 +65,14 @@ async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
 
     let clients: Vec<Client> = (0..3).map(|node| bench.client(node, &token)).collect();
     for client in &clients {
-        write(client, "app/a").await.expect("ann may");
-        let refused = write(client, "other").await.expect_err("ann may not");
+        write(client, "app/a").await.expect("ann may write app/");
+        let refused = write(client, "other").await.expect_err("ann may write only app/");
         assert!(matches!(refused, Error::Denied(_)), "{refused}");
         assert!(matches!(client.status().await, Err(Error::Denied(_))), "ann is no observer");
     }
     let mut watch = clients[1].watch(v1::WatchRequest { prefix: "app/".to_owned(), ..Default::default() });
     watch.next().await.expect("ann may watch");
-    let lock = clients[2].lock("app/lock", 100 * TIMEOUT).await.expect("it is free");
+    let lock = clients[2].lock("app/lock", 100 * TIMEOUT).await.expect("the lock is free");
 
     let load = clients.iter().cloned().map(|client| {
         tokio::spawn(async move {
@@ -88,20 +88,22 @@ async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
     });
     let load: Vec<_> = load.collect();
     let is_load = |event: &v1::Event| event.kv.as_ref().is_some_and(|kv| kv.key == "app/load");
-    while !watch.next().await.expect("the load is heard").events.iter().any(is_load) {}
+    while !watch.next().await.expect("the watch receives events").events.iter().any(is_load) {}
     let revoked: serde_json::Value =
         serde_json::from_str(&bench.admin(&["role", "rm", "app", "-w", "json"])).expect("a document");
     let revoked = revoked["header"]["revision"].as_u64().expect("a revision");
-    // Nobody can write from here on, on any node.
+    // Once the role is removed, every node must deny the user's writes.
     for client in &clients {
         assert!(matches!(write(client, "app/late").await, Err(Error::Denied(_))));
     }
     for last in load {
-        let last = last.await.expect("it ends with a refusal");
-        assert!(last > 0 && last <= revoked, "a write at {last}, after the right was gone at {revoked}");
+        let last = last.await.expect("the writer stops when it is denied");
+        assert!(last > 0 && last <= revoked, "last write at {last}, permission revoked at {revoked}");
     }
     bench.admin(&["del", lock.key()]);
-    tokio::time::timeout(TIMEOUT, lock.lost()).await.expect("who may not see their lock has lost it");
+    tokio::time::timeout(TIMEOUT, lock.lost())
+        .await
+        .expect("a lock that its holder cannot read counts as lost");
     bench.admin(&["set", "app/after", VALUE]);
     let denied = loop {
         match watch.next().await {
@@ -121,14 +123,14 @@ async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
         sha256,
         ..Default::default()
     });
-    let refused = bench.client(1, &own).change_auth(removal).await.expect_err("it could be the last one");
-    assert!(refused.to_string().contains("the token that it removes"), "{refused}");
+    let refused = bench.client(1, &own).change_auth(removal).await.expect_err("a token cannot remove itself");
+    assert!(refused.to_string().contains("the token that it would remove"), "{refused}");
 
     bench.cluster.stop().await;
     for node in 1..=3 {
         let log = fs::read_to_string(bench.cluster.dir.join(format!("n{node}.log"))).expect("a log");
         assert!(!log.contains(&token) && !log.contains(VALUE), "n{node} has logged a secret");
-        assert!(log.contains("request denied"), "n{node} says that it has refused something");
+        assert!(log.contains("request denied"), "n{node} did not log the denied requests");
     }
 }
 
@@ -144,15 +146,15 @@ async fn an_operator_who_can_start_a_member_gets_access_without_a_token() {
     fs::write(&token, ran(&["token", "new", "admin"]).1).expect("a file");
     let enable = ["auth", "enable", "--token-file", token.to_str().expect("text")];
     assert_eq!(ran(&enable).0, 0);
-    node.set("a", "1").await.expect_err("nobody was named");
+    node.set("a", "1").await.expect_err("authentication is required");
 
     node.kill();
     let audit = node.data_dir.with_extension("audit");
     let usual = node.flags.clone();
     node.flags.extend(["--disable-auth".to_owned(), format!("--audit-log={}", audit.display())]);
     node.start();
-    node.eventually_logs("rights are not checked any more").await;
-    node.set("a", "2").await.expect("everybody may do everything");
+    node.eventually_logs("authentication is now disabled").await;
+    node.set("a", "2").await.expect("auth is disabled");
     let noted = fs::read_to_string(audit).expect("a log");
     assert!(noted.contains(r#""user":null,"change":"auth disable","request":"--disable-auth""#), "{noted}");
     node.terminate();
@@ -160,7 +162,7 @@ async fn an_operator_who_can_start_a_member_gets_access_without_a_token() {
     node.start();
     node.eventually_sets("a", "3").await;
     assert_eq!(ran(&enable).0, 0, "users, roles and tokens are still there");
-    node.set("a", "4").await.expect_err("rights are checked again");
+    node.set("a", "4").await.expect_err("auth is enabled again");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -203,5 +205,5 @@ async fn a_quota_holds_also_after_a_backup_and_a_restart() {
         assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
         pause().await;
     }
-    assert_eq!((set("app/b").0, set("app/c").0 != 0), (0, true), "there is room for one");
+    assert_eq!((set("app/b").0, set("app/c").0 != 0), (0, true), "the quota allows exactly one key");
 }

@@ -1,4 +1,4 @@
-//! A backup of a loaded cluster: everything is deleted, restored and compared. An unwiped node cannot join it.
+//! Backup and restore: a cluster is backed up, deleted, restored and compared. An unwiped node cannot join it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::support::{Cluster, Node, TIMEOUT, pause, program, run};
 
 const KEYS: usize = 300;
 
-/// Every key with its history.
+/// Returns the store revision, and every key with its metadata.
 async fn contents(node: &Node) -> (u64, Vec<v1::KeyValue>) {
     let list = v1::ListRequest::default();
     let page = node.kv().await.expect("a connection").list(list).await.expect("a list").into_inner();
@@ -22,10 +22,13 @@ async fn contents(node: &Node) -> (u64, Vec<v1::KeyValue>) {
 
 async fn load(cluster: &Cluster) {
     for key in 0..KEYS {
-        cluster.nodes[key % 3].set(&format!("key-{key:04}"), &"v".repeat(key)).await.expect("acknowledged");
+        cluster.nodes[key % 3]
+            .set(&format!("key-{key:04}"), &"v".repeat(key))
+            .await
+            .expect("the write is acknowledged");
     }
     for key in (0..KEYS).step_by(7) {
-        cluster.nodes[0].set(&format!("key-{key:04}"), "again").await.expect("acknowledged");
+        cluster.nodes[0].set(&format!("key-{key:04}"), "again").await.expect("the write is acknowledged");
     }
 }
 
@@ -49,7 +52,7 @@ fn restore(node: &Node, file: &Path) -> (i32, String, String) {
 fn snapshot_file(dir: &Path) -> PathBuf {
     let listed = fs::read_dir(dir).expect("a data directory");
     let mut paths = listed.map(|item| item.expect("an item").path());
-    paths.find(|path| path.extension().is_some_and(|extension| extension == "db")).expect("a database file")
+    paths.find(|path| path.extension().is_some_and(|extension| extension == "db")).expect("a snapshot")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,7 +71,7 @@ async fn a_cluster_that_was_deleted_is_restored_with_every_key_and_revision() {
         node.terminate();
         assert_eq!(run(&["verify", &node.data_dir.display().to_string()]).0, 0);
         let (code, _, errors) = restore(node, &file);
-        assert_eq!(code, 3, "it is not empty: {errors}");
+        assert_eq!(code, 3, "restore must refuse a non-empty directory: {errors}");
         fs::remove_dir_all(&node.data_dir).expect("removed");
         let (code, out, errors) = restore(node, &file);
         assert_eq!((code, errors.as_str()), (0, ""));
@@ -85,14 +88,14 @@ async fn a_cluster_that_was_deleted_is_restored_with_every_key_and_revision() {
     for node in &cluster.nodes {
         let (now, contents) = contents(node).await;
         assert_eq!(contents, before, "{}", node.name);
-        assert!(now > revision + (1 << 40), "no revision of the lost cluster comes again: {now}");
+        assert!(now > revision + (1 << 40), "revisions must not be reused after a restore: {now}");
         assert_ne!(node.status().await.expect("a status").state_hash, hash, "{}", node.name);
         assert!(
             node.logged("overrides the bootstrap flags").is_empty(),
-            "the flags of the restore are those of the start"
+            "restore and serve used the same flags, so no warning is expected"
         );
     }
-    cluster.nodes[2].set("after", "the restore").await.expect("acknowledged");
+    cluster.nodes[2].set("after", "the restore").await.expect("the write is acknowledged");
     cluster.converge().await;
 }
 
@@ -111,7 +114,7 @@ async fn a_node_that_was_restored_alone_does_not_start_as_one_of_three() {
     );
     let mut serve = tokio::process::Command::new(program());
     let ended = tokio::time::timeout(TIMEOUT, serve.args(node.arguments()).kill_on_drop(true).output());
-    let errors = ended.await.expect("it ends").expect("it starts").stderr;
+    let errors = ended.await.expect("the process exits").expect("the process starts").stderr;
     let errors = String::from_utf8_lossy(&errors);
     assert!(errors.contains("lists n2, and the backup was restored for a cluster without it"), "{errors}");
 }
@@ -123,7 +126,7 @@ async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("b.db");
     backup(&cluster.nodes[0], &file);
-    cluster.nodes[0].set("newer", "than the backup").await.expect("acknowledged");
+    cluster.nodes[0].set("newer", "than the backup").await.expect("the write is acknowledged");
     for node in &mut cluster.nodes {
         node.terminate();
     }
@@ -134,19 +137,20 @@ async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
     for node in &mut cluster.nodes {
         node.start();
     }
-    // Each of the first members must be there once, so that no other directory can ever take its place.
+    // Every initial member must take part in the bootstrap, so that no other data directory can later claim its
+    // identity.
     cluster.nodes[0].eventually_logs("n3 (belongs to cluster").await;
     let asked = cluster.nodes[2].logged("restore the backup there, too");
     assert!((1..=2).contains(&asked.len()), "once for each node: {asked:?}");
     cluster.nodes[2].terminate();
     fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("removed");
-    // An empty directory is no better, and clients hear of whom the node waits for, as of now.
+    // An empty data directory is refused too. Errors to clients name the members that are still awaited.
     cluster.nodes[2].start();
-    cluster.nodes[2].eventually_logs("n1 (begins with a backup: stop this node").await;
+    cluster.nodes[2].eventually_logs("n1 (was restored from a backup: stop this node").await;
     let begun = Instant::now();
     loop {
-        let refused = cluster.nodes[0].get("newer").await.expect_err("it waits").to_string();
-        if refused.contains("from n3 (has not restored this backup") && !refused.contains("n2") {
+        let refused = cluster.nodes[0].get("newer").await.expect_err("bootstrap is incomplete").to_string();
+        if refused.contains("waiting for n3 (was not restored from this backup") && !refused.contains("n2") {
             break;
         }
         assert!(begun.elapsed() < TIMEOUT, "{refused}");
@@ -158,8 +162,8 @@ async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
     cluster.nodes[2].start();
     cluster.nodes[0].eventually_sets("after", "the restore").await;
     for node in &cluster.nodes {
-        let newer = node.get("newer").await.expect("all serve");
-        assert_eq!(newer, None, "the old node's entries are not of this cluster");
+        let newer = node.get("newer").await.expect("every node serves reads");
+        assert_eq!(newer, None, "a write made after the backup survived the restore");
     }
 }
 
@@ -167,7 +171,7 @@ async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
 /// names feature levels of pre-release builds (10 and 13).
 const EARLY_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-0.1.0/backup.db");
 
-/// The token of its user `admin`.
+/// The token of the user `admin` in [`EARLY_BACKUP`].
 const EARLY_TOKEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-0.1.0/admin.token");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,7 +196,7 @@ async fn a_backup_of_an_earlier_version_is_restored_with_keys_leases_users_and_r
         out
     };
     assert_ne!(run(&["get", "plain", &endpoints]).0, 0, "auth is enabled");
-    // The backup has this request, and a later write to its key.
+    // The backup contains this request id and a later write to its key, so the retry must have no effect.
     output(&["set", "owned", "first", "--request-id=retried"]);
     assert_eq!(output(&["list"]), "checkpointed\na\nfresh\nd\nowned\nsecond\nplain\nc\n");
     // Both leases have a TTL of an hour. The first was checkpointed after five minutes.
@@ -220,7 +224,7 @@ fn run_with_stdin(file: &Path, arguments: &[&str]) -> (Option<i32>, String) {
 async fn a_piped_backup_is_verified_and_restored_and_reports_when_it_was_taken() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
-    node.set("key", "value").await.expect("acknowledged");
+    node.set("key", "value").await.expect("the write is acknowledged");
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("b.db");
     let output = Command::new(program())
@@ -230,10 +234,7 @@ async fn a_piped_backup_is_verified_and_restored_and_reports_when_it_was_taken()
     assert!(output.expect("the program runs").status.success());
     let (code, reported) = run_with_stdin(&file, &["verify", "-"]);
     assert_eq!(code, Some(0), "{reported}");
-    assert!(
-        reported.starts_with("stdin: database file, whole") && reported.contains(", taken 20"),
-        "{reported}"
-    );
+    assert!(reported.starts_with("stdin: snapshot, intact") && reported.contains(", taken 20"), "{reported}");
     let data_dir = dir.path().join("n1").display().to_string();
     let (code, reported) = run_with_stdin(&file, &["restore", "-", "--name=n1", "--data-dir", &data_dir]);
     assert_eq!(code, Some(0), "{reported}");
@@ -250,7 +251,7 @@ async fn a_stalled_client_loses_its_backup_slot_and_a_full_pipe_fails_the_backup
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     for key in 0..40 {
-        node.set(&format!("{key}"), &"v".repeat(1 << 20)).await.expect("acknowledged");
+        node.set(&format!("{key}"), &"v".repeat(1 << 20)).await.expect("the write is acknowledged");
     }
     let endpoint = format!("127.0.0.1:{}", node.client_port);
     let mut cluster = ClusterClient::new(node.channel().await.expect("a connection"));
@@ -258,23 +259,24 @@ async fn a_stalled_client_loses_its_backup_slot_and_a_full_pipe_fails_the_backup
     for _ in 0..2 {
         stalled.push(cluster.backup(v1::BackupRequest::default()).await.expect("a stream").into_inner());
     }
-    let refused = cluster.backup(v1::BackupRequest::default()).await.expect_err("too many");
+    let refused =
+        cluster.backup(v1::BackupRequest::default()).await.expect_err("too many concurrent backups");
     assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
-    // Nobody reads these streams, and nobody hangs up.
+    // The stalled clients neither read nor disconnect, so the node must abort their backups to free a slot.
     let begun = Instant::now();
     while cluster.backup(v1::BackupRequest::default()).await.is_err() {
-        assert!(begun.elapsed() < TIMEOUT, "a stalled receiver keeps its place for ever");
+        assert!(begun.elapsed() < TIMEOUT, "a stalled client never lost its backup slot");
         pause().await;
     }
     assert!(!node.logged("backup aborted").is_empty(), "{}", node.log_tail());
-    // A reader that goes away leaves half a backup: that is a failure, unlike after `lograft list | head`.
+    // A closed pipe truncates the backup, so the command must fail, unlike `lograft list | head`.
     let mut command = Command::new(program());
     command.args(["backup", "-", "--endpoints", &endpoint]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut reader = command.spawn().expect("the program runs");
     drop(reader.stdout.take());
-    let output = reader.wait_with_output().expect("it ends");
+    let output = reader.wait_with_output().expect("the process exits");
     let reported = String::from_utf8(output.stderr).expect("text");
     assert_eq!(output.status.code(), Some(1), "{reported}");
-    assert!(reported.contains("not whole") && reported.lines().count() == 1, "{reported}");
+    assert!(reported.contains("backup is incomplete") && reported.lines().count() == 1, "{reported}");
     drop(stalled);
 }

@@ -1,4 +1,4 @@
-//! Who founds a cluster, and who only thinks that it may: directories that are lost before and after the first entry.
+//! Cluster bootstrap, and the protection against a second bootstrap after a data directory is lost.
 
 use std::fs;
 
@@ -10,10 +10,10 @@ fn wipe(node: &mut Node) {
     if node.is_started() {
         node.kill();
     }
-    fs::remove_dir_all(&node.data_dir).expect("the directory is there");
+    fs::remove_dir_all(&node.data_dir).expect("the data directory exists");
 }
 
-/// Three nodes that have founded a cluster. The third one has ended before anybody wrote.
+/// Bootstraps three nodes, and kills the third before the first write.
 async fn bootstrap_three_nodes() -> Cluster {
     let mut cluster = Cluster::new(3);
     cluster.nodes.iter_mut().for_each(Node::start);
@@ -32,10 +32,10 @@ async fn an_empty_directory_is_refused_from_the_first_entry_on() {
     cluster.nodes[0].kill();
     cluster.nodes[1].start();
     cluster.nodes[2].start();
-    // The third one has seen no entry, and still knows whose directory founded the cluster.
+    // n3 has no log entries, but still knows which data directory n2 had at bootstrap.
     assert_eq!(cluster.nodes[1].wait().code(), Some(1), "{}", cluster.nodes[1].log_tail());
     assert!(
-        !cluster.nodes[1].logged("n3 says: n2 is a member").is_empty(),
+        !cluster.nodes[1].logged("n3 refused this node: n2 is a member").is_empty(),
         "{}",
         cluster.nodes[1].log_tail()
     );
@@ -48,42 +48,46 @@ async fn an_initial_member_without_its_disk_bootstraps_no_second_cluster() {
     let mut cluster = Cluster::start(3).await;
     cluster.heal("kept", "yes").await;
     cluster.converge().await;
-    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("there are three") };
+    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("the cluster has three nodes") };
     wipe(first);
-    // It knows nobody, as the first node of a cluster that has grown.
+    // Restart n1 without --initial-cluster, like the first node of a cluster that grew from one.
     first.has_initial_cluster = false;
     first.start();
     assert_eq!(first.wait().code(), Some(1), "{}", first.log_tail());
     assert!(!first.logged("lograft member replace n1").is_empty(), "{}", first.log_tail());
 
-    // Nor under another name.
+    // The wiped node is refused under another name, too.
     let name = std::mem::replace(&mut first.name, "default".to_owned());
     first.start();
     assert_eq!(first.wait().code(), Some(1), "{}", first.log_tail());
     assert!(!first.logged("whose name is not default").is_empty(), "{}", first.log_tail());
     first.name = name;
 
-    // It serves while nobody else is there, and stops as soon as it hears from them.
+    // While the other members are down, the wiped node bootstraps and serves. It exits as soon as they contact it.
     others.iter_mut().for_each(Node::kill);
-    assert!(!first.data_dir.exists(), "it is not in the way if the old one is put back");
+    assert!(!first.data_dir.exists(), "a refused node must not leave a data directory");
     first.start();
     first.eventually_status().await;
     first.eventually_sets("kept", "no").await;
     others.iter_mut().for_each(Node::start);
     assert_eq!(first.wait().code(), Some(6), "{}", first.log_tail());
-    assert!(!first.logged("its address belongs to another one").is_empty(), "{}", first.log_tail());
+    assert!(
+        !first.logged("its address belongs to a member of another cluster").is_empty(),
+        "{}",
+        first.log_tail()
+    );
     first.start();
-    assert_eq!(first.wait().code(), Some(6), "it does not serve again: {}", first.log_tail());
+    assert_eq!(first.wait().code(), Some(6), "the node must refuse to restart: {}", first.log_tail());
     others[0].eventually_gets("kept", |value| value == Some("yes")).await;
 
-    // Elsewhere it is a cluster of its own, at each start.
-    let [new_port] = free_ports(1)[..] else { unreachable!("one was wanted") };
+    // At another peer address the node runs as a separate cluster, also after a restart.
+    let [new_port] = free_ports(1)[..] else { unreachable!("one port was requested") };
     first.peer_port = new_port;
     for advertised in [None, Some(format!("--initial-advertise-peer-urls=http://127.0.0.1:{new_port}"))] {
         first.flags.extend(advertised);
         first.start();
         first.eventually_gets("kept", |value| value == Some("no")).await;
-        first.eventually_logs("the cluster knows the new address").await;
+        first.eventually_logs("peer URL updated").await;
         let status = first.eventually_status().await;
         assert_eq!(status.members[0].peer_urls, [format!("http://127.0.0.1:{new_port}")]);
         first.terminate();
@@ -93,7 +97,7 @@ async fn an_initial_member_without_its_disk_bootstraps_no_second_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_from_an_earlier_bootstrap_of_the_cluster_stops_no_node() {
     let mut cluster = Cluster::start(3).await;
-    // Its log is longer than that of the next life will be.
+    // Make the first cluster's log longer than the second cluster's will be.
     for number in 0..50 {
         cluster.heal("life", &format!("first, {number}")).await;
     }
@@ -104,26 +108,26 @@ async fn a_disk_from_an_earlier_bootstrap_of_the_cluster_stops_no_node() {
     Cluster::agree(&cluster.nodes[..2]).await;
     let old = cluster.nodes[0].data_dir.with_extension("old");
     cluster.nodes[0].kill();
-    fs::rename(&cluster.nodes[0].data_dir, &old).expect("the directory is there");
+    fs::rename(&cluster.nodes[0].data_dir, &old).expect("the data directory exists");
     cluster.nodes[1..].iter_mut().for_each(wipe);
 
-    // The same flags found a cluster with the same ids.
+    // The same flags bootstrap a cluster with the same ids.
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.ready().await;
     cluster.heal("life", "second").await;
     cluster.converge().await;
-    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("there are three") };
+    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("the cluster has three nodes") };
     wipe(first);
-    fs::rename(&old, &first.data_dir).expect("nothing is there");
+    fs::rename(&old, &first.data_dir).expect("the original path is free");
     first.start();
-    first.eventually_logs("of another life of the cluster").await;
+    first.eventually_logs("belongs to another incarnation of the cluster").await;
     for node in &mut *others {
         node.eventually_sets("beside it", "yes").await;
         assert_eq!(node.try_wait(), None, "{}", node.log_tail());
-        assert_eq!(node.get("life").await.expect("it serves"), Some("second".to_owned()));
+        assert_eq!(node.get("life").await.expect("the node serves reads"), Some("second".to_owned()));
     }
 
-    // A new member knows from the start which disks are those of its cluster.
+    // A joining member also tells this cluster's data directories from those of the earlier bootstrap.
     let mut joining = Cluster::new(1);
     let fourth = &mut joining.nodes[0];
     (fourth.name, fourth.has_initial_cluster) = ("n4".to_owned(), false);
@@ -147,7 +151,7 @@ async fn a_second_cluster_ends_also_if_its_member_was_replaced_meanwhile() {
     let mut cluster = Cluster::start(3).await;
     cluster.heal("kept", "yes").await;
     cluster.converge().await;
-    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("there are three") };
+    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("the cluster has three nodes") };
     wipe(first);
     others[0].eventually_sets("kept", "yes").await;
     let endpoint = format!("127.0.0.1:{}", others[0].client_port);
@@ -159,7 +163,7 @@ async fn a_second_cluster_ends_also_if_its_member_was_replaced_meanwhile() {
     first.eventually_sets("kept", "no").await;
     others.iter_mut().for_each(Node::start);
     assert_eq!(first.wait().code(), Some(6), "{}", first.log_tail());
-    assert!(!first.logged("waits for n1 with an empty directory").is_empty(), "{}", first.log_tail());
+    assert!(!first.logged("expects n1 to join with an empty directory").is_empty(), "{}", first.log_tail());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -196,5 +200,8 @@ async fn a_watch_starts_over_in_another_cluster_that_has_passed_its_revision() {
     }
     assert_eq!(response.events[0].kv.as_ref().unwrap().value, "new");
     let ended = unused.next().await;
-    assert!(matches!(ended, Err(Error::Invalid(_))), "it must leave nothing out: {ended:?}");
+    assert!(
+        matches!(ended, Err(Error::Invalid(_))),
+        "a no_coalesce watch must fail in another cluster: {ended:?}"
+    );
 }

@@ -1,4 +1,4 @@
-//! Hand-written appends: grpcurl sends a stream, ends it at once, and then waits for the responses.
+//! Hand-written appends, sent as grpcurl does: it half-closes the stream at once, then waits for the responses.
 
 use lograft::proto::v1;
 use lograft::proto::v1::raft_client::RaftClient;
@@ -46,7 +46,7 @@ async fn appends_are_answered_although_their_stream_ended_at_once() {
         answers.iter().map(|answer| (answer.request_id, answer.success, answer.term)).collect();
     assert_eq!(seen, [(1, true, 1)]);
 
-    // The response waits for the disk, until after the end of the requests.
+    // The response to an append waits for the flush, which finishes after the request stream has closed.
     let no_op =
         v1::Entry { index: 1, term: 1, kind: v1::EntryKind::NoOp.into(), command: Default::default() };
     let append = v1::AppendEntriesRequest { entries: vec![no_op], request_id: 2, ..heartbeat.clone() };
@@ -68,7 +68,7 @@ async fn appends_are_answered_although_their_stream_ended_at_once() {
         (v1::AppendEntriesRequest { to: leader, ..heartbeat.clone() }, Code::FailedPrecondition, "node"),
         (v1::AppendEntriesRequest { term: 0, ..heartbeat }, Code::InvalidArgument, "term"),
     ] {
-        let status = send(node, vec![request]).await.expect_err("refused");
+        let status = send(node, vec![request]).await.expect_err("the request is rejected");
         assert_eq!(status.code(), code, "{status}");
         assert!(status.message().contains(expected), "{status}");
     }

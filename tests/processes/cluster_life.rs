@@ -1,4 +1,4 @@
-//! The script that shows operators the life of a cluster.
+//! Runs `scripts/cluster-life`, which demonstrates a cluster's life cycle to operators.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,8 @@ fn a_cluster_grows_is_repaired_replaced_restarted_and_shrinks_under_load_and_los
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (reported, errors) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{reported}\n{errors}");
-    let summary = reported.lines().find(|line| line.starts_with("summary: ")).expect("it says what it did");
+    let summary =
+        reported.lines().find(|line| line.starts_with("summary: ")).expect("the script prints a summary");
     assert!(summary.contains(" 0 lost, ") && summary.ends_with(" 0 otherwise"), "{summary}");
     println!("{reported}");
 }

@@ -1,5 +1,4 @@
-//! Damaged logs: what a power cut leaves is repaired and reported; what only a fault explains prevents the
-//! start.
+//! Log corruption: a torn tail from a power cut is truncated and logged; any other corruption prevents startup.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -7,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::support::{Cluster, Node, run, segments};
 
-/// The segment that contains this text, and the offset.
+/// Returns the log segment that contains this text, and the text's offset in it.
 fn find(node: &Node, text: &str) -> (PathBuf, u64) {
     let mut locations = segments(&node.data_dir).into_iter().filter_map(|path| {
         let bytes = fs::read(&path).expect("a segment");
@@ -29,17 +28,17 @@ fn flip_bit(path: &Path, offset: u64) {
 async fn a_node_whose_directory_is_swapped_acknowledges_nothing_more_and_must_not_be_restarted() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    node.set("before", "kept").await.expect("acknowledged");
+    node.set("before", "kept").await.expect("the write is acknowledged");
     let original = node.data_dir.with_extension("original");
-    fs::rename(&node.data_dir, &original).expect("the directory is there");
-    fs::create_dir(&node.data_dir).expect("its place is free");
-    node.set("after", "would be lost").await.expect_err("the next start would not find it");
+    fs::rename(&node.data_dir, &original).expect("the data directory exists");
+    fs::create_dir(&node.data_dir).expect("the original path is free");
+    node.set("after", "would be lost").await.expect_err("the data directory was swapped");
     assert_eq!(node.wait().code(), Some(6));
     let reported = fs::read_to_string(node.log_path()).expect("a log");
-    assert!(reported.contains("put the original one back"), "{reported}");
+    assert!(reported.contains("restore the original directory"), "{reported}");
 
-    fs::remove_dir_all(&node.data_dir).expect("it is there");
-    fs::rename(&original, &node.data_dir).expect("its place is free");
+    fs::remove_dir_all(&node.data_dir).expect("the file exists");
+    fs::rename(&original, &node.data_dir).expect("the original path is free");
     node.start();
     node.eventually_gets("before", |value| value == Some("kept")).await;
 }
@@ -48,10 +47,10 @@ async fn a_node_whose_directory_is_swapped_acknowledges_nothing_more_and_must_no
 async fn pitfall_68_a_flipped_bit_in_the_middle_refuses_the_start() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    node.set("first", "damaged-value").await.expect("acknowledged");
-    node.set("second", "proves that the first was durable").await.expect("acknowledged");
+    node.set("first", "corrupt-value").await.expect("the write is acknowledged");
+    node.set("second", "proves that the first was durable").await.expect("the write is acknowledged");
     node.kill();
-    let (path, offset) = find(node, "damaged-value");
+    let (path, offset) = find(node, "corrupt-value");
     flip_bit(&path, offset);
 
     node.start();
@@ -59,26 +58,26 @@ async fn pitfall_68_a_flipped_bit_in_the_middle_refuses_the_start() {
     let reported = fs::read_to_string(node.log_path()).expect("a log");
     let name = path.file_name().expect("a name").to_str().expect("text");
     assert!(reported.contains(name) && reported.contains("offset"), "{reported}");
-    // An older directory or an empty one would lose what this node acknowledged.
+    // The error must warn against an older or empty directory, which would lose acknowledged writes.
     assert!(
         reported.contains("Keep this data directory") && reported.contains("lose acknowledged writes"),
         "{reported}"
     );
     assert!(!reported.contains("new identity") && !reported.contains("from a copy"), "{reported}");
-    assert!(reported.contains("restore your newest backup (docs/OPERATIONS.md"), "{reported}");
+    assert!(reported.contains("restore your newest backup (docs/guide/troubleshooting.md"), "{reported}");
 
     flip_bit(&path, offset);
     node.start();
-    node.eventually_gets("first", |value| value == Some("damaged-value")).await;
+    node.eventually_gets("first", |value| value == Some("corrupt-value")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pitfall_67_a_torn_tail_is_truncated_and_logged() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    node.set("kept", "1").await.expect("acknowledged");
+    node.set("kept", "1").await.expect("the write is acknowledged");
     node.terminate();
-    // What a power cut leaves of a write that was not acknowledged: garbage after the last record.
+    // Simulate a torn, unacknowledged write: garbage after the last record.
     let (path, _) = find(node, "kept");
     let bytes = fs::read(&path).expect("a segment");
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("records") as u64 + 1;
@@ -96,7 +95,7 @@ async fn pitfall_67_a_torn_tail_is_truncated_and_logged() {
 async fn the_log_of_a_stopped_node_is_read_an_entry_a_line() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    node.set("greeting", "hello").await.expect("acknowledged");
+    node.set("greeting", "hello").await.expect("the write is acknowledged");
     let directory = node.data_dir.to_str().expect("text").to_owned();
     let (code, _, errors) = run(&["log", &directory]);
     assert_eq!(code, 1, "the log of a running node must not be read");
@@ -119,7 +118,7 @@ async fn the_log_of_a_stopped_node_is_read_an_entry_a_line() {
 async fn missing_log_files_are_reported() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    node.set("greeting", "hello").await.expect("acknowledged");
+    node.set("greeting", "hello").await.expect("the write is acknowledged");
     node.kill();
     for path in segments(&node.data_dir) {
         fs::remove_file(path).expect("a segment");
@@ -127,9 +126,9 @@ async fn missing_log_files_are_reported() {
     let directory = node.data_dir.to_str().expect("text").to_owned();
     let (code, output, errors) = run(&["log", &directory]);
     assert_eq!((code, output.as_str()), (1, ""), "{errors}");
-    assert!(errors.contains("begun once") && errors.contains(&directory), "{errors}");
+    assert!(errors.contains("created earlier") && errors.contains(&directory), "{errors}");
 
-    fs::remove_file(node.data_dir.join("log.started")).expect("the log was begun");
+    fs::remove_file(node.data_dir.join("log.started")).expect("the marker file exists");
     let (code, output, errors) = run(&["log", &directory]);
     assert_eq!((code, output.as_str()), (1, ""), "{errors}");
     assert!(errors.contains("holds no log") && errors.contains(&directory), "{errors}");
@@ -139,7 +138,7 @@ async fn missing_log_files_are_reported() {
 async fn a_node_whose_log_was_removed_does_not_start_afresh() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    node.set("kept", "1").await.expect("acknowledged");
+    node.set("kept", "1").await.expect("the write is acknowledged");
     node.kill();
     for entry in fs::read_dir(&node.data_dir).expect("a directory") {
         let path = entry.expect("an entry").path();
@@ -149,5 +148,5 @@ async fn a_node_whose_log_was_removed_does_not_start_afresh() {
     }
     node.start();
     assert_eq!(node.wait().code(), Some(1), "{}", node.log_tail());
-    assert!(!node.logged("the log of").is_empty(), "{}", node.log_tail());
+    assert!(!node.logged("is missing, including this node").is_empty(), "{}", node.log_tail());
 }

@@ -1,4 +1,4 @@
-//! What `deploy/` relies on: the names of metrics and settings.
+//! Checks that the metrics and settings used in `deploy/` exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,10 +10,10 @@ use tokio::net::TcpStream;
 use crate::support::{Cluster, run};
 
 fn read(path: &str) -> String {
-    fs::read_to_string(Path::new("deploy").join(path)).expect("it is there")
+    fs::read_to_string(Path::new("deploy").join(path)).expect("the file exists")
 }
 
-/// The words of a text that begin like this.
+/// Returns the words in `text` that have the prefix `start`.
 fn words<'a>(text: &'a str, start: &'a str) -> BTreeSet<&'a str> {
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     words.filter(|word| word.starts_with(start)).collect()
@@ -23,10 +23,10 @@ fn words<'a>(text: &'a str, start: &'a str) -> BTreeSet<&'a str> {
 async fn every_metric_of_the_alerts_and_of_the_dashboard_exists() {
     let cluster = Cluster::start(3).await;
     let leader = &cluster.nodes[cluster.leader().await];
-    leader.set("k", "v").await.expect("it is stored");
-    let mut stream = TcpStream::connect(("127.0.0.1", leader.client_port)).await.expect("a place");
+    leader.set("k", "v").await.expect("the write succeeds");
+    let mut stream = TcpStream::connect(("127.0.0.1", leader.client_port)).await.expect("a connection");
     let request = b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    stream.write_all(request).await.expect("it is open");
+    stream.write_all(request).await.expect("the connection is open");
     let mut metrics = String::new();
     stream.read_to_string(&mut metrics).await.expect("text");
     for file in ["prometheus/alerts.yml", "grafana/lograft.json"] {
@@ -35,7 +35,7 @@ async fn every_metric_of_the_alerts_and_of_the_dashboard_exists() {
         assert!(names.len() > 5, "{names:?}");
         for name in names {
             let is_there = metrics.lines().any(|line| line.starts_with(name));
-            assert!(is_there, "{file} uses {name}, which no node has:\n{metrics}");
+            assert!(is_there, "{file} uses {name}, which is not exported:\n{metrics}");
         }
     }
 }
@@ -49,6 +49,6 @@ fn the_settings_of_the_service_and_of_the_pods_are_valid() {
     let names = words(&text, "LOGRAFT_");
     assert!(names.len() > 5, "{names:?}");
     for name in names {
-        assert!(help.contains(&format!("{name}]")), "{name} is no setting");
+        assert!(help.contains(&format!("{name}]")), "{name} is not a setting");
     }
 }

@@ -1,5 +1,4 @@
-//! A disk without space for what the log needs next: writes are refused clearly, all else works, and the node
-//! recovers.
+//! A full disk: writes are rejected with a clear error, everything else works, and the node recovers.
 
 use std::fs;
 use std::io::Write;
@@ -32,7 +31,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a node that did not end may still have open files on it.
+        // Unmount lazily: a node that is still running may have open files there.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
@@ -67,7 +66,7 @@ async fn pitfall_63_a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals(
         match cluster.nodes[leader].set(&format!("filler-{keys}"), &value).await {
             Ok(_) => {}
             Err(status) if status.code() == Code::ResourceExhausted => break status,
-            // The last value may fit here and on no other node.
+            // The last value may fit on the leader but on no follower.
             Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status}"),
         }
     };
@@ -75,9 +74,9 @@ async fn pitfall_63_a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals(
     assert_eq!(refused.metadata().get("lograft-outcome").expect("an outcome"), "not-applied");
 
     let nearly_full =
-        "the disk is nearly full: only deletes are taken until the next database file fits again";
+        "the disk is nearly full: accepting only deletes until there is space for the next snapshot";
     for node in &cluster.nodes {
-        // As long as one has space, leadership goes there.
+        // Leadership moves to any node with free space, so every disk eventually fills.
         node.eventually_logs(nearly_full).await;
     }
     let leader = cluster.leader().await;
@@ -98,10 +97,10 @@ async fn pitfall_63_a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals(
         assert!([Code::ResourceExhausted, Code::Unavailable].contains(&refused.code()), "{refused}");
     }
     let status = cluster.nodes[leader].status().await.expect("a status");
-    assert_eq!(status.header.expect("a header").term, term, "an election, although heartbeats need no disk");
+    assert_eq!(status.header.expect("a header").term, term, "unexpected election: heartbeats need no disk");
 
     disks.iter().for_each(SmallDisk::grow);
-    cluster.nodes[leader].eventually_logs("the disk has space again: writes are taken").await;
+    cluster.nodes[leader].eventually_logs("the disk has space again: accepting writes").await;
     cluster.heal("filler", &value).await;
     cluster.converge().await;
     for node in &mut cluster.nodes {
@@ -126,10 +125,10 @@ async fn deleting_keys_recovers_from_a_full_disk() {
     let backup = disk.0.with_extension("db").display().to_string();
     let (code, _, errors) =
         run(&["backup", &backup, "--endpoints", &format!("127.0.0.1:{}", node.client_port)]);
-    assert_eq!(code, 0, "a backup needs no room on the node's disk: {errors}");
+    assert_eq!(code, 0, "a backup needs no space on the node's disk: {errors}");
     assert_eq!(run(&["verify", &backup]).0, 0);
     for key in 0..keys {
-        node.delete(&format!("filler-{key}")).await.expect("a delete makes room");
+        node.delete(&format!("filler-{key}")).await.expect("deletes are accepted on a full disk");
     }
     let begun = Instant::now();
     while let Err(status) = node.set("after", &value).await {
@@ -157,9 +156,9 @@ async fn deleting_keys_recovers_from_full_disks_on_all_followers() {
     while cluster.nodes[0].set(&format!("filler-{keys}"), &value).await.is_ok() {
         keys += 1;
     }
-    assert!(keys > 100, "{keys} were taken");
+    assert!(keys > 100, "only {keys} writes were accepted");
     for key in 0..keys {
-        cluster.nodes[0].delete(&format!("filler-{key}")).await.expect("a delete makes room");
+        cluster.nodes[0].delete(&format!("filler-{key}")).await.expect("deletes are accepted on a full disk");
     }
     cluster.heal("after", &value).await;
     cluster.converge().await;
@@ -173,9 +172,14 @@ async fn a_node_starts_on_btrfs_although_the_disk_is_full() {
     let (image, at) = (dir.path().join("image"), dir.path().join("disk"));
     fs::File::create(&image).and_then(|file| file.set_len(400 << 20)).expect("an image");
     fs::create_dir(&at).expect("a directory");
-    assert!(Command::new("mkfs.btrfs").arg("-q").arg(&image).status().expect("it runs").success());
+    assert!(Command::new("mkfs.btrfs").arg("-q").arg(&image).status().expect("the process runs").success());
     assert!(
-        Command::new("mount").args(["-o", "loop"]).args([&image, &at]).status().expect("it runs").success()
+        Command::new("mount")
+            .args(["-o", "loop"])
+            .args([&image, &at])
+            .status()
+            .expect("the process runs")
+            .success()
     );
     let disk = SmallDisk(at);
     let mut cluster = Cluster::new(1);
@@ -196,7 +200,7 @@ async fn a_backup_or_a_restore_to_a_full_disk_fails_clearly_and_leaves_nothing()
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     for key in 0..3 {
-        node.set(&format!("{key}"), &"v".repeat(1 << 20)).await.expect("acknowledged");
+        node.set(&format!("{key}"), &"v".repeat(1 << 20)).await.expect("the write is acknowledged");
     }
     let dir = tempfile::tempdir().expect("a directory");
     let disk = SmallDisk::mount(&dir.path().join("small"), "size=1m");
@@ -217,5 +221,5 @@ async fn a_backup_or_a_restore_to_a_full_disk_fails_clearly_and_leaves_nothing()
     assert!(!data.join("meta.json").exists());
     disk.grow();
     let (code, _, errors) = run(&["restore", &whole, &flag]);
-    assert_eq!(code, 0, "the same directory takes another restore: {errors}");
+    assert_eq!(code, 0, "a retry into the same directory must succeed: {errors}");
 }

@@ -18,14 +18,14 @@ const CLIENTS: usize = 1000;
 /// How long a client keeps its connection, and how long it stays away.
 const STAY: Duration = Duration::from_millis(200);
 
-/// Clients that connect, ask for something, stay, and come back. Dropping them ends them.
+/// Spawns clients that repeatedly connect, send a request, idle and disconnect. Dropping the set stops them.
 fn crowd(port: u16, answered: &Arc<AtomicU64>) -> JoinSet<()> {
     let mut clients = JoinSet::new();
     for _ in 0..CLIENTS {
         let answered = Arc::clone(answered);
         clients.spawn(async move {
             loop {
-                // Whatever goes wrong, it tries again.
+                // The client retries after any error.
                 if visit(port).await.is_ok() {
                     answered.fetch_add(1, Ordering::Relaxed);
                 }
@@ -55,7 +55,7 @@ async fn pitfall_91_a_node_with_few_descriptors_stays_up_among_many_clients_and_
     cluster.ready().await;
     let answered = Arc::default();
     let _crowd = crowd(cluster.nodes[0].client_port, &answered);
-    cluster.nodes[0].eventually_logs("more are turned away").await;
+    cluster.nodes[0].eventually_logs("connection limit reached").await;
 
     cluster.nodes[0].kill();
     cluster.nodes[1].eventually_sets("while", "it is away").await;
@@ -67,7 +67,7 @@ async fn pitfall_91_a_node_with_few_descriptors_stays_up_among_many_clients_and_
         assert!(begun.elapsed() < TIMEOUT, "clients are not served:\n{}", cluster.nodes[0].log_tail());
         pause().await;
     }
-    // Despite the crowd, the node still takes part in the cluster: without it there is no majority.
+    // Despite the client load, n1 must still reach its peers: with n3 down, there is no quorum without it.
     cluster.nodes[2].kill();
     cluster.nodes[1].eventually_sets("with", "its vote").await;
     cluster.nodes[0].eventually_gets("with", |value| value == Some("its vote")).await;
@@ -81,8 +81,11 @@ async fn pitfall_91_a_node_with_few_descriptors_stays_up_among_many_clients_and_
 async fn pitfall_91_a_lack_of_descriptors_is_waited_out_and_logged_twice() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
-    let open =
-        || std::fs::read_dir(format!("/proc/{}/fd", node.pid().as_raw_nonzero())).expect("it runs").count();
+    let open = || {
+        std::fs::read_dir(format!("/proc/{}/fd", node.pid().as_raw_nonzero()))
+            .expect("the process runs")
+            .count()
+    };
     let allow = |current| {
         let maximum = getrlimit(Resource::Nofile).maximum;
         prlimit(Some(node.pid()), Resource::Nofile, Rlimit { current, maximum })
@@ -92,10 +95,14 @@ async fn pitfall_91_a_lack_of_descriptors_is_waited_out_and_logged_twice() {
     let mut held = Vec::new();
     for _ in 0..30 {
         // The kernel accepts these connections, but the node cannot.
-        held.push(TcpStream::connect(("127.0.0.1", node.client_port)).await.expect("a place in the backlog"));
+        held.push(
+            TcpStream::connect(("127.0.0.1", node.client_port))
+                .await
+                .expect("the kernel queues the connection"),
+        );
     }
     node.eventually_logs("can be accepted: waiting").await;
-    // Long enough for the node to log it twenty times.
+    // Wait long enough for twenty accept retries, which must not repeat the warning.
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(2) {
         pause().await;
@@ -107,7 +114,7 @@ async fn pitfall_91_a_lack_of_descriptors_is_waited_out_and_logged_twice() {
     let begun = Instant::now();
     while node.logged("can be accepted again").is_empty() {
         assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
-        node.set("k", "v").await.expect("it accepts connections");
+        node.set("k", "v").await.expect("the node accepts connections");
         pause().await;
     }
     assert_eq!(node.logged("can be accepted").len(), 2, "{}", node.log_tail());

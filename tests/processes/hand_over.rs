@@ -1,4 +1,4 @@
-//! Leadership goes to another node: by a command, because the leader is told to stop, or because its disk is full.
+//! Leadership transfer: on request, when the leader shuts down, and when its disk is full.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,14 +36,14 @@ async fn a_command_through_any_node_moves_the_leader() {
         assert_eq!((code, reported.as_str(), errors.as_str()), (0, format!("{name}\n").as_str(), ""));
         assert_eq!(cluster.leader().await, to, "through node {through}");
         let now = cluster.nodes[to].status().await.expect("a status").header.expect("a header").term;
-        assert_eq!(now, term + 1, "one election, and nobody else stood");
+        assert_eq!(now, term + 1, "expected exactly one election");
     }
     let before = cluster.leader().await;
     let (code, reported, _) = run(&["--endpoints", &endpoints[0], "move-leader", "-w", "json"]);
     let leader = cluster.nodes[cluster.leader().await].name.clone();
     assert_eq!(code, 0);
     assert!(reported.contains(&format!("\"leader\":\"{leader}\"")), "{reported}");
-    assert_ne!(leader, cluster.nodes[before].name, "somebody else");
+    assert_ne!(leader, cluster.nodes[before].name, "the leader must change");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,27 +61,29 @@ async fn a_refusal_to_move_the_leader_is_one_line_with_a_remedy() {
     assert_eq!(
         run(&["--endpoints", &endpoint, "move-leader", &name]).0,
         0,
-        "it leads already: that was wanted"
+        "a transfer to the current leader must succeed"
     );
-    assert!(refused("n9").contains("no member has the name or id \"n9\": there are n1, n2, n3"));
+    assert!(refused("n9").contains("no member has the name or id \"n9\": the members are n1, n2, n3"));
     let gone = (leader + 1) % 3;
     let gone_name = cluster.nodes[gone].name.clone();
     cluster.nodes[gone].kill();
     let begun = Instant::now();
-    // Right after the node's death, the leader may still take it for alive, and gives up after an election timeout.
-    while !refused(&gone_name).contains("has not answered for an election timeout: is it running?") {
-        assert!(begun.elapsed() < TIMEOUT, "it is still taken for alive");
+    // Right after the kill, the leader may still consider the target alive, and aborts the transfer only after an
+    // election timeout.
+    while !refused(&gone_name).contains("has not responded for an election timeout: check that it is running")
+    {
+        assert!(begun.elapsed() < TIMEOUT, "the leader still considers the killed node alive");
     }
-    cluster.nodes[leader].set("k", "v").await.expect("the leader goes on");
+    cluster.nodes[leader].set("k", "v").await.expect("the leader still accepts writes");
 }
 
-/// Clients of the library that write each key once, and tolerate no failure.
+/// Clients, built on the client library, that write each key once and panic on any failure.
 struct Load {
     stop: Arc<AtomicBool>,
     clients: JoinSet<Written>,
 }
 
-/// What a client has written, and the longest time that it waited for one write.
+/// A client's acknowledged writes, and its highest write latency.
 struct Written {
     keys: BTreeMap<String, String>,
     longest: Duration,
@@ -112,7 +114,7 @@ impl Load {
 
 async fn write_until(client: usize, endpoints: Vec<String>, stop: Arc<AtomicBool>) -> Written {
     let options = Options { endpoints, ..Options::default() };
-    let library = Client::new(&options).expect("addresses");
+    let library = Client::new(&options).expect("valid endpoints");
     let mut written = Written { keys: BTreeMap::new(), longest: Duration::ZERO };
     for index in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
@@ -149,7 +151,7 @@ fn rounds() -> usize {
     std::env::var("LOGRAFT_HANDOVER_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number"))
 }
 
-/// Prints the longest writes of all rounds, and their median.
+/// Prints each round's highest write latency, and the median of these.
 fn print_pauses(what: &str, mut pauses: Vec<Duration>) {
     pauses.sort();
     println!(
@@ -167,14 +169,14 @@ async fn a_stopping_leader_hands_over_and_clients_see_no_failure() {
         let load = Load::start(&cluster);
         cluster.nodes[leader].eventually_sets("round", &round.to_string()).await;
         let node = &mut cluster.nodes[leader];
-        let before = node.logged("leadership is handed over").len();
+        let before = node.logged("handing over leadership").len();
         assert_eq!(node.terminate().code(), Some(0), "{}", node.log_tail());
-        assert_eq!(node.logged("leadership is handed over").len(), before + 1, "{}", node.log_tail());
+        assert_eq!(node.logged("handing over leadership").len(), before + 1, "{}", node.log_tail());
         let terms = term(&cluster).await - term_before;
         cluster.nodes[leader].start();
         cluster.nodes[leader].eventually_gets("round", |value| value.is_some()).await;
         let written = load.stop().await;
-        assert_eq!(terms, 1, "one election, and nobody else stood");
+        assert_eq!(terms, 1, "expected exactly one election");
         all_is_there(&cluster, &written).await;
         pauses.push(written.longest);
     }
@@ -196,7 +198,7 @@ async fn a_leader_that_is_moved_under_load_fails_no_request() {
         cluster.nodes[round % 3].eventually_sets("round", &round.to_string()).await;
         let written = load.stop().await;
         assert_ne!(cluster.leader().await, leader);
-        assert_eq!(term(&cluster).await, term_before + 1, "one election, and nobody else stood");
+        assert_eq!(term(&cluster).await, term_before + 1, "expected exactly one election");
         all_is_there(&cluster, &written).await;
         pauses.push(written.longest);
     }
@@ -229,15 +231,15 @@ async fn a_node_that_stops_is_not_ready_while_it_hands_over() {
     }
     cluster.ready().await;
     let leader = cluster.leader().await;
-    // The others are frozen and cannot take over, so the leader keeps trying for an election timeout.
+    // The followers are frozen and cannot take over, so the leader keeps trying for an election timeout.
     let others: Vec<_> = (0..3).filter(|index| *index != leader).collect();
     others.iter().for_each(|&index| cluster.nodes[index].freeze());
     let node = &mut cluster.nodes[leader];
     node.signal(rustix::process::Signal::TERM);
-    node.eventually_logs("leadership is handed over").await;
+    node.eventually_logs("handing over leadership").await;
     let reported = readyz(node.client_port).await;
     assert!(reported.starts_with("HTTP/1.1 503") && reported.contains("shutting down"), "{reported}");
-    assert!(node.try_wait().is_none(), "it still tries");
+    assert!(node.try_wait().is_none(), "the leader must still be trying to hand over");
     others.iter().for_each(|&index| cluster.nodes[index].thaw());
     assert_eq!(cluster.nodes[leader].wait().code(), Some(0));
 }
@@ -256,9 +258,9 @@ async fn a_leader_with_a_full_disk_hands_over_to_one_with_space() {
         assert_eq!(code, 0, "{errors}");
     }
     let library =
-        Client::new(&Options { endpoints: vec![endpoint], ..Options::default() }).expect("addresses");
+        Client::new(&Options { endpoints: vec![endpoint], ..Options::default() }).expect("valid endpoints");
     let value = "v".repeat(64 << 10);
-    // More than the leader's disk holds. The client notices neither a failure nor that leadership moves.
+    // Write more than the leader's disk holds. The leadership transfer must be invisible to the client.
     for index in 0..200 {
         let set =
             v1::SetRequest { key: format!("filler/{index}"), value: value.clone(), ..Default::default() };
@@ -269,7 +271,7 @@ async fn a_leader_with_a_full_disk_hands_over_to_one_with_space() {
     small.grow();
     let begun = Instant::now();
     while cluster.nodes[0].status().await.expect("a status").disk_full {
-        assert!(begun.elapsed() < TIMEOUT, "its disk has space again, and it does not say so");
+        assert!(begun.elapsed() < TIMEOUT, "the node still reports a full disk after it was enlarged");
         pause().await;
     }
     cluster.converge().await;

@@ -30,7 +30,7 @@ async fn a_required_audit_log_that_fails_makes_the_node_unhealthy_until_it_recov
     node.flags.extend([format!("--audit-log={}", audit.display()), "--audit-log-required".to_owned()]);
     node.start();
     eventually(|| health(node).0 == 0, node).await;
-    node.set("k", "v").await.expect_err("it cannot be audited");
+    node.set("k", "v").await.expect_err("the audit log is unwritable");
     let (code, output) = health(node);
     assert!(code == 5 && output.contains("unhealthy: the audit log cannot be written"), "{output}");
     let (code, output) = node.doctor();
@@ -70,7 +70,7 @@ async fn a_changed_cluster_token_is_logged_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_forwarded_write_is_logged_by_the_follower_and_the_leader() {
-    // Of four voters, the leader and the follower that forwards are no quorum.
+    // With four voters, the leader and the forwarding follower alone are not a quorum.
     let mut cluster = Cluster::new(4);
     for node in &mut cluster.nodes {
         node.flags.extend(["--election-timeout=20s", "--slow-request=500ms"].map(str::to_owned));
@@ -80,16 +80,16 @@ async fn a_slow_forwarded_write_is_logged_by_the_follower_and_the_leader() {
     let first = cluster.leader().await;
     let [leader, follower, slow, down] = [0, 1, 2, 3].map(|next| &cluster.nodes[(first + next) % 4]);
     // A node confirms its auth state with a read before its first write.
-    follower.delete("k").await.expect("acknowledged");
+    follower.delete("k").await.expect("the write is acknowledged");
     down.freeze();
     slow.freeze();
     let stall = async {
-        // Longer than the log's rate limit, so that no earlier line suppresses this one.
+        // Stall for longer than the log's rate limit, so that no earlier line suppresses the slow-request warning.
         sleep(Duration::from_millis(1500)).await;
         slow.thaw();
     };
     let (written, ()) = tokio::join!(follower.set("k", "v"), stall);
-    written.expect("acknowledged");
+    written.expect("the write is acknowledged");
     for (node, stage, member) in [(follower, "leader", leader), (leader, "majority", slow)] {
         node.eventually_logs("method=\"Set\"").await;
         let line = node.logged("method=\"Set\"").remove(0);
@@ -111,7 +111,7 @@ async fn keys_certificates_and_tokens_may_come_from_pipes() {
         command.args(["-c", &format!("exec \"$0\" {arguments}"), program()]).current_dir(&certs);
         command
     };
-    // The client port and the metrics port share their files.
+    // The client port and the metrics port share their TLS files, although a pipe can be read only once.
     node.start_as(bash(format!(
         "serve --data-dir {data_dir} --listen-peer-urls http://127.0.0.1:{peer_port} --listen-client-urls {url} \
          --listen-metrics-urls https://127.0.0.1:0 --cert-file <(cat n1.crt) --key-file <(cat n1.key) \

@@ -1,5 +1,5 @@
-//! The bad days of docs/OPERATIONS.md that no other test here is about: a majority is lost for good, a disk gets slow,
-//! and a certificate expires. Each is got over with the commands that stand there.
+//! The incidents in docs/guide/troubleshooting.md that no other test covers: permanent quorum loss, a slow disk, and
+//! an expired certificate. Each is resolved with the documented commands.
 
 use std::fs;
 use std::process::Command;
@@ -10,7 +10,7 @@ use crate::supervisor::{Supervisor, six_ports};
 use crate::support::{Cluster, TIMEOUT, pause, program, run};
 use tokio::time::Instant;
 
-/// Runs the program, which succeeds. Returns what it prints.
+/// Runs the program, asserts that it succeeds, and returns its stdout.
 fn lograft(arguments: &[&str]) -> String {
     let (code, output, errors) = run(arguments);
     assert_eq!(code, 0, "{arguments:?}: {errors}");
@@ -24,7 +24,7 @@ async fn the_last_of_three_gives_a_backup_from_which_a_new_cluster_begins() {
     cluster.converge().await;
     for lost in &mut cluster.nodes[1..] {
         lost.kill();
-        fs::remove_dir_all(&lost.data_dir).expect("the directory is there");
+        fs::remove_dir_all(&lost.data_dir).expect("the data directory exists");
     }
     let survivor = &cluster.nodes[0];
     survivor.eventually_logs("no leader: writes").await;
@@ -65,22 +65,22 @@ async fn the_doctor_queries_the_whole_cluster_and_reports_what_to_start() {
     assert!(findings.contains("start it") && findings.contains("leads"), "{findings}");
     cluster.nodes[1].kill();
     let (code, findings) = cluster.nodes[0].doctor();
-    assert!(code == 1 && findings.contains("no majority runs"), "{findings}");
+    assert!(code == 1 && findings.contains("quorum is lost"), "{findings}");
     assert!(findings.contains("bring back n2 or n3") && !findings.contains("member replace"), "{findings}");
     let ports = [cluster.nodes[0].client_port, other.nodes[0].client_port];
     let endpoints = ports.map(|port| format!("127.0.0.1:{port}")).join(",");
     let (code, findings, _) = run(&["doctor", "-w", "json", "--endpoints", &endpoints]);
-    assert!(code == 1 && findings.contains("these nodes are of 2 clusters"), "{findings}");
+    assert!(code == 1 && findings.contains("these nodes belong to 2 clusters"), "{findings}");
     let (code, _, errors) = run(&["status", "--endpoints", &endpoints]);
-    assert!(code == 1 && errors.contains("these nodes are of 2 clusters"), "{errors}");
+    assert!(code == 1 && errors.contains("these nodes belong to 2 clusters"), "{errors}");
 }
 
 /// Replaces the certificate of a node by one that has expired.
 fn expire(certs: &std::path::Path, node: &str) {
     let read =
-        |name: &str| fs::read_to_string(certs.join(name)).expect("`lograft cluster --tls` has made it");
+        |name: &str| fs::read_to_string(certs.join(name)).expect("`lograft cluster --tls` creates the file");
     let signing = KeyPair::from_pem(&read("ca.key")).expect("a key");
-    let ca = Issuer::from_ca_cert_pem(&read("ca.crt"), signing).expect("an authority");
+    let ca = Issuer::from_ca_cert_pem(&read("ca.crt"), signing).expect("a CA certificate");
     let mut params = CertificateParams::new([node.to_owned()]).expect("a name");
     params.subject_alt_names.push(SanType::IpAddress([127, 0, 0, 1].into()));
     params.extended_key_usages =
@@ -142,15 +142,16 @@ async fn a_slow_disk_is_found_by_the_log_the_status_and_the_doctor() {
     command.args(node.arguments());
     node.start_as(command);
     node.eventually_sets("k", "v").await;
-    node.eventually_logs("a request took long").await;
+    node.eventually_logs("slow request").await;
     let latencies = node.status().await.expect("a status").latencies;
-    let flush = latencies.iter().find(|latency| latency.stage == "flush").expect("it is measured");
+    let flush =
+        latencies.iter().find(|latency| latency.stage == "flush").expect("the flush latency is reported");
     assert!(flush.p99_us >= 100_000, "{latencies:?}");
     let directory = node.data_dir.display().to_string();
     let endpoint = format!("127.0.0.1:{}", node.client_port);
     let mut doctor = slowly();
     doctor.args(["doctor", "--data-dir", &directory, "--endpoints", &endpoint]);
-    let reported = doctor.output().expect("strace is there");
+    let reported = doctor.output().expect("strace is installed");
     let reported = String::from_utf8_lossy(&reported.stdout).into_owned();
-    assert!(reported.contains("every write waits for them; use a faster disk"), "{reported}");
+    assert!(reported.contains("delays every write: use a faster disk"), "{reported}");
 }

@@ -32,7 +32,9 @@ async fn what_was_acknowledged_is_there_after_all_nodes_were_killed_at_once() {
     let mut cluster = Cluster::start(3).await;
     for index in 0..30 {
         let node = &cluster.nodes[index % 3];
-        node.set(&format!("key-{index}"), &format!("value-{index}")).await.expect("acknowledged");
+        node.set(&format!("key-{index}"), &format!("value-{index}"))
+            .await
+            .expect("the write is acknowledged");
     }
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     cluster.nodes.iter_mut().for_each(|node| node.start());
@@ -47,14 +49,14 @@ async fn what_was_acknowledged_is_there_after_all_nodes_were_killed_at_once() {
 async fn a_node_alone_keeps_what_it_acknowledged() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    node.set("a", "1").await.expect("acknowledged");
+    node.set("a", "1").await.expect("the write is acknowledged");
     node.kill();
     node.start();
     node.eventually_gets("a", |value| value == Some("1")).await;
 }
 
-/// Kills one leader after another while clients write through all nodes, and others watch. `LOGRAFT_KILL_ROUNDS` sets
-/// how often.
+/// Repeatedly kills the leader while clients write and watch through all nodes. `LOGRAFT_KILL_ROUNDS` sets the number
+/// of rounds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_killed_under_load_lose_no_acknowledged_write_or_watch_event() {
     let rounds = std::env::var("LOGRAFT_KILL_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number"));
@@ -72,16 +74,16 @@ async fn leaders_killed_under_load_lose_no_acknowledged_write_or_watch_event() {
         cluster.nodes[leader]
             .eventually_gets("after the kill", |value| value == Some(&round.to_string()))
             .await;
-        let channel = cluster.nodes[survivor].channel().await.expect("it runs");
-        ClusterClient::new(channel).snapshot(v1::SnapshotRequest {}).await.expect("a database file");
+        let channel = cluster.nodes[survivor].channel().await.expect("the process runs");
+        ClusterClient::new(channel).snapshot(v1::SnapshotRequest {}).await.expect("a snapshot");
     }
     let (acknowledged, unknown) = load.stop().await;
     cluster.converge().await;
     watchers.agree(&cluster.nodes[0]).await;
-    let (changes, differences) = watchers.event_counts();
+    let (changes, diffs) = watchers.event_counts();
     println!(
-        "{} writes acknowledged, {unknown} with an unknown outcome; {changes} changes told to 4 who watch, 0 missed \
-         ({differences} responses with differences)",
+        "{} writes acknowledged, {unknown} with an unknown outcome; {changes} events sent to 4 watchers, 0 missed \
+         ({diffs} coalesced responses)",
         acknowledged.len()
     );
     assert!(acknowledged.len() > 10 * rounds, "too few writes: the load hardly ran");

@@ -1,4 +1,4 @@
-//! Holders of a lock that are stopped (SIGSTOP) for longer than they may hold it, and go on as if nothing had happened.
+//! Lock fencing: holders are paused (SIGSTOP) until their lease expires, while their commands keep writing.
 //!
 //! `LOGRAFT_STOPPED_HOLDERS=200 cargo test --test processes stopped -- --nocapture` is the long run.
 
@@ -16,10 +16,10 @@ use tokio::time::{Instant, timeout};
 
 use crate::support::{Cluster, TIMEOUT, program, run};
 
-/// How many locks there are, each with holders of its own.
+/// The number of locks, each with its own holders.
 const LOCKS: usize = 4;
 
-/// Writes again and again, and reports each exit code. A write is late if the file `$2` existed before it.
+/// A script that writes in a loop and prints each exit code, marked `late` if the file `$2` existed before the write.
 const WRITER: &str = r#"trap 'echo ended; exit' TERM
 while :; do
     if [ -e "$2" ]; then when=late; else when=early; fi
@@ -35,7 +35,7 @@ struct Holder {
 }
 
 impl Holder {
-    /// Starts holders until one has written under the lock. On a slow machine a lease may end before that, so each
+    /// Starts holders until one has written under the lock. On a slow machine the lease may expire first, so each
     /// failure doubles `ttl`.
     async fn start(endpoint: &str, name: &str, ttl: &mut Duration) -> Self {
         loop {
@@ -46,7 +46,7 @@ impl Holder {
             command.args(["sh", "-c", WRITER, program(), &value_of(name)]).arg(dir.path().join("late"));
             command.env("LOGRAFT_ENDPOINTS", endpoint).process_group(0).kill_on_drop(true);
             command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-            let mut process = command.spawn().expect("it starts");
+            let mut process = command.spawn().expect("the process starts");
             let reports = tokio::io::BufReader::new(process.stdout.take().expect("a pipe")).lines();
             let mut holder = Self { process, reports, dir };
             if holder.report("early 0").await.is_some() {
@@ -56,7 +56,7 @@ impl Holder {
         }
     }
 
-    /// The next report that begins like this; `None`: the writer has ended.
+    /// Returns the writer's next output line with this prefix; `None` if the writer has exited.
     async fn report(&mut self, prefix: &str) -> Option<String> {
         let next = async {
             loop {
@@ -66,13 +66,17 @@ impl Holder {
                 }
             }
         };
-        timeout(TIMEOUT, next).await.expect("the writer reports or ends")
+        timeout(TIMEOUT, next).await.expect("the writer reports or exits")
     }
 
-    /// Signals only `lograft lock`: while that is stopped, nothing tells the writer to end.
+    /// Signals only the `lograft lock` process. While it is paused, it cannot terminate the writer.
     fn signal(&self, signal: Signal) {
-        let pid = self.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it is not reaped");
-        kill_process(pid, signal).expect("it is not reaped");
+        let pid = self
+            .process
+            .id()
+            .and_then(|id| Pid::from_raw(id.cast_signed()))
+            .expect("the process has not been reaped");
+        kill_process(pid, signal).expect("the process has not been reaped");
     }
 }
 
@@ -85,8 +89,8 @@ fn value_of(name: &str) -> String {
     format!("{name}-value")
 }
 
-/// Stops one holder after another, until the next one has written and the stopped one has tried to write after that.
-/// Returns how many changes were seen.
+/// Pauses `count` holders in turn, each until its successor has written and its own writer has tried a late write.
+/// Returns the number of writes in the key's history.
 async fn stop_holders(endpoint: String, name: String, count: usize) -> usize {
     let (mut ttl, mut stopped) = (Duration::from_millis(700), 0);
     let mut holder = Holder::start(&endpoint, &name, &mut ttl).await;
@@ -96,14 +100,17 @@ async fn stop_holders(endpoint: String, name: String, count: usize) -> usize {
         std::fs::write(holder.dir.path().join("late"), "").expect("a file");
         match holder.report("late").await {
             Some(report) => {
-                assert_ne!(report, "late 0", "a holder wrote after the next one: its lock was gone");
+                assert_ne!(report, "late 0", "a holder wrote after its successor, without the lock");
                 stopped += 1;
             }
-            // It had lost the lock before it was stopped.
+            // The holder lost the lock before it was paused, so retry with a longer TTL.
             None => lengthen(&mut ttl),
         }
         holder.signal(Signal::CONT);
-        timeout(TIMEOUT, holder.process.wait()).await.expect("it exits without its lock").expect("a child");
+        timeout(TIMEOUT, holder.process.wait())
+            .await
+            .expect("the holder exits after losing its lock")
+            .expect("a child");
         holder = next;
     }
     drop(holder);
@@ -113,7 +120,7 @@ async fn stop_holders(endpoint: String, name: String, count: usize) -> usize {
 /// Checks that no holder wrote after a later one. Returns the number of writes.
 async fn check_history(endpoint: String, key: String) -> usize {
     let options = Options { endpoints: vec![endpoint], command_timeout: TIMEOUT, ..Options::default() };
-    let client = Client::new(&options).expect("an address");
+    let client = Client::new(&options).expect("a valid address");
     let last =
         client.get(v1::GetRequest { key: key.clone(), ..Default::default() }).await.expect("a node serves");
     let last = last.kv.expect("a holder has written").mod_revision;
@@ -125,7 +132,7 @@ async fn check_history(endpoint: String, key: String) -> usize {
         let kvs = response.events.into_iter().flat_map(|event| event.kv);
         holders.extend(kvs.map(|kv| kv.value.parse::<u64>().expect("a revision")));
         if response.complete_revision >= last {
-            assert!(holders.is_sorted(), "a holder wrote after the next one: {holders:?}");
+            assert!(holders.is_sorted(), "a holder wrote after its successor: {holders:?}");
             return holders.len();
         }
     }
@@ -146,13 +153,13 @@ async fn pitfall_57_a_holder_that_was_stopped_for_too_long_writes_nothing_more()
         changes += holder.await.expect("no late write");
     }
     println!(
-        "summary: stopped holders: {} were stopped for longer than their lock, {changes} writes, 0 late ones in {:.0} s",
+        "summary: stopped holders: {} paused past their lease's expiry, {changes} writes, 0 late writes in {:.0} s",
         stopped.div_ceil(LOCKS) * LOCKS,
         begun.elapsed().as_secs_f64()
     );
 }
 
-/// `lograft lock` for a lock of this node.
+/// Builds a `lograft lock` command against the cluster's first node.
 fn lock(cluster: &Cluster, arguments: &[&str]) -> Command {
     let mut command = Command::new(program());
     let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
@@ -165,22 +172,22 @@ fn lock(cluster: &Cluster, arguments: &[&str]) -> Command {
 async fn a_lock_that_times_out_runs_no_command() {
     let cluster = Cluster::start(1).await;
     let endpoints = vec![format!("127.0.0.1:{}", cluster.nodes[0].client_port)];
-    let client = Client::new(&Options { endpoints, ..Options::default() }).expect("an address");
-    let held = client.lock("job", TIMEOUT).await.expect("it is free");
+    let client = Client::new(&Options { endpoints, ..Options::default() }).expect("a valid address");
+    let held = client.lock("job", TIMEOUT).await.expect("the lock is free");
     let given_up = lock(&cluster, &["job", "--command-timeout", "300ms", "--", "echo", "it ran"]).output();
-    let given_up = given_up.expect("it starts");
+    let given_up = given_up.expect("the process starts");
     assert_eq!((given_up.status.code(), &*given_up.stdout), (Some(7), &b""[..]), "{given_up:?}");
     let leases = client.leases(v1::LeaseListRequest::default()).await.expect("a list").leases;
-    assert_eq!(leases.len(), 1, "it leaves no lease behind");
+    assert_eq!(leases.len(), 1, "a timed-out lock must revoke its lease");
     held.unlock().await.expect("released");
     let ran = lock(&cluster, &["job", "--command-timeout", "20s", "--", "echo", "it ran"]).output();
-    assert_eq!(ran.expect("it starts").stdout, b"it ran\n");
+    assert_eq!(ran.expect("the process starts").stdout, b"it ran\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_does_not_outlive_the_lock_that_runs_it() {
     let cluster = Cluster::start(1).await;
-    // At a terminal, only the command itself is told. Elsewhere, so is what it has started.
+    // With a terminal, only the command itself is signalled. Without one, its child processes are signalled too.
     let script = if std::fs::File::open("/dev/tty").is_ok() {
         "echo it runs; exec sleep 300"
     } else {
@@ -189,24 +196,27 @@ async fn a_command_does_not_outlive_the_lock_that_runs_it() {
     let mut holder = lock(&cluster, &["job", "--", "sh", "-c", script]).spawn().unwrap();
     let mut output = BufReader::new(holder.stdout.take().expect("a pipe"));
     let mut line = String::new();
-    output.read_line(&mut line).expect("it runs");
+    output.read_line(&mut line).expect("the process runs");
     assert_eq!(line, "it runs\n");
-    holder.kill().expect("it runs");
-    holder.wait().expect("it has ended");
-    // The other end of the pipe is the command's. This waits until that has ended.
+    holder.kill().expect("the process runs");
+    holder.wait().expect("the process has exited");
+    // The command holds the write end of the pipe, so this read returns only when the command has exited.
     let ended = tokio::task::spawn_blocking(move || output.read_line(&mut String::new()));
-    assert_eq!(timeout(TIMEOUT, ended).await.expect("it ends").unwrap().unwrap(), 0);
+    assert_eq!(timeout(TIMEOUT, ended).await.expect("the process exits").unwrap().unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_that_is_killed_leaves_nothing_at_work_for_the_next_holder() {
     let cluster = Cluster::start(1).await;
     let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.nodes[0].client_port);
-    // Without a terminal, wherever the test runs.
+    // `setsid` detaches the command from any terminal that the test has.
     let mut holder = tokio::process::Command::new("setsid");
     holder.args(["--wait", program(), "lock", "job", &endpoint, "--", "sh", "-c", "sleep 300 & kill $$"]);
-    // Its output ends with the last process that could write to it.
-    let ended = timeout(TIMEOUT, holder.output()).await.expect("all of it ends").expect("it starts");
+    // `output` returns only when every process that inherited the pipe has exited.
+    let ended = timeout(TIMEOUT, holder.output())
+        .await
+        .expect("all child processes exit")
+        .expect("the process starts");
     assert_eq!(ended.status.code(), Some(128 + 15));
 }
 
@@ -217,11 +227,13 @@ async fn keep_alive_reports_lease_expiry_although_the_node_hangs() {
     assert_eq!(run(&["lease", "grant", "3s", "--id=7", &endpoint]).0, 0);
     let mut keeper = tokio::process::Command::new(program());
     keeper.args(["lease", "keep-alive", "7", "--command-timeout=1h", &endpoint]).kill_on_drop(true);
-    let mut keeper = keeper.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
-    keeper.stdout.as_mut().expect("a pipe").read_u8().await.expect("it was kept alive once");
+    let mut keeper =
+        keeper.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the process starts");
+    keeper.stdout.as_mut().expect("a pipe").read_u8().await.expect("the first keep-alive is printed");
     cluster.nodes[0].freeze();
-    let ended = timeout(TIMEOUT, keeper.wait_with_output()).await.expect("it ends with the lease").unwrap();
-    assert!(String::from_utf8_lossy(&ended.stderr).contains("was not kept alive in time"), "{ended:?}");
+    let ended =
+        timeout(TIMEOUT, keeper.wait_with_output()).await.expect("keep-alive exits on expiry").unwrap();
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("not renewed in time"), "{ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -229,7 +241,7 @@ async fn all_keys_of_a_lease_are_shown() {
     let cluster = Cluster::start(1).await;
     let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
     let client = Client::new(&Options { endpoints: vec![endpoint.clone()], ..Options::default() })
-        .expect("an address");
+        .expect("a valid address");
     let lease = client.lease(TIMEOUT).await.expect("granted");
     for hundred in 0..21 {
         let set = |at| v1::SetRequest {

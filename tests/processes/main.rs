@@ -1,6 +1,6 @@
-//! Real nodes as separate processes: killed, restarted, told to stop, moved from the lead, added, removed and
-//! replaced, given damaged or full disks, refused at the start, kept running, frozen, and watched while they flush;
-//! and clients that attack, are many, silent, slow or do not read, or are stopped while they hold a lock.
+//! Tests with nodes as real processes: crashes, restarts, graceful shutdown, leadership transfer, membership changes,
+//! corrupt or full disks, refused startup, supervision, freezes and flush tracing. They also cover clients that are
+//! malicious, numerous, idle or slow, and lock holders that are paused.
 
 #[path = "../support/mod.rs"]
 mod support;

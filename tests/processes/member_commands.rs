@@ -11,7 +11,7 @@ use crate::support::{Cluster, Node, NodeLayout, TIMEOUT, free_ports, pause, prog
 /// The exit code of a node that was removed.
 const REMOVED: i32 = 6;
 
-/// Places for nodes. The client port of each is the one before its peer port, as in the printed commands.
+/// Returns layouts for `count` nodes. Each client port is its peer port minus one, as the printed commands assume.
 fn locations(dir: &Path, count: usize) -> Vec<NodeLayout> {
     let location = |number: usize| {
         let ports = loop {
@@ -50,7 +50,7 @@ fn endpoint(node: &Node) -> String {
     format!("127.0.0.1:{}", node.client_port)
 }
 
-/// Runs a verb of `member` at this node. Returns what it prints.
+/// Runs a `lograft member` subcommand against this node, and returns its stdout.
 #[track_caller]
 fn member(at: &Node, arguments: &[&str]) -> String {
     let endpoint = endpoint(at);
@@ -58,8 +58,8 @@ fn member(at: &Node, arguments: &[&str]) -> String {
     let begun = Instant::now();
     loop {
         let (code, output, errors) = run(&[&["member"], arguments, &timeout_args].concat());
-        // The cluster may be making a change by itself, for example a promotion.
-        if errors.contains("another change has not ended yet") && begun.elapsed() < TIMEOUT {
+        // Retry: the cluster may be making an automatic membership change, such as a promotion.
+        if errors.contains("another change is still in progress") && begun.elapsed() < TIMEOUT {
             continue;
         }
         assert_eq!((code, errors.as_str()), (0, ""), "{arguments:?}");
@@ -67,7 +67,7 @@ fn member(at: &Node, arguments: &[&str]) -> String {
     }
 }
 
-/// Runs a command that was printed, as a shell reads it.
+/// Starts a node by passing the command that `member add` printed to a shell.
 fn start(node: &mut Node, dir: &Path, printed: &str) {
     let mut command = Command::new("sh");
     let bin = Path::new(program()).parent().expect("the program is in a directory");
@@ -77,7 +77,7 @@ fn start(node: &mut Node, dir: &Path, printed: &str) {
     node.start_as(command);
 }
 
-/// Waits until the node's status is as wanted. Writes go on meanwhile.
+/// Keeps writing until the node's status satisfies `wanted`, and returns that status.
 async fn until(node: &Node, wanted: impl Fn(&v1::StatusResponse) -> bool) -> v1::StatusResponse {
     let begun = Instant::now();
     loop {
@@ -100,14 +100,14 @@ fn are_voters(status: &v1::StatusResponse, count: usize) -> bool {
 async fn a_node_alone_grows_to_three_and_shrinks_to_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = alone(dir.path(), 3).await;
-    cluster.nodes[0].set("before", "kept").await.expect("a lone node takes writes");
+    cluster.nodes[0].set("before", "kept").await.expect("a single node accepts writes");
     for index in 1..3 {
         let (name, url) = (format!("n{}", index + 1), peer_url(&cluster.nodes[index]));
         let printed = member(&cluster.nodes[0], &["add", &name, &url]);
         assert_eq!(
             member(&cluster.nodes[0], &["add", &name, &url]),
             printed,
-            "the same again changes nothing"
+            "member add must be idempotent"
         );
         let waiting = member(&cluster.nodes[0], &["list", "-w", "simple"]);
         assert!(
@@ -120,16 +120,16 @@ async fn a_node_alone_grows_to_three_and_shrinks_to_one() {
     }
     cluster.converge().await;
 
-    // Asks a follower for the members, and then the leader for how far their logs have got.
+    // `member list` gets the members from the follower, and their replication progress from the leader.
     let leader = cluster.leader().await;
     let listed = member(&cluster.nodes[(leader + 1) % 3], &["list", "-w", "table"]);
     for node in &cluster.nodes {
-        let row = listed.lines().find(|row| row.contains(&peer_url(node))).expect("each has a row");
+        let row = listed.lines().find(|row| row.contains(&peer_url(node))).expect("each member has a row");
         assert!(row.contains("| voter ") && row.contains(&node.name) && row.contains("| yes "), "{listed}");
         assert_eq!(row.contains('*'), node.name == cluster.nodes[leader].name, "{listed}");
     }
 
-    // The leader hands over before it goes.
+    // A leader that is removed transfers leadership before it exits.
     for count in [2, 1] {
         let leader = cluster.leader().await;
         let mut gone = cluster.nodes.remove(leader);
@@ -138,7 +138,7 @@ async fn a_node_alone_grows_to_three_and_shrinks_to_one() {
         cluster.ready().await;
         let status = until(&cluster.nodes[0], |status| are_voters(status, count)).await;
         assert!(status.members.iter().all(|member| member.name != gone.name));
-        // Starting it again ends with the same message.
+        // Restarting the removed node fails with the same exit code.
         let arguments = gone.arguments();
         let (code, _, errors) = run(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
         assert_eq!(code, REMOVED, "{errors}");
@@ -149,18 +149,21 @@ async fn a_node_alone_grows_to_three_and_shrinks_to_one() {
     last.eventually_gets("before", |value| value == Some("kept")).await;
     let (code, _, errors) = run(&["member", "remove", &last.name, "--endpoints", &endpoint(last)]);
     assert_eq!(code, 1, "{errors}");
-    assert_eq!(errors, "lograft: not changed: the last voter cannot go: promote another member first\n");
+    assert_eq!(
+        errors,
+        "lograft: not changed: the last voter cannot be removed: promote another member first\n"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_directory_is_lost_is_replaced() {
     let mut cluster = Cluster::start(3).await;
     until(&cluster.nodes[0], |status| are_voters(status, 3)).await;
-    cluster.nodes[0].set("before", "kept").await.expect("three nodes take writes");
+    cluster.nodes[0].set("before", "kept").await.expect("the cluster accepts writes");
     cluster.nodes[2].kill();
-    std::fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("the directory is lost");
+    std::fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("the data directory exists");
 
-    // A node with an empty directory cannot take the place of the old member.
+    // A node with an empty data directory cannot rejoin as the old member.
     let arguments = cluster.nodes[2].arguments();
     let (code, _, errors) = run(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
     let reported = errors.lines().last().unwrap_or_default();
@@ -168,12 +171,12 @@ async fn a_member_whose_directory_is_lost_is_replaced() {
 
     let before = until(&cluster.nodes[0], |status| are_voters(status, 3)).await;
     member(&cluster.nodes[0], &["replace", "n3"]);
-    // The old command still works: the cluster waits for a node with this name.
+    // The node's original command line still works: the cluster now expects a new member with this name.
     cluster.nodes[2].start();
     let after = until(&cluster.nodes[0], |status| are_voters(status, 3)).await;
     let id =
         |status: &v1::StatusResponse| status.members.iter().find(|member| member.name == "n3").map(|m| m.id);
-    assert_ne!(id(&before), id(&after), "it is another member");
+    assert_ne!(id(&before), id(&after), "the replacement must have a new id");
     cluster.nodes[2].eventually_gets("before", |value| value == Some("kept")).await;
     cluster.converge().await;
 }

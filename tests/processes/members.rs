@@ -1,5 +1,5 @@
-//! Data directories that are lost, put back from an older copy, or used twice: the wrong one does not start, and nothing
-//! that was acknowledged is lost.
+//! Data directories that are lost, restored from a stale copy, or used twice: the wrong directory is refused, and no
+//! acknowledged write is lost.
 
 use std::fs;
 
@@ -7,18 +7,18 @@ use tokio::time::Instant;
 
 use crate::support::{Cluster, Node, TIMEOUT, copy_directory, free_ports, pause, run};
 
-/// Three nodes, each of which knows the others' data directories.
+/// Starts three nodes, and waits until the committed configuration pins each member's data directory.
 async fn three() -> Cluster {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    cluster.nodes[leader].eventually_logs("appends a configuration").await;
+    cluster.nodes[leader].eventually_logs("appending a configuration").await;
     // Once every node has acknowledged a later write, the configuration is committed everywhere.
     cluster.heal("k", "v").await;
     cluster.converge().await;
     cluster
 }
 
-/// The node does not start. Returns its one line.
+/// Asserts that the node refuses to start, and returns its one-line error.
 fn refused(node: &Node) -> String {
     let arguments = node.arguments();
     let (code, _, errors) = run(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
@@ -29,7 +29,7 @@ fn refused(node: &Node) -> String {
 }
 
 fn wipe(node: &Node) {
-    fs::remove_dir_all(&node.data_dir).expect("the directory is there");
+    fs::remove_dir_all(&node.data_dir).expect("the data directory exists");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -44,7 +44,8 @@ async fn pitfall_89_an_empty_directory_in_place_of_a_voters_does_not_start_and_n
     cluster.nodes[0].eventually_status().await;
     let reported = refused(&cluster.nodes[1]);
     assert!(
-        reported.contains("n1 says: n2 is a member") && reported.contains("lograft member replace n2"),
+        reported.contains("n1 refused this node: n2 is a member")
+            && reported.contains("lograft member replace n2"),
         "{reported}"
     );
     cluster.nodes[2].start();
@@ -62,13 +63,13 @@ async fn pitfall_89_two_empty_directories_of_three_do_not_bootstrap_the_cluster_
     cluster.nodes[0].start();
     cluster.nodes[1].start();
     for node in &cluster.nodes[..2] {
-        node.eventually_logs("waits until the others have said whether the cluster exists").await;
+        node.eventually_logs("waiting for the other members to report whether the cluster exists").await;
     }
     cluster.nodes[2].start();
     for node in &mut cluster.nodes[..2] {
         assert_eq!(node.wait().code(), Some(1), "{}", node.log_tail());
         let reported = node.logged("is a member of cluster");
-        assert!(reported.iter().any(|line| line.contains("n3 says")), "{reported:?}");
+        assert!(reported.iter().any(|line| line.contains("n3 refused this node")), "{reported:?}");
     }
 }
 
@@ -81,7 +82,7 @@ async fn a_wiped_follower_under_a_live_leader_does_not_start() {
     wipe(&cluster.nodes[follower]);
     let reported = refused(&cluster.nodes[follower]);
     assert!(reported.contains("with another data directory"), "{reported}");
-    cluster.nodes[leader].set("k", "w").await.expect("the others go on");
+    cluster.nodes[leader].set("k", "w").await.expect("the other nodes still accept writes");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,17 +90,17 @@ async fn a_new_cluster_waits_for_its_last_member_and_a_node_that_waits_can_be_st
     let mut cluster = Cluster::new(3);
     cluster.nodes[0].start();
     cluster.nodes[1].start();
-    // Earlier, a signal would not find anybody who handles it.
+    // Wait for this log line: an earlier SIGTERM could arrive before the signal handler is installed.
     for node in &cluster.nodes[..2] {
-        node.eventually_logs("waits until the others have said whether the cluster exists").await;
+        node.eventually_logs("waiting for the other members to report whether the cluster exists").await;
     }
     assert!(cluster.nodes[1].terminate().success(), "{}", cluster.nodes[1].log_tail());
     cluster.nodes[1].start();
     cluster.nodes[2].start();
     cluster.ready().await;
-    while cluster.nodes[0].logged("appends a configuration").len()
-        + cluster.nodes[1].logged("appends a configuration").len()
-        + cluster.nodes[2].logged("appends a configuration").len()
+    while cluster.nodes[0].logged("appending a configuration").len()
+        + cluster.nodes[1].logged("appending a configuration").len()
+        + cluster.nodes[2].logged("appending a configuration").len()
         == 0
     {
         pause().await;
@@ -123,7 +124,7 @@ async fn a_removed_learner_exits_although_it_never_votes() {
     assert_eq!((removed.0, learner.wait().code()), (0, Some(6)), "{removed:?}\n{}", learner.log_tail());
 }
 
-/// Where the members of this node's committed configuration are, by name.
+/// Returns a member's peer URL according to this node's committed configuration.
 pub(super) async fn peer_url_of(node: &Node, name: &str) -> Option<String> {
     let members = node.status().await.ok()?.members;
     members.into_iter().find(|member| member.name == name)?.peer_urls.pop()
@@ -141,12 +142,12 @@ async fn a_member_that_starts_at_another_address_is_found_there() {
     cluster.nodes[moving].flags.push(format!("--initial-advertise-peer-urls={url}"));
     cluster.nodes[moving].has_initial_cluster = false;
     cluster.nodes[moving].start();
-    cluster.nodes[moving].eventually_logs("the cluster knows the new address").await;
+    cluster.nodes[moving].eventually_logs("peer URL updated").await;
     for node in &cluster.nodes {
         node.eventually_gets("k", |value| value == Some("v")).await;
         assert_eq!(peer_url_of(node, &name).await.as_deref(), Some(&*url), "{}", node.name);
     }
-    // Whoever moves the member later is not contradicted by its old flags.
+    // A later `member update` takes precedence over the member's outdated flags.
     let address = format!("127.0.0.1:{}", cluster.nodes[leader].client_port);
     cluster.nodes[moving].peer_port = free_ports(1)[0];
     let newer = format!("http://127.0.0.1:{}", cluster.nodes[moving].peer_port);
@@ -157,21 +158,22 @@ async fn a_member_that_starts_at_another_address_is_found_there() {
     cluster.nodes[moving].eventually_sets("k", "w").await;
     assert_eq!(cluster.nodes[moving].logged("this member has moved").len(), 1);
     assert_eq!(peer_url_of(&cluster.nodes[leader], &name).await.as_ref(), Some(&newer));
-    // Nor while nobody leads: then it would ask the others to pass the change on.
+    // Even without a leader, the member must not ask its peers to forward a change back to the outdated URL.
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[moving].start();
     cluster.nodes[moving].eventually_logs("has not confirmed this member's address").await;
     let reported = cluster.nodes[moving].logged("has not confirmed this member's address").concat();
     assert!(
         !reported.contains(&format!("127.0.0.1:{}", cluster.nodes[leader].peer_port)),
-        "it has asked: {reported}"
+        "the member asked a peer to change its URL: {reported}"
     );
     cluster.nodes[leader].start();
     cluster.nodes[moving].eventually_sets("k", "x").await;
     assert_eq!(peer_url_of(&cluster.nodes[leader], &name).await, Some(newer));
 }
 
-/// n1 is moved while it is down, and its settings go on naming its first address. Then it leads, and gets a wrong one.
+/// n1's peer URL changes while it is down, and its settings keep the old one. It then becomes leader, and its URL is
+/// updated to a wrong address. Its followers must still reach it.
 async fn a_leader_is_found_where_only_its_peers_knew_it(has_old_flag: bool) {
     let mut cluster = three().await;
     let command = |cluster: &Cluster, args: &[&str]| {
@@ -195,12 +197,13 @@ async fn a_leader_is_found_where_only_its_peers_knew_it(has_old_flag: bool) {
     command(&cluster, &["member", "update", "n1", &url(wrong)]);
     cluster.converge().await;
     cluster.nodes[1].eventually_sets("k", "through a follower").await;
-    // One that starts has only the leader's word.
+    // A restarted follower can learn the leader's real address only from the leader.
     cluster.nodes[2].kill();
     cluster.nodes[2].start();
     cluster.nodes[2].eventually_sets("k", "through a follower that has started").await;
     assert_eq!(cluster.leader().await, 0);
-    // And after that, only its directory knows. It needs the vote of one, and the other stays away.
+    // After n1 and n2 restart, the real address survives only on disk. n3 stays down, so n1 and n2 need each other's
+    // vote.
     cluster.nodes[2].kill();
     for _ in 0..2 {
         cluster.nodes[..2].iter_mut().for_each(Node::kill);
@@ -227,7 +230,8 @@ async fn an_unreachable_leader_steps_down() {
     for node in &mut cluster.nodes {
         node.kill();
     }
-    // n1 listens where nobody looks, and is elected: it reaches n2, and n2 reaches nobody.
+    // n1 listens on a port that its peers do not know. It is elected because it can dial n2, while n2 can reach no
+    // peer.
     cluster.nodes[0].peer_port = free_ports(1)[0];
     cluster.nodes[..2].iter_mut().for_each(Node::start);
     cluster.nodes[0].eventually_sets("k", "n1 leads, for want of another majority").await;
@@ -270,8 +274,8 @@ async fn a_member_at_the_wrong_address_is_warned_and_the_doctor_names_the_addres
     node.kill();
     node.peer_port = free_ports(1)[0];
     node.start();
-    node.eventually_logs("no leader finds this member").await;
-    let reported = node.logged("no leader finds this member").remove(0);
+    node.eventually_logs("no leader can reach this member").await;
+    let reported = node.logged("no leader can reach this member").remove(0);
     assert!(reported.contains(&looked_for) && reported.contains(&node.peer_port.to_string()), "{reported}");
     let (code, findings) = node.doctor();
     assert!(
@@ -280,10 +284,10 @@ async fn a_member_at_the_wrong_address_is_warned_and_the_doctor_names_the_addres
     );
 }
 
-/// The node has found out that its directory is an older copy. It stops, and never starts again.
+/// Asserts that the node detects its stale data directory, exits, and refuses to start again.
 fn is_outdated(node: &mut Node) {
     assert_eq!(node.wait().code(), Some(6), "{}", node.log_tail());
-    let reported = node.logged("this data directory is older than its node");
+    let reported = node.logged("stale data directory");
     assert!(reported.iter().any(|line| line.contains("lograft member replace n2")), "{}", node.log_tail());
     node.start();
     assert_eq!(node.wait().code(), Some(6), "{}", node.log_tail());
@@ -302,8 +306,8 @@ async fn pitfall_34_a_directory_put_back_from_an_older_copy_stops_and_nothing_is
     // Only n2 and n3 have this write: they are a majority.
     cluster.nodes[2].eventually_sets("kept", "yes").await;
     cluster.nodes[1].kill();
-    fs::remove_dir_all(&data_dir).expect("the directory is there");
-    fs::rename(&older, &data_dir).expect("the copy takes its place");
+    fs::remove_dir_all(&data_dir).expect("the data directory exists");
+    fs::rename(&older, &data_dir).expect("the stale copy is moved into place");
     cluster.nodes[1].start();
     is_outdated(&mut cluster.nodes[1]);
     cluster.nodes[0].start();
@@ -337,7 +341,7 @@ async fn two_processes_with_one_directory_are_reported_with_the_one_the_cluster_
     cluster.nodes[copied].start();
     cluster.ready().await;
     for node in &cluster.nodes {
-        // Each node has a link to the original.
+        // Wait until each node is connected to the original process.
         let began = cluster.nodes[copied].name.clone();
         node.eventually_gets("k", |value| value == Some("v")).await;
         let begun = Instant::now();
@@ -348,7 +352,7 @@ async fn two_processes_with_one_directory_are_reported_with_the_one_the_cluster_
     }
     copy.start();
     let name = copy.name.clone();
-    copy.eventually_logs("another process runs there with a copy of this data directory").await;
+    copy.eventually_logs("another process runs with a copy of this data directory").await;
     for asked in [&cluster.nodes[0], &cluster.nodes[1], &cluster.nodes[2], &copy] {
         let (code, findings) = asked.doctor();
         let expected = format!("two processes run as {name}");
@@ -362,7 +366,7 @@ async fn two_processes_with_one_directory_are_reported_with_the_one_the_cluster_
     }
 }
 
-/// Where clients reach a member, as this node knows.
+/// Returns a member's client URL according to this node.
 async fn client_url_of(node: &Node, name: &str) -> Option<String> {
     let members = node.status().await.ok()?.members;
     members.into_iter().find(|member| member.name == name)?.client_urls.pop()

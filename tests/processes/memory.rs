@@ -1,4 +1,4 @@
-//! The memory of a node whose clients send half of their requests, or do not read its responses.
+//! A node's memory stays bounded when clients send incomplete requests or do not read responses.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use crate::support::{Cluster, Node, TIMEOUT, pause};
 
 const MIB: usize = 1 << 20;
 
-/// Both budgets of a port, the buffers between the wire and the budgets, and the node itself. Without the budgets, each
-/// test would need a gibibyte or more.
+/// The memory limit: a port's request and response budgets, network buffers, and the node's baseline. Without the
+/// budgets, each test would need at least 1 GiB.
 const MAX_BYTES: u64 = 320 << 20;
 
 const CONNECTIONS: usize = 8;
 const REQUESTS_EACH: usize = 128;
 
-/// The first bytes of a gRPC message of this size.
+/// The length prefix of a gRPC message of this size.
 fn prefix(message_bytes: usize) -> Vec<u8> {
     let length = u32::try_from(message_bytes).expect("small").to_be_bytes();
     [&[0][..], &length].concat()
@@ -114,7 +114,7 @@ async fn unread_responses_take_little_memory() {
     let (_, unread) = watch(node, requests).await;
     let refused = unread.iter().filter(|response| response.headers().contains_key("grpc-status")).count();
     println!("{refused} of {} refused", unread.len());
-    // A client that reads is served, although the others still hold as much memory as they may.
+    // A client that reads its responses is served, although the stalled clients hold their full memory quota.
     node.set("k", "v").await.expect("the node serves");
     let mut kv = node.kv().await.expect("a connection");
     assert_eq!(
@@ -129,7 +129,7 @@ async fn unread_responses_take_little_memory() {
     drop(unread);
     let begun = Instant::now();
     while node.anonymous_bytes() > MAX_BYTES / 2 {
-        assert!(begun.elapsed() < TIMEOUT + Duration::from_secs(60), "the memory never comes back");
+        assert!(begun.elapsed() < TIMEOUT + Duration::from_secs(60), "the memory was not released");
         pause().await;
     }
 }
@@ -150,21 +150,27 @@ async fn unread_watches_take_little_memory_and_block_no_other_client() {
         }
     }
     let (_, unread) = watch(node, requests).await;
-    assert!(unread.iter().all(|response| !response.headers().contains_key("grpc-status")), "all have begun");
+    assert!(
+        unread.iter().all(|response| !response.headers().contains_key("grpc-status")),
+        "all watches must have started"
+    );
     let mut peak = 0;
     for _ in 0..40 {
-        node.set("k", &"x".repeat(MIB - 1024)).await.expect("nobody is held up");
+        node.set("k", &"x".repeat(MIB - 1024)).await.expect("unread watches do not block writes");
         peak = peak.max(node.anonymous_bytes());
     }
     println!("{} MiB at most with {} watches", peak >> 20, unread.len());
     assert!(peak < MAX_BYTES, "{} MiB", peak >> 20);
-    // Other clients are served, although these hold as much memory as they may.
+    // Other clients are served, although the unread watches hold their full memory quota.
     assert_eq!(node.get("k").await.expect("a read").map(|value| value.len()), Some(MIB - 1024));
     let last = node.set("other", "small").await.expect("set").header.expect("a header").revision;
     let request = v1::WatchRequest { key: "other".to_owned(), from_revision: last, ..Default::default() };
     let watch = node.kv().await.expect("a connection").watch(request).await;
     let received = tokio::time::timeout(TIMEOUT, watch.expect("a watch").into_inner().message()).await;
-    let received = received.expect("it is told at once").expect("no end").expect("no end");
+    let received = received
+        .expect("the event arrives promptly")
+        .expect("the watch continues")
+        .expect("the watch continues");
     assert_eq!((received.events.len(), received.complete_revision), (1, last));
 }
 
@@ -177,7 +183,7 @@ async fn an_idle_watch_keeps_no_memory_of_its_last_response() {
     for _ in 0..400 {
         let request = v1::WatchRequest { initial: true, ..Default::default() };
         let mut watch = kv.watch(request).await.expect("a watch").into_inner();
-        while watch.message().await.expect("no error").expect("no end").events.is_empty() {}
+        while watch.message().await.expect("no error").expect("the watch continues").events.is_empty() {}
         watches.push(watch);
     }
     assert!(node.anonymous_bytes() < MAX_BYTES, "{} MiB", node.anonymous_bytes() >> 20);
@@ -185,9 +191,9 @@ async fn an_idle_watch_keeps_no_memory_of_its_last_response() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keep_alives_that_wait_take_little_memory() {
-    // Without a majority, each of them waits for as long as it may.
+    // Without a quorum, each keep-alive waits until it times out.
     let mut cluster = Cluster::start(3).await;
-    cluster.nodes[0].set("k", "v").await.expect("the node knows that rights are not checked");
+    cluster.nodes[0].set("k", "v").await.expect("a first write confirms that auth is disabled");
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
     let node = &cluster.nodes[0];
     let one = v1::KeepAliveRequest { id: 7 }.encode_to_vec();

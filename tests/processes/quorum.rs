@@ -1,9 +1,9 @@
-//! A node that has lost touch with the others says so, as a warning that an operator understands.
+//! A node that loses its quorum logs a clear warning, and logs again when there is a leader.
 
 use crate::support::{Cluster, Node, TIMEOUT, pause};
 use tokio::time::Instant;
 
-/// Waits for a line of the node's log with these words. Returns it.
+/// Waits for a line with this text in the node's log, and returns the line.
 async fn wait_for_log(node: &Node, expected: &str) -> String {
     let begun = Instant::now();
     loop {
@@ -23,7 +23,7 @@ async fn a_lost_quorum_is_a_warning_and_its_return_is_logged() {
     let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
     others.iter().for_each(|index| cluster.nodes[*index].kill());
     let node = &cluster.nodes[leader];
-    assert!(wait_for_log(node, "this node no longer leads").await.contains("WARN"));
+    assert!(wait_for_log(node, "stepped down as leader").await.contains("WARN"));
     assert!(wait_for_log(node, "no leader: writes").await.contains("WARN"));
     cluster.nodes[others[0]].start();
     assert!(wait_for_log(&cluster.nodes[leader], "there is a leader again").await.contains("INFO"));

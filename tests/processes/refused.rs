@@ -1,8 +1,7 @@
 //! Data directories on which a node must not start: it prints one line with the reason and the remedy, exits
 //! with code 1, and never panics.
 //!
-//! The tests may run as root, for whom file modes are no obstacle: the unwritable paths here are unwritable
-//! for any user.
+//! The tests may run as root, which ignores file modes, so they use paths that no user can write.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -79,7 +78,7 @@ async fn a_directory_of_a_newer_format() {
 async fn a_directory_of_an_older_format() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    node.set("key", "value").await.expect("acknowledged");
+    node.set("key", "value").await.expect("the write is acknowledged");
     node.terminate();
     let meta = node.data_dir.join("meta.json");
     let text = fs::read_to_string(&meta).expect("text");

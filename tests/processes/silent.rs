@@ -1,4 +1,4 @@
-//! Connections that occupy a place without using it.
+//! Idle connections that occupy a connection slot without sending a request.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -14,7 +14,7 @@ async fn a_connection_without_a_complete_preface_is_closed_on_both_ports() {
     for port in [node.client_port, node.peer_port] {
         for preface in [&b""[..], b"P", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r"] {
             let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
-            stream.write_all(preface).await.expect("it is open");
+            stream.write_all(preface).await.expect("the connection is open");
             silent.push((port, preface, stream));
         }
     }

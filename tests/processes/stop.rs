@@ -1,4 +1,4 @@
-//! Nodes that are told to stop, and processes that must not start.
+//! Shutdown by signal, and conflicts that prevent startup.
 
 use std::process::Command;
 
@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 use crate::support::{Cluster, TIMEOUT, free_ports, run};
 
-/// Whoever runs these tests may do so below `nohup`, and then nothing hears SIGHUP.
+/// An `env` flag that resets SIGHUP to its default action, because tests run under `nohup` would ignore it.
 const DEFAULT_SIGHUP: &str = "--default-signal=HUP";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_stops_a_node_gracefully() {
     let mut cluster = Cluster::start(3).await;
-    cluster.nodes[0].set("a", "1").await.expect("acknowledged");
+    cluster.nodes[0].set("a", "1").await.expect("the write is acknowledged");
     for node in &mut cluster.nodes {
         let status = node.terminate();
         assert_eq!(
@@ -34,16 +34,16 @@ async fn a_renamed_audit_log_goes_on_in_a_new_file_and_sighup_stops_no_node() {
     let node = &mut cluster.nodes[0];
     let audit = node.data_dir.with_extension("audit");
     node.flags.push(format!("--audit-log={}", audit.display()));
-    let mut hearing = Command::new("env");
-    hearing.arg(DEFAULT_SIGHUP).arg(crate::support::program()).args(node.arguments());
-    node.start_as(hearing);
+    let mut command = Command::new("env");
+    command.arg(DEFAULT_SIGHUP).arg(crate::support::program()).args(node.arguments());
+    node.start_as(command);
     node.eventually_sets("before", "v").await;
-    std::fs::rename(&audit, audit.with_extension("1")).expect("it is there");
+    std::fs::rename(&audit, audit.with_extension("1")).expect("the file exists");
     node.signal(Signal::HUP);
     let begun = Instant::now();
     let lines = loop {
         assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
-        node.set("after", "v").await.expect("it goes on");
+        node.set("after", "v").await.expect("the node survives SIGHUP");
         match std::fs::read_to_string(&audit) {
             Ok(lines) if lines.contains("after") => break lines,
             _ => crate::support::pause().await,
@@ -64,7 +64,7 @@ async fn a_terminal_hangup_stops_a_node_gracefully() {
     node.start_as(terminal);
     node.eventually_sets("k", "v").await;
     node.kill();
-    node.eventually_logs("told to stop").await;
+    node.eventually_logs("received signal; shutting down").await;
     node.start();
     node.eventually_gets("k", |value| value == Some("v")).await;
 }
@@ -77,7 +77,7 @@ async fn a_second_signal_stops_a_node_at_once() {
         let node = &mut cluster.nodes[0];
         node.start();
         node.eventually_status().await;
-        // The request waits for a leader, and the node waits for the request.
+        // The request waits for a leader, so graceful shutdown blocks on the request.
         let mut kv = node.kv().await.expect("a connection");
         let waiting = tokio::spawn(async move {
             kv.set(v1::SetRequest { key: "k".to_owned(), ..Default::default() }).await
@@ -89,8 +89,8 @@ async fn a_second_signal_stops_a_node_at_once() {
         node.eventually_logs("shutting down").await;
         node.signal(signal);
         assert_eq!(node.wait().code(), Some(code), "{}", node.log_tail());
-        assert_eq!(node.logged("told to stop again").len(), 1, "{}", node.log_tail());
-        waiting.await.expect("no panic").expect_err("the node is gone");
+        assert_eq!(node.logged("received a second signal").len(), 1, "{}", node.log_tail());
+        waiting.await.expect("no panic").expect_err("the node has exited");
     }
 }
 

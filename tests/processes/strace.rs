@@ -66,7 +66,7 @@ fn flushes(trace: &str) -> Vec<Flush> {
     flushes
 }
 
-/// "1700000000.000123"
+/// Parses a time in seconds, such as "1700000000.000123", into microseconds.
 fn micros(seconds: &str) -> Option<Micros> {
     let (whole, part) = seconds.split_once('.')?;
     if part.len() != 6 {
@@ -77,7 +77,7 @@ fn micros(seconds: &str) -> Option<Micros> {
 
 #[expect(clippy::disallowed_methods, reason = "strace's clock is the wall clock")]
 fn now() -> Micros {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970");
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
     u64::try_from(since.as_micros()).expect("microseconds fit into 64 bits")
 }
 
@@ -91,14 +91,14 @@ fn the_checker_finds_an_answer_without_its_flushes() {
     assert_eq!(count([within, resumed, ""]), 2);
     for (nothing, why) in [
         ("", "no flush at all"),
-        ("7 0.999999 fdatasync(9) = 0 <0.100000>", "it began before the request"),
-        ("7 1.850000 fdatasync(9) = 0 <0.100000>", "it ended after the response"),
-        ("7 1.500000 fdatasync(9 <unfinished ...>", "it never ended"),
-        ("7 1.500000 fdatasync(9) = -1 EIO (Input/output error) <0.100000>", "it failed"),
-        ("7 1.500000 write(9, \"\", 0) = 0 <0.100000>", "it is not a flush"),
+        ("7 0.999999 fdatasync(9) = 0 <0.100000>", "the flush began before the request"),
+        ("7 1.850000 fdatasync(9) = 0 <0.100000>", "the flush ended after the response"),
+        ("7 1.500000 fdatasync(9 <unfinished ...>", "the flush never ended"),
+        ("7 1.500000 fdatasync(9) = -1 EIO (Input/output error) <0.100000>", "the flush failed"),
+        ("7 1.500000 write(9, \"\", 0) = 0 <0.100000>", "the call is not a flush"),
         (
             "7 0.500000 fdatasync(9 <unfinished ...>\n7 1.600000 <... fdatasync resumed>) = 0 <1.100000>",
-            "early",
+            "the resumed flush began before the request",
         ),
     ] {
         assert_eq!(count([within, nothing, nothing]), 1, "{why}");
@@ -111,7 +111,7 @@ async fn pitfall_14_no_set_is_answered_before_a_majority_has_flushed_it() {
     let mut cluster = Cluster::new(3);
     for node in &mut cluster.nodes {
         let mut command = Command::new("strace");
-        // -D: the node is this process's child, and strace ends with it.
+        // With -D, the node remains this process's child, and strace exits with it.
         command.args(["-D", "-f", "-ttt", "-T", "-e", "trace=fdatasync,fsync", "-o"]);
         command.arg(node.data_dir.with_extension("strace")).arg(program());
         command.args(node.arguments());
@@ -125,7 +125,7 @@ async fn pitfall_14_no_set_is_answered_before_a_majority_has_flushed_it() {
         let request =
             v1::SetRequest { key: format!("k{index}"), value: "v".to_owned(), ..Default::default() };
         let sent = now();
-        client.set(request).await.expect("acknowledged");
+        client.set(request).await.expect("the write is acknowledged");
         windows.push(Window { sent, answered: now() });
     }
     let mut nodes = Vec::new();
@@ -144,7 +144,7 @@ async fn pitfall_14_no_set_is_answered_before_a_majority_has_flushed_it() {
     println!("20 Sets, the longest took {:?}", longest.map(Duration::from_micros));
 }
 
-/// Returns the trace once strace has recorded the end of its process.
+/// Returns the trace once strace has recorded the exit of the traced process.
 async fn finished_trace(path: &std::path::Path) -> String {
     let begun = Instant::now();
     loop {
@@ -152,7 +152,7 @@ async fn finished_trace(path: &std::path::Path) -> String {
         if trace.lines().last().is_some_and(|line| line.contains("+++ exited with 0 +++")) {
             return trace;
         }
-        assert!(begun.elapsed() < TIMEOUT, "strace does not end: {trace}");
+        assert!(begun.elapsed() < TIMEOUT, "strace did not record the exit: {trace}");
         pause().await;
     }
 }
@@ -169,7 +169,9 @@ async fn a_node_that_waits_for_its_disk_logs_it_and_exits_at_a_second_signal() {
     let mut slow = slow.spawn().expect("strace starts");
     let traced = format!("/proc/{}/status", node.pid().as_raw_nonzero());
     let begun = Instant::now();
-    while !std::fs::read_to_string(&traced).expect("it runs").contains(&format!("TracerPid:\t{}", slow.id()))
+    while !std::fs::read_to_string(&traced)
+        .expect("the process runs")
+        .contains(&format!("TracerPid:\t{}", slow.id()))
     {
         assert!(begun.elapsed() < TIMEOUT, "strace does not attach");
         pause().await;
@@ -183,12 +185,12 @@ async fn a_node_that_waits_for_its_disk_logs_it_and_exits_at_a_second_signal() {
     }
     node.signal(Signal::TERM);
     node.eventually_logs("the disk has not finished the last flush").await;
-    assert_eq!(node.try_wait(), None, "it waits");
+    assert_eq!(node.try_wait(), None, "the node must wait for the flush");
     node.signal(Signal::TERM);
-    node.eventually_logs("told to stop again").await;
-    // strace still holds the thread that it delays, and thus the process.
+    node.eventually_logs("received a second signal").await;
+    // The node cannot exit while strace delays one of its threads, so kill strace.
     slow.kill().expect("strace can be killed");
-    slow.wait().expect("strace has ended");
+    slow.wait().expect("strace has exited");
     assert_eq!(node.wait().code(), Some(143), "{}", node.log_tail());
     never.await.expect("no panic").expect_err("the write was never flushed");
 }

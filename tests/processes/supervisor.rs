@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::support::ports::free_row;
 use crate::support::{TIMEOUT, pause, program, run};
 
-/// A running `lograft cluster`. Dropping it kills it, and its nodes end with it.
+/// A running `lograft cluster`. Dropping it kills the supervisor, and its nodes exit with it.
 pub(super) struct Supervisor {
     process: Child,
     pub(super) base: u16,
@@ -24,9 +24,9 @@ impl Supervisor {
         Self::start_with(dir, base, &[])
     }
 
-    /// With more flags.
+    /// Starts `lograft cluster` with additional flags.
     pub(super) fn start_with(dir: &Path, base: u16, flags: &[&str]) -> Self {
-        let output = dir.with_extension("news");
+        let output = dir.with_extension("out");
         let out = fs::File::create(&output).expect("a file");
         let errors = out.try_clone().expect("a file");
         let process = Command::new(program())
@@ -40,7 +40,7 @@ impl Supervisor {
         Self { process, base, output, dir: dir.to_owned() }
     }
 
-    /// Waits for a line of news that contains this text, after the lines in `seen`.
+    /// Waits for an output line that contains this text, skipping the first `seen` lines.
     pub(super) async fn wait_for_log(&self, text: &str, seen: usize) -> String {
         let begun = Instant::now();
         loop {
@@ -48,7 +48,7 @@ impl Supervisor {
             if let Some(line) = output.lines().skip(seen).find(|line| line.contains(text)) {
                 return line.to_owned();
             }
-            assert!(begun.elapsed() < TIMEOUT, "no news of {text:?}:\n{output}");
+            assert!(begun.elapsed() < TIMEOUT, "no output line contains {text:?}:\n{output}");
             pause().await;
         }
     }
@@ -73,10 +73,10 @@ impl Supervisor {
     }
 
     pub(super) async fn stop(&mut self) {
-        kill_process(Pid::from_child(&self.process), Signal::TERM).expect("it runs");
+        kill_process(Pid::from_child(&self.process), Signal::TERM).expect("the process runs");
         let begun = Instant::now();
         while self.process.try_wait().expect("a child of this process").is_none() {
-            assert!(begun.elapsed() < TIMEOUT, "it does not stop:\n{}", self.output());
+            assert!(begun.elapsed() < TIMEOUT, "the supervisor did not exit:\n{}", self.output());
             pause().await;
         }
     }
@@ -84,7 +84,7 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -96,7 +96,7 @@ fn arguments(dir: &Path, base: u16) -> Vec<String> {
     args.map(str::to_owned).to_vec()
 }
 
-/// The first of the ports for three nodes.
+/// Returns the first of six consecutive free ports, enough for three nodes.
 pub(super) fn six_ports() -> u16 {
     free_row(6)
 }
@@ -111,24 +111,24 @@ async fn pitfall_34_a_member_never_starts_with_an_empty_directory_in_place_of_it
     let moved = data.path().join("moved");
     fs::rename(cluster.data_dir(2), &moved).expect("a data directory");
     let seen = cluster.output().lines().count();
-    Supervisor::kill(&cluster.wait_for_log("n2 runs", 0).await);
+    Supervisor::kill(&cluster.wait_for_log("n2 started: pid", 0).await);
     let line = cluster.wait_for_log("n2 is not started", seen).await;
-    assert!(line.contains("n2.lograft is gone") && line.contains("lose acknowledged writes"), "{line}");
-    assert!(!cluster.data_dir(2).exists(), "something took its place");
+    assert!(line.contains("n2.lograft is missing") && line.contains("lose acknowledged writes"), "{line}");
+    assert!(!cluster.data_dir(2).exists(), "the missing data directory was recreated");
     let (code, _, errors) = cluster.set(3, "b");
     assert_eq!(code, 0, "the others serve: {errors}");
 
-    fs::rename(&moved, cluster.data_dir(2)).expect("its place is free");
-    cluster.wait_for_log("n2 runs again", seen).await;
+    fs::rename(&moved, cluster.data_dir(2)).expect("the original path is free");
+    cluster.wait_for_log("n2 restarted: pid", seen).await;
     cluster.stop().await;
 
-    // The same at the start of the whole cluster.
+    // A member with a missing directory is also skipped when the whole cluster starts.
     fs::rename(cluster.data_dir(2), &moved).expect("a data directory");
     let mut cluster = Supervisor::start(&cluster.dir.clone(), cluster.base);
     cluster.wait_for_log("n2 is not started", 0).await;
     cluster.wait_for_log("leads", 0).await;
     assert_eq!(cluster.set(1, "c").0, 0);
-    assert!(!cluster.data_dir(2).exists(), "something took its place");
+    assert!(!cluster.data_dir(2).exists(), "the missing data directory was recreated");
     cluster.stop().await;
 }
 

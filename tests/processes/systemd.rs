@@ -1,5 +1,5 @@
-//! What systemd hears from a service with `Type=notify`: `systemctl start` returns once the node does all that it can do
-//! alone. Whether the others are there is no business of systemd's, which may start them one after the other.
+//! Notifications to systemd (`Type=notify`). A node reports readiness without waiting for its peers, because systemd
+//! may start the nodes one after another.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use crate::support::ports::free_row;
 use crate::support::{Cluster, Node, TIMEOUT, program, run};
 
-/// The end at which systemd listens.
+/// A fake systemd: the socket that receives notifications.
 struct Systemd {
     socket: UnixDatagram,
     path: PathBuf,
@@ -31,7 +31,7 @@ impl Systemd {
         node.start_as(command);
     }
 
-    /// Waits for a message with these words, and returns it.
+    /// Waits for a notification that contains this text, and returns it.
     fn wait_for_message(&self, expected: &str) -> String {
         let mut received = Vec::new();
         let mut buffer = [0; 4096];
@@ -48,9 +48,9 @@ impl Systemd {
 }
 
 async fn http(node: &Node, path: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", node.client_port)).await.expect("it listens");
+    let mut stream = TcpStream::connect(("127.0.0.1", node.client_port)).await.expect("the node listens");
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.expect("it is open");
+    stream.write_all(request.as_bytes()).await.expect("the connection is open");
     let mut response = String::new();
     stream.read_to_string(&mut response).await.expect("text");
     response
@@ -64,7 +64,7 @@ async fn the_first_of_three_new_nodes_is_started_before_the_others_are_there() {
     systemd.start(&mut cluster.nodes[0]);
     let reported = systemd.wait_for_message("READY=1");
     assert!(reported.contains("STATUS=") && reported.contains("n2 and n3"), "{reported}");
-    // Who asks it hears the same, and a supervisor that looks whether it lives leaves it alone.
+    // The waiting node passes its liveness probe, while /readyz and `lograft status` name the missing members.
     let node = &cluster.nodes[0];
     assert!(http(node, "/livez").await.starts_with("HTTP/1.1 200"));
     let not_yet = http(node, "/readyz").await;
@@ -103,17 +103,17 @@ fn a_cluster_on_one_machine_is_one_service() {
     let mut command = Command::new(program());
     command.args(["cluster", "--base-client-port", &base, "--data-dir"]).arg(dir.path().join("data"));
     command.env("NOTIFY_SOCKET", &systemd.path).stdin(Stdio::null()).stdout(Stdio::null());
-    let mut cluster = Ended(command.spawn().expect("it starts"));
+    let mut cluster = Ended(command.spawn().expect("the process starts"));
     let reported = systemd.wait_for_message("");
     assert!(
         reported.contains("READY=1") && reported.contains("3 nodes"),
-        "{reported}: its nodes tell systemd nothing"
+        "only the supervisor may notify systemd: {reported}"
     );
     rustix::process::kill_process(
         rustix::process::Pid::from_child(&cluster.0),
         rustix::process::Signal::TERM,
     )
-    .expect("it runs");
+    .expect("the process runs");
     assert_eq!(systemd.wait_for_message(""), "STOPPING=1\n");
     cluster.0.wait().expect("a child of this process");
 }
@@ -123,7 +123,7 @@ struct Ended(Child);
 
 impl Drop for Ended {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.0.kill();
     }
 }

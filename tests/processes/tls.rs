@@ -1,4 +1,4 @@
-//! A cluster that speaks TLS with its clients and between its nodes, made by one command.
+//! TLS for clients and peers: certificate rotation, invalid renewals, and enabling TLS on a running cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::members::peer_url_of;
 use crate::supervisor::{Supervisor, six_ports};
 use crate::support::{Cluster, Node, TIMEOUT, pause, program, run};
 
-/// The files of a client: whom it trusts, and who it is.
+/// A client's TLS files: the CA certificate in `trusted`, and the certificate and key for `name` in `own`.
 pub(super) fn files(trusted: &Path, own: &Path, name: &str) -> TlsFiles {
     let own = |end: &str| Some(own.join(format!("{name}.{end}")));
     TlsFiles { cacert: Some(trusted.join("ca.crt")), cert: own("crt"), key: own("key") }
@@ -27,21 +27,21 @@ async fn write(port: u16, tls: TlsFiles) -> Result<(), Error> {
     client.set(set).await.map(drop)
 }
 
-/// Replaces a file at once, as whoever gives out certificates should.
+/// Replaces a file atomically, as a certificate manager should.
 fn replace(path: &Path, bytes: &[u8]) {
     let temporary = path.with_extension("new");
-    fs::write(&temporary, bytes).expect("it is written");
-    fs::rename(temporary, path).expect("it is renamed");
+    fs::write(&temporary, bytes).expect("the file is written");
+    fs::rename(temporary, path).expect("the file is renamed");
 }
 
-/// Waits until each node has taken new files this many times.
-async fn taken(dir: &Path, times: usize) {
+/// Waits until each node has reloaded its TLS files this many times.
+async fn wait_for_reloads(dir: &Path, times: usize) {
     for node in 1..=3 {
         let begun = Instant::now();
         let log = || fs::read_to_string(dir.join(format!("n{node}.log"))).expect("a log");
-        // One line for each port.
-        while log().matches("new connections use the new files").count() < 2 * times {
-            assert!(begun.elapsed() < TIMEOUT, "n{node} does not take the files:\n{}", log());
+        // Each reload logs two lines: one for the client port and one for the peer port.
+        while log().matches("reloaded the TLS files").count() < 2 * times {
+            assert!(begun.elapsed() < TIMEOUT, "n{node} did not reload its TLS files:\n{}", log());
             pause().await;
         }
     }
@@ -60,15 +60,15 @@ async fn a_tls_cluster_rotates_its_ca_under_load_and_refuses_no_client() {
         assert_eq!(code, 0, "{errors}");
     };
 
-    // Clients connect anew for each write, while everything is replaced.
+    // Clients open a new connection for each write while all certificates are replaced.
     let (stop, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let own = Arc::new(std::sync::Mutex::new(files(&certs, &certs, "admin")));
     let load = (0..3).map(|node| {
         let (stop, writes, own) = (Arc::clone(&stop), Arc::clone(&writes), Arc::clone(&own));
         tokio::spawn(async move {
             while !stop.load(Ordering::Relaxed) {
-                let tls = own.lock().expect("nobody panics").clone();
-                write(base + 2 * node, tls).await.expect("nobody is refused");
+                let tls = own.lock().expect("the mutex is not poisoned").clone();
+                write(base + 2 * node, tls).await.expect("no client is refused");
                 writes.fetch_add(1, Ordering::Relaxed);
             }
         })
@@ -77,24 +77,24 @@ async fn a_tls_cluster_rotates_its_ca_under_load_and_refuses_no_client() {
 
     fs::create_dir(&old).expect("a directory");
     for name in ["admin.crt", "admin.key", "ca.crt"] {
-        fs::copy(certs.join(name), old.join(name)).expect("it is copied");
+        fs::copy(certs.join(name), old.join(name)).expect("the file is copied");
     }
     made(&["ca"]);
-    let read = |path: PathBuf| fs::read(path).expect("it is there");
-    // First everybody trusts both authorities, then everybody gets a certificate of the new one.
+    let read = |path: PathBuf| fs::read(path).expect("the file exists");
+    // First all parties trust both CAs, then each gets a certificate from the new CA.
     replace(&certs.join("ca.crt"), &[read(old.join("ca.crt")), read(new.join("ca.crt"))].concat());
-    taken(&cluster.dir, 1).await;
+    wait_for_reloads(&cluster.dir, 1).await;
     made(&["client", "admin"]);
-    *own.lock().expect("nobody panics") = files(&certs, &new, "admin");
+    *own.lock().expect("the mutex is not poisoned") = files(&certs, &new, "admin");
     for name in ["n1", "n2", "n3"] {
         made(&["node", name]);
         for end in ["key", "crt"] {
             replace(&certs.join(name).with_extension(end), &read(new.join(name).with_extension(end)));
         }
     }
-    taken(&cluster.dir, 2).await;
+    wait_for_reloads(&cluster.dir, 2).await;
     replace(&certs.join("ca.crt"), &read(new.join("ca.crt")));
-    taken(&cluster.dir, 3).await;
+    wait_for_reloads(&cluster.dir, 3).await;
     let before = writes.load(Ordering::Relaxed);
     while writes.load(Ordering::Relaxed) < before + 20 {
         assert!(!load.iter().any(tokio::task::JoinHandle::is_finished), "a client was refused");
@@ -102,14 +102,17 @@ async fn a_tls_cluster_rotates_its_ca_under_load_and_refuses_no_client() {
     }
     stop.store(true, Ordering::Relaxed);
     for client in load {
-        client.await.expect("nobody is refused");
+        client.await.expect("no client is refused");
     }
 
-    let refused = write(base, files(&certs, &old, "admin")).await.expect_err("of the old authority");
+    let refused =
+        write(base, files(&certs, &old, "admin")).await.expect_err("the old CA is no longer trusted");
     assert!(refused.to_string().contains("another certificate"), "{refused}");
-    write(base + 1, files(&certs, &new, "admin")).await.expect_err("a client has no business with peers");
+    write(base + 1, files(&certs, &new, "admin"))
+        .await
+        .expect_err("the peer port rejects client certificates");
     let log = fs::read_to_string(cluster.dir.join("n1.log")).expect("a log");
-    assert!(log.contains("the certificate of \"admin\" is no node's"), "{log}");
+    assert!(log.contains("the certificate of \"admin\" is not a node certificate"), "{log}");
     let endpoint = format!("127.0.0.1:{base}");
     let plain = run(&["get", "k", "--endpoints", &endpoint]);
     assert!(plain.0 != 0 && plain.2.contains("this port speaks TLS: use https://"), "{plain:?}");
@@ -127,7 +130,7 @@ async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports
     assert_eq!(made.0, 0, "{made:?}");
     for node in ["n1", "n2", "n3"] {
         for end in ["key", "crt"] {
-            let wrong = fs::read(certs.join("web1").with_extension(end)).expect("it was made");
+            let wrong = fs::read(certs.join("web1").with_extension(end)).expect("the file exists");
             replace(&certs.join(node).with_extension(end), &wrong);
         }
     }
@@ -148,7 +151,7 @@ async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports
     cluster.stop().await;
 }
 
-/// The configuration of n3 has no n4, and its certificate is for no cluster: n3 has to ask the others who n4 is.
+/// n3's configuration lacks n4, and n4's certificate names no cluster, so n3 must ask its peers to vouch for n4.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_away_trusts_a_leader_that_joined_meanwhile() {
     let data = tempfile::tempdir().expect("a directory");
@@ -161,10 +164,10 @@ async fn a_member_that_was_away_trusts_a_leader_that_joined_meanwhile() {
         let endpoint = format!("https://127.0.0.1:{}", cluster.base + 2 * node);
         run(&[args, &client, &["--endpoints", &endpoint]].concat())
     };
-    // Without its directory it is not started again.
+    // Move n3's data directory away, so that the supervisor does not restart it.
     let away = data.path().join("away");
     fs::rename(cluster.data_dir(3), &away).expect("a data directory");
-    Supervisor::kill(&cluster.wait_for_log("n3 runs", 0).await);
+    Supervisor::kill(&cluster.wait_for_log("n3 started: pid", 0).await);
     cluster.wait_for_log("n3 is not started", 0).await;
 
     let mut joining = Cluster::new(1);
@@ -195,23 +198,23 @@ async fn a_member_that_was_away_trusts_a_leader_that_joined_meanwhile() {
         }
     }
     fourth.start_as(command);
-    // Nobody becomes a voter by itself while another one is silent.
+    // Promote n4 explicitly: automatic promotion waits while another member is unreachable.
     until_done(&["member", "promote", "n4"]).await;
     until_done(&["move-leader", "n4"]).await;
 
     until_done(&["set", "k", "v"]).await;
-    fs::rename(&away, cluster.data_dir(3)).expect("its place is free");
+    fs::rename(&away, cluster.data_dir(3)).expect("the original path is free");
     loop {
         let (_, output, errors) = call(2, &["get", "k", "--serializable"]);
         if output == "k\nv\n" {
             break;
         }
-        assert!(begun.elapsed() < TIMEOUT, "n3 does not believe n4: {errors}\n{}", fourth.log_tail());
+        assert!(begun.elapsed() < TIMEOUT, "n3 does not trust n4: {errors}\n{}", fourth.log_tail());
         pause().await;
     }
     until_done(&["move-leader", "n1"]).await;
     until_done(&["member", "remove", "n4"]).await;
-    assert_eq!(fourth.wait().code(), Some(6), "its name is nobody's: {}", fourth.log_tail());
+    assert_eq!(fourth.wait().code(), Some(6), "the removed node must exit: {}", fourth.log_tail());
     cluster.stop().await;
 }
 
@@ -231,7 +234,7 @@ async fn a_running_cluster_turns_on_tls_between_its_nodes_one_by_one() {
         node.start();
         node.eventually_sets("it has certificates", &node.name).await;
     }
-    // No flag says where a node is, but that it listens there.
+    // Only --listen-peer-urls gives the node's new https URL; no flag advertises it.
     let speak_tls = |node: &mut Node| {
         node.has_initial_cluster = false;
         let listens =
@@ -244,20 +247,20 @@ async fn a_running_cluster_turns_on_tls_between_its_nodes_one_by_one() {
     let is_known = async |node: &Node| {
         let begun = Instant::now();
         while peer_url_of(node, &node.name).await.as_ref() != Some(&url(node)) {
-            assert!(begun.elapsed() < TIMEOUT, "the cluster does not hear of it: {}", node.log_tail());
+            assert!(begun.elapsed() < TIMEOUT, "the peer URL was not updated: {}", node.log_tail());
             pause().await;
         }
     };
     let first = &mut cluster.nodes[0];
     let endpoint = format!("127.0.0.1:{}", first.client_port);
     let (code, _, errors) = run(&["member", "update", "n1", &url(first), "--endpoints", &endpoint]);
-    assert!(code == 1 && errors.contains("before it has started again"), "{errors}");
+    assert!(code == 1 && errors.contains("until it restarts"), "{errors}");
     first.terminate();
     speak_tls(first);
     first.eventually_sets("it speaks TLS", "n1").await;
     is_known(first).await;
 
-    // The others were not there to hear of each other's change.
+    // n2 and n3 switch to TLS while both are down, so neither knows the other's new URL.
     for node in &mut cluster.nodes {
         node.terminate();
     }

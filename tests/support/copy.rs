@@ -1,4 +1,4 @@
-//! A copy of keys that somebody keeps by watching them.
+//! A client-side copy of keys, maintained from watch responses.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +8,24 @@ use lograft::proto::v1::event::Type;
 /// Keys, each with its value and its mod_revision.
 pub(crate) type Contents = BTreeMap<String, (String, u64)>;
 
-/// What a client knows that has heard every response of a watch.
+/// The state that a client reconstructs by applying every response of a watch.
 #[derive(Debug, Default)]
 pub(crate) struct Copy {
     pub(crate) keys: Contents,
-    /// Everything up to this revision was told.
+    /// All events up to this revision have been received.
     pub(crate) complete: u64,
     pub(crate) changes: usize,
     pub(crate) diffs: usize,
 }
 
 impl Copy {
-    /// Takes the next response. Its changes must be news, and in order unless they are a difference.
+    /// Applies the next response. Unless it is coalesced, its events must be new and in revision order.
     pub(crate) fn apply(&mut self, response: v1::WatchResponse) {
         if response.restart {
             self.keys.clear();
         } else {
             let (before, now) = (self.complete, response.complete_revision);
-            assert!(now >= before, "everything up to {before} was told, and now only up to {now}");
+            assert!(now >= before, "complete_revision went back from {before} to {now}");
         }
         self.changes += response.events.len();
         self.diffs += usize::from(response.coalesced);
@@ -35,7 +35,7 @@ impl Copy {
             let kv = event.kv.expect("a key");
             if !response.coalesced {
                 let revision = kv.mod_revision;
-                assert!(revision > self.complete, "{} at {revision} was told before", kv.key);
+                assert!(revision > self.complete, "duplicate event for {} at revision {revision}", kv.key);
                 assert!(
                     (last..=response.complete_revision).contains(&revision),
                     "{} is out of order",

@@ -1,6 +1,6 @@
 //! A cluster of real processes on loopback, each of which can be killed, frozen and restarted.
 
-#![allow(dead_code, reason = "each test target uses a part of it")]
+#![allow(dead_code, reason = "each test target uses only part of this module")]
 
 mod copy;
 pub(crate) mod ports;
@@ -26,10 +26,10 @@ pub(crate) use copy::Contents;
 pub(crate) use ports::free_ports;
 pub(crate) use watchers::Watchers;
 
-/// Nothing here takes this long on the slowest machine. After this time a test fails instead of hanging.
+/// After this time a test fails instead of hanging. No step takes this long, even on the slowest machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Three nodes, or one. Dropping it kills its processes.
+/// A cluster of node processes, which are killed on drop.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     /// The nodes' directory, unless the caller owns it.
@@ -40,24 +40,24 @@ pub(crate) struct Cluster {
 #[derive(Clone, Debug)]
 pub(crate) struct NodeLayout {
     pub(crate) data_dir: PathBuf,
-    /// The file for its log output, in all its lives.
+    /// The file that collects the node's log output across restarts.
     pub(crate) log_path: PathBuf,
     pub(crate) client_port: u16,
-    /// The port that it listens on for peers.
+    /// The port on which the node listens for peers.
     pub(crate) peer_port: u16,
-    /// The port that it tells its peers. If it differs, a proxy listens there.
+    /// The peer port that the node advertises. If it differs from `peer_port`, a proxy listens there.
     pub(crate) advertised_port: u16,
 }
 
-/// A node: its place, and its process if it runs.
+/// A node's files, ports and flags, and its process while it runs.
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) data_dir: PathBuf,
     pub(crate) client_port: u16,
     pub(crate) peer_port: u16,
-    /// Flags other than its name, files and addresses.
+    /// Flags in addition to those for the node's name, files and addresses.
     pub(crate) flags: Vec<String>,
-    /// Its command line lists the first members.
+    /// Whether the node's command line includes `--initial-cluster`.
     pub(crate) has_initial_cluster: bool,
     /// The number of starts, including the one in progress.
     pub(crate) start_count: Arc<AtomicU64>,
@@ -92,7 +92,7 @@ impl Cluster {
         Self { nodes, _data: Some(data) }
     }
 
-    /// A cluster with its nodes at these places, n1 first, not started yet.
+    /// Creates a cluster with these node layouts, n1 first, without starting it.
     pub(crate) fn with_layouts(layouts: Vec<NodeLayout>) -> Self {
         let members = layouts.iter().enumerate();
         let members: Vec<_> = members
@@ -113,7 +113,7 @@ impl Cluster {
         Self { nodes: nodes.collect(), _data: None }
     }
 
-    /// Gives the stopped nodes other ports for their peers, and tells all of them.
+    /// Assigns new peer ports to the stopped nodes, and updates every node's `--initial-cluster`.
     pub(crate) fn move_peers(&mut self) {
         let ports = free_ports(self.nodes.len());
         let urls = self.nodes.iter().zip(&ports);
@@ -124,7 +124,7 @@ impl Cluster {
         }
     }
 
-    /// Makes the data directories of all first members, so that each of them starts without asking the others.
+    /// Creates the data directories of all initial members, so that each starts without contacting the others.
     pub(crate) fn bootstrap(&self) {
         for node in &self.nodes {
             let settings: Vec<_> = node.arguments().iter().filter_map(|flag| setting(flag)).collect();
@@ -141,7 +141,7 @@ impl Cluster {
         }
     }
 
-    /// The position of the leader, once a majority of the running nodes agree on one that runs.
+    /// Waits until a running node reports that it is the leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         let begun = Instant::now();
         loop {
@@ -154,7 +154,7 @@ impl Cluster {
                     return index;
                 }
             }
-            assert!(begun.elapsed() < TIMEOUT, "no node leads");
+            assert!(begun.elapsed() < TIMEOUT, "no leader was elected");
             pause().await;
         }
     }
@@ -177,7 +177,7 @@ impl Cluster {
         Self::agree(&self.nodes).await;
     }
 
-    /// The same for some of the nodes.
+    /// Waits until the given nodes have the same applied index and state hash.
     pub(crate) async fn agree(nodes: &[Node]) {
         let begun = Instant::now();
         loop {
@@ -194,14 +194,14 @@ impl Cluster {
     }
 }
 
-/// `--name=n1` is the setting `name`.
+/// Splits a flag such as `--name=n1` into the setting's name and value.
 fn setting(flag: &str) -> Option<(String, String)> {
     let (name, value) = flag.strip_prefix("--")?.split_once('=')?;
     Some((name.to_owned(), value.to_owned()))
 }
 
 impl Node {
-    /// Its command line, without the program.
+    /// The node's command-line arguments, without the program name.
     pub(crate) fn arguments(&self) -> Vec<String> {
         let mut arguments = vec![
             "serve".to_owned(),
@@ -217,7 +217,7 @@ impl Node {
         arguments
     }
 
-    /// The same node at other ports, with a copy of its data directory. It is not started yet.
+    /// Returns an unstarted duplicate of this node, with other ports and a copy of its data directory.
     pub(crate) fn copy(&self) -> Self {
         let data_dir = self.data_dir.with_extension("copy");
         copy_directory(&self.data_dir, &data_dir);
@@ -236,19 +236,19 @@ impl Node {
         }
     }
 
-    /// The file for its log output, in all its lives.
+    /// The file that collects the node's log output across restarts.
     pub(crate) fn log_path(&self) -> PathBuf {
         self.log_path.clone()
     }
 
-    /// Starts its process.
+    /// Starts the node's process.
     pub(crate) fn start(&mut self) {
         let mut command = Command::new(program());
         command.args(self.arguments());
         self.start_as(command);
     }
 
-    /// Starts it with this command.
+    /// Starts the node with a custom command.
     pub(crate) fn start_as(&mut self, mut command: Command) {
         assert!(self.process.is_none(), "the node already runs");
         let log =
@@ -260,24 +260,24 @@ impl Node {
         self.process = Some(process);
     }
 
-    /// Kills it like `kill -9`.
+    /// Kills the node with SIGKILL, and waits for it to exit.
     pub(crate) fn kill(&mut self) {
         let mut process = self.process.take().expect("the node runs");
         process.kill().expect("the process can be killed");
-        process.wait().expect("the process has ended");
+        process.wait().expect("the process has exited");
     }
 
-    /// Whether it was started and not ended by the test. It may have ended by itself.
+    /// Whether the test has started the node and not stopped it. The process may have exited on its own.
     pub(crate) fn is_started(&self) -> bool {
         self.process.is_some()
     }
 
-    /// How it ended, if the test did not end it.
+    /// The exit status, if the node has exited on its own.
     pub(crate) fn try_wait(&mut self) -> Option<ExitStatus> {
         self.process.as_mut().and_then(|process| process.try_wait().expect("a child of this process"))
     }
 
-    /// Starts it with a limit of this many file descriptors.
+    /// Starts the node with a limit of this many file descriptors.
     pub(crate) fn start_with_descriptors(&mut self, limit: u32) {
         let mut command = Command::new("sh");
         command.args(["-c", "ulimit -n \"$0\" && exec \"$@\""]).arg(limit.to_string());
@@ -285,32 +285,31 @@ impl Node {
         self.start_as(command);
     }
 
-    /// Its process.
     pub(crate) fn pid(&self) -> Pid {
         Pid::from_child(self.process.as_ref().expect("the node runs"))
     }
 
-    /// Its anonymous memory: not backed by a file, and not returned to the kernel.
+    /// The node's resident anonymous memory (`RssAnon`), in bytes.
     pub(crate) fn anonymous_bytes(&self) -> u64 {
         let path = format!("/proc/{}/status", self.pid().as_raw_nonzero());
         let status = std::fs::read_to_string(path).expect("the node runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux tells it");
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("an RssAnon line");
         let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
         kib << 10
     }
 
-    /// Sends SIGTERM and waits for its end.
+    /// Sends SIGTERM and waits for the node to exit.
     pub(crate) fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         wait(self.process.take().expect("the node runs"))
     }
 
-    /// Stops it (SIGSTOP) in the middle of whatever it does.
+    /// Pauses the node with SIGSTOP.
     pub(crate) fn freeze(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Resumes it. Has no effect on a node that is not frozen.
+    /// Resumes the node with SIGCONT. Has no effect if it is not frozen.
     pub(crate) fn thaw(&self) {
         self.signal(Signal::CONT);
     }
@@ -319,7 +318,7 @@ impl Node {
         kill_process(self.pid(), signal).expect("the process can be signalled");
     }
 
-    /// Waits for its end.
+    /// Waits for the node to exit.
     pub(crate) fn wait(&mut self) -> ExitStatus {
         wait(self.process.take().expect("the node runs"))
     }
@@ -352,7 +351,7 @@ impl Node {
         self.read(v1::GetRequest { key: key.to_owned(), ..Default::default() }).await
     }
 
-    /// Reads from its own map, which may be stale.
+    /// Reads from the node's local state, which may be stale.
     pub(crate) async fn get_serializable(&self, key: &str) -> Result<Option<String>, Status> {
         self.read(v1::GetRequest { key: key.to_owned(), serializable: true, ..Default::default() }).await
     }
@@ -362,7 +361,7 @@ impl Node {
         Ok(answer.kv.map(|kv| kv.value))
     }
 
-    /// Every key that begins with this. No client may be writing.
+    /// Lists all keys with this prefix. No client may be writing.
     pub(crate) async fn contents(&self, prefix: &str) -> Contents {
         let (begun, mut contents) = (Instant::now(), Contents::new());
         loop {
@@ -385,7 +384,7 @@ impl Node {
         }
     }
 
-    /// Sets, and retries until acknowledged. Only for tests that do not count writes.
+    /// Sets a key, and retries until the write is acknowledged. Only for tests that do not count writes.
     pub(crate) async fn eventually_sets(&self, key: &str, value: &str) {
         let begun = Instant::now();
         while let Err(error) = self.set(key, value).await {
@@ -397,7 +396,7 @@ impl Node {
         }
     }
 
-    /// Reads until the value is as wanted.
+    /// Reads a key until its value satisfies `wanted`.
     pub(crate) async fn eventually_gets(&self, key: &str, wanted: impl Fn(Option<&str>) -> bool) {
         let begun = Instant::now();
         loop {
@@ -410,7 +409,7 @@ impl Node {
         }
     }
 
-    /// Its status, as soon as it responds.
+    /// Returns the node's status, retrying until it responds.
     pub(crate) async fn eventually_status(&self) -> v1::StatusResponse {
         let begun = Instant::now();
         loop {
@@ -424,19 +423,19 @@ impl Node {
         }
     }
 
-    /// What `lograft doctor` finds, which asks only this node first, and its exit code.
+    /// Runs `lograft doctor` with this node as its only endpoint. Returns the exit code and the findings.
     pub(crate) fn doctor(&self) -> (i32, String) {
         let (code, findings, _) = run(&["doctor", "--endpoints", &format!("127.0.0.1:{}", self.client_port)]);
         (code, findings)
     }
 
-    /// The lines of its log with these words.
+    /// Returns the lines of the node's log that contain `needle`.
     pub(crate) fn logged(&self, needle: &str) -> Vec<String> {
         let log = std::fs::read_to_string(self.log_path()).unwrap_or_default();
         log.lines().filter(|line| line.contains(needle)).map(str::to_owned).collect()
     }
 
-    /// Waits until its log has a line with these words.
+    /// Waits until the node's log contains `needle`.
     pub(crate) async fn eventually_logs(&self, needle: &str) {
         let begun = Instant::now();
         while self.logged(needle).is_empty() {
@@ -455,7 +454,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(process) = &mut self.process {
-            // It may have ended by itself.
+            // The process may already have exited.
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -470,17 +469,17 @@ fn wait(mut process: Child) -> ExitStatus {
         }
         if begun.elapsed() > TIMEOUT {
             let _ = process.kill();
-            panic!("the process does not end");
+            panic!("the process did not exit in time");
         }
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Copies a data directory, which has no subdirectories, to a path that does not exist yet.
 pub(crate) fn set_request(key: &str, value: &str) -> v1::SetRequest {
     v1::SetRequest { key: key.to_owned(), value: value.to_owned(), ..Default::default() }
 }
 
+/// Copies a data directory, which has no subdirectories, to a path that does not exist yet.
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
     std::fs::create_dir(to).expect("a new directory");
     for file in std::fs::read_dir(from).expect("a data directory") {
@@ -496,12 +495,12 @@ pub(crate) fn program() -> &'static str {
         .get_or_init(|| std::env::var("LOGRAFT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_lograft").to_owned()))
 }
 
-/// The pause between two looks at something that is about to happen.
+/// Sleeps for one polling interval.
 pub(crate) async fn pause() {
     tokio::time::sleep(Duration::from_millis(20)).await;
 }
 
-/// Runs the program with these arguments. Returns its exit code, its output and its errors.
+/// Runs the program with these arguments. Returns its exit code, stdout and stderr.
 pub(crate) fn run(arguments: &[&str]) -> (i32, String, String) {
     let output = Command::new(program()).args(arguments).output().expect("the program runs");
     let text = |bytes| String::from_utf8(bytes).expect("text");

@@ -3,8 +3,8 @@
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Below the ports for outgoing connections. None of those can take a port between this check and a node's
-/// bind, or while the node is down.
+/// The first test port. The range lies below the ephemeral ports, so no outgoing connection can take a port before a
+/// node binds it, or while the node is down.
 const FIRST: u32 = 10_000;
 const COUNT: u32 = 20_000;
 
@@ -13,13 +13,13 @@ pub(crate) fn free_ports(count: usize) -> Vec<u16> {
     (0..count).map(|_| free_row(1)).collect()
 }
 
-/// The first of this many free ports in a row, each handed out only once, too.
+/// Returns the first of `count` consecutive free ports, each handed out only once in this process.
 pub(crate) fn free_row(count: u16) -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let begin = std::process::id().wrapping_mul(397);
     let candidates = std::iter::repeat_with(|| {
         let index = begin.wrapping_add(NEXT.fetch_add(count.into(), Ordering::Relaxed));
-        // The last row may go beyond the others: nothing else begins there.
+        // The last row may extend past the end of the range, where no other row starts.
         u16::try_from(FIRST + index % COUNT).expect("a port")
     });
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();

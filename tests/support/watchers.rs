@@ -1,4 +1,4 @@
-//! Clients that keep copies of the keys by watching them, whatever happens to the nodes.
+//! Clients that maintain copies of the keys by watching them, through all node failures.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::copy::{Contents, Copy};
 use super::{Cluster, Node, TIMEOUT, pause};
 
-/// They watch until this is dropped.
+/// Watch clients that run until this value is dropped.
 pub(crate) struct Watchers(Vec<Watcher>);
 
 struct Watcher {
@@ -20,7 +20,7 @@ struct Watcher {
 }
 
 impl Watchers {
-    /// One for each of these prefixes. Each knows all nodes, and begins at another one.
+    /// Starts one watcher for each prefix. Each has all endpoints, and tries a different node first.
     pub(crate) fn start(cluster: &Cluster, prefixes: &[&'static str]) -> Self {
         let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port));
         let mut endpoints: Vec<_> = endpoints.collect();
@@ -42,7 +42,7 @@ impl Watchers {
             while watcher.copy().keys != contents {
                 assert!(
                     !watcher.task.is_finished(),
-                    "somebody who watches was told what cannot be: see above"
+                    "a watcher received an invalid response: see the panic above"
                 );
                 assert!(begun.elapsed() < TIMEOUT, "{}", watcher.differs(&contents));
                 pause().await;
@@ -50,7 +50,7 @@ impl Watchers {
         }
     }
 
-    /// How many changes they have heard of, and how many of their responses were differences.
+    /// Returns the total number of events received, and the number of coalesced responses.
     pub(crate) fn event_counts(&self) -> (usize, usize) {
         let copies = self.0.iter().map(Watcher::copy);
         copies.fold((0, 0), |sum, copy| (sum.0 + copy.changes, sum.1 + copy.diffs))
@@ -68,14 +68,14 @@ impl Watcher {
         self.copy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For people: the first keys that differ.
+    /// Describes the first keys that differ, for a failure message.
     fn differs(&self, contents: &Contents) -> String {
         let copy = self.copy();
         let keys = contents.keys().chain(copy.keys.keys());
         let wrong = keys.filter(|key| contents.get(*key) != copy.keys.get(*key)).take(5);
         let wrong = wrong.map(|key| format!("{key}: {:?}, not {:?}", copy.keys.get(key), contents.get(key)));
         format!(
-            "somebody who watches {:?}, and knows everything up to {}, has a wrong copy: {:#?}",
+            "the watcher of {:?} has a wrong copy at revision {}: {:#?}",
             self.prefix,
             copy.complete,
             wrong.collect::<Vec<_>>()
@@ -84,13 +84,13 @@ impl Watcher {
 }
 
 async fn listen(options: Options, prefix: &str, copy: Arc<Mutex<Copy>>) {
-    let client = Client::new(&options).expect("addresses");
+    let client = Client::new(&options).expect("valid endpoints");
     let request = v1::WatchRequest { prefix: prefix.to_owned(), initial: true, ..Default::default() };
     let mut watch = client.watch(request);
     loop {
         match watch.next().await {
-            Ok(response) => copy.lock().expect("nothing was wrong before").apply(response),
-            // No node has served it for a while.
+            Ok(response) => copy.lock().expect("the mutex is not poisoned").apply(response),
+            // The cluster was unavailable for a while; the watch resumes on the next call.
             Err(error) => assert!(error.is_transient(), "{error}"),
         }
     }

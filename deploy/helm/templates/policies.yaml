@@ -3,7 +3,7 @@ kind: PodDisruptionBudget
 metadata:
   name: {{ .Release.Name }}
 spec:
-  # The others are a majority.
+  # Evict one pod at a time, so that the cluster keeps its quorum.
   maxUnavailable: 1
   selector:
     matchLabels: {app: {{ .Release.Name }}}

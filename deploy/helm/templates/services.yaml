@@ -8,7 +8,7 @@ spec:
   ports:
     - {name: client, port: 2379}
 ---
-# Gives each pod a name. The nodes must find each other before they are ready.
+# Headless service that gives each pod a DNS name. Nodes must resolve each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:

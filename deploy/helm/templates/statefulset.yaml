@@ -12,7 +12,7 @@ metadata:
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
-  # All at once: the first members found the cluster together.
+  # Start all pods at once: bootstrap needs every initial member.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: {{ $name }}}
@@ -50,10 +50,10 @@ spec:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - {name: LOGRAFT_DATA_DIR, value: /var/lib/lograft/node}
-            # Names of the services that could also be those of a site on the internet, if the namespace is called like a
-            # domain there.
+            # Allow the services' host names explicitly: they look like public domains if the namespace has the name of a
+            # top-level domain.
             - {name: LOGRAFT_ALLOWED_HOST, value: "{{ $name }}.$(NAMESPACE),.{{ $name }}-nodes.$(NAMESPACE)"}
-            # For probes and Prometheus, without TLS and without a user.
+            # Listener for probes and Prometheus, without TLS or authentication.
             - {name: LOGRAFT_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
             - {name: LOGRAFT_LISTEN_CLIENT_URLS, value: "{{ $scheme }}://0.0.0.0:2379"}
             - {name: LOGRAFT_LISTEN_PEER_URLS, value: "{{ $scheme }}://0.0.0.0:2380"}
@@ -69,10 +69,10 @@ spec:
             - {name: LOGRAFT_PEER_TRUSTED_CA_FILE, value: /certs/ca.crt}
             {{- if .Values.tls.clientCertAuth }}
             - {name: LOGRAFT_TRUSTED_CA_FILE, value: /certs/clients.crt}
-            # For `lograft status` in the pod, which has no client's certificate.
+            # Lets `lograft status` run inside the pod, which has no client certificate.
             - {name: LOGRAFT_ENDPOINTS, value: "http://127.0.0.1:2381"}
             {{- else }}
-            # For the client verbs in the pod.
+            # Defaults for client subcommands run inside the pod.
             - {name: LOGRAFT_CACERT, value: /certs/ca.crt}
             - {name: LOGRAFT_ENDPOINTS, value: "https://127.0.0.1:2379"}
             {{- end }}
@@ -88,7 +88,7 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 2
-          # The port accepts connections even if strangers have taken all places: they must not get the pod killed.
+          # A TCP probe succeeds even at the connection limit, so a connection flood cannot get the pod killed.
           livenessProbe:
             tcpSocket: {port: metrics}
             periodSeconds: 10

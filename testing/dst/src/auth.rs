@@ -1,7 +1,8 @@
-//! Workload: an operator gives and takes a user's rights and tokens, while that user and strangers try everything at all nodes.
+//! Workload: an operator grants and revokes a user's permissions and tokens, while that user and unauthenticated
+//! clients send every kind of request to all nodes.
 //!
-//! Nobody is served beyond their rights: neither by a node that has just started, nor by one that lags or was away when rights
-//! were enabled. What a response reflects is told by its revision.
+//! No request may be served without permission, even by a node that has just started, lags, or was down when auth was
+//! enabled. A response is checked against the permissions at its revision.
 
 mod actions;
 mod forbidden;
@@ -26,9 +27,9 @@ use crate::{
 };
 use actions::{Action, Caller, OPERATORS_LEASE};
 
-/// How long faults strike.
+/// Duration of the fault injection phase.
 const FAULTS: Duration = Duration::from_secs(20);
-/// A key of the user, one that they may only write, and one that is not theirs.
+/// A key that the user may read and write. The keys below are write-only and inaccessible to the user.
 const OWN: &str = "app/key";
 const INBOX: &str = "inbox/key";
 const SECRET: &str = "secret";
@@ -37,31 +38,31 @@ const OWN_PREFIX: &str = "app/k/";
 /// The roles of the user.
 const ROLES: [&str; 3] = ["app", "inbox", "docs"];
 
-/// What everybody has seen.
+/// Observations shared by all clients, verified at the end of the run.
 #[derive(Debug, Default)]
 struct Seen {
-    /// The user had no right at these revisions.
+    /// The revision ranges in which the user had no permissions.
     denied: Vec<Range<u64>>,
-    /// The user has had no token since this revision.
+    /// The revision since which the user's token has been revoked, if it is.
     revoked_since: Option<u64>,
-    /// The revisions that the user was served at, and with what.
+    /// The revision and description of each request that was served for the user.
     served: Vec<(u64, String)>,
-    /// The keys of the user's writes that were called not applied.
+    /// The keys of the user's writes that were reported as not applied.
     not_applied: Vec<String>,
-    /// How often somebody tried what is never allowed.
+    /// The number of forbidden requests that were attempted.
     attempts: u64,
     has_ended: bool,
 }
 
 type Shared = Arc<Mutex<Seen>>;
 
-/// Sends a change until it is made. Returns whether an earlier attempt may still be on its way.
+/// Retries an auth change until it succeeds. Returns whether an earlier attempt may still be in flight.
 async fn change(operator: &Client, change: Change) -> bool {
     let mut may_follow = false;
     loop {
         match operator.change_auth(change.clone()).await {
             Ok(_) => return may_follow,
-            // An earlier attempt has removed it.
+            // An earlier attempt already performed the removal.
             Err(Error::Failed(_))
                 if let Change::RemoveToken(token) = &change
                     && is_removed(operator, token).await =>
@@ -78,7 +79,7 @@ async fn is_removed(operator: &Client, token: &v1::Token) -> bool {
     retry(|| operator.show_auth()).await.tokens.iter().all(|known| known.sha256 != token.sha256)
 }
 
-/// Changes of rights take no revision, so something is written between two of them. Returns its revision.
+/// Writes a marker key and returns its revision. Auth changes consume no revision, so markers order them.
 async fn mark(operator: &Client) -> u64 {
     revision_of(retry(|| operator.set(set_request(OWN, "mark"))).await.header)
 }
@@ -100,11 +101,11 @@ fn user(name: &str, roles: &[&str]) -> Change {
 }
 
 fn token_of(user: &str, token: &str) -> v1::Token {
-    let sha256 = token::digest(token).expect("it is a token");
+    let sha256 = token::digest(token).expect("the token is well-formed");
     v1::Token { user: user.to_owned(), sha256, ..Default::default() }
 }
 
-/// Enables the rights. Returns a revision from which on they are checked.
+/// Enables auth. Returns a revision from which permissions are enforced.
 async fn enable(operator: Client, [operators, users, expired]: [String; 3]) -> u64 {
     for first in [
         role("all", "", "rw"),
@@ -125,12 +126,12 @@ async fn enable(operator: Client, [operators, users, expired]: [String; 3]) -> u
     for key in [INBOX, SECRET] {
         retry(|| operator.set(set_request(key, "secret"))).await;
     }
-    // Until the token has expired by every clock.
+    // Wait until the token has expired on every node's clock.
     sleep_ms(2_100).await;
     guarded_from
 }
 
-/// Takes the user's rights or their token, and gives them back.
+/// Repeatedly revokes and restores the user's permissions or token.
 async fn operate(operator: Client, own: v1::Token, seen: Shared, mut chance: Chance) {
     while !locked(&seen).has_ended {
         sleep_ms(chance.below(1_500)).await;
@@ -148,13 +149,13 @@ async fn operate(operator: Client, own: v1::Token, seen: Shared, mut chance: Cha
         locked(&seen).denied.push(from..until);
         locked(&seen).revoked_since = None;
         if change(&operator, given).await {
-            // From now on, nobody knows when the right comes back.
+            // A duplicate change may still be in flight, so the user's permissions are unknown from here on.
             return;
         }
     }
 }
 
-/// Does what the user may do while they have their rights.
+/// Sends requests that the user's roles permit.
 async fn use_permissions(caller: Caller, seen: Shared, mut chance: Chance) {
     let mut requests = Generator::new(chance.seed(), OWN_PREFIX, 0);
     while !locked(&seen).has_ended {
@@ -183,7 +184,7 @@ async fn use_permissions(caller: Caller, seen: Shared, mut chance: Chance) {
     }
 }
 
-/// Keeps a lease of the user alive at one node. That fails without a token, whatever the node has heard of it.
+/// Keeps the user's lease alive at one node. This must fail after the token is revoked, even if the node lags.
 async fn keep_alive(client: Client, seen: Shared, verdict: Verdict) {
     let lease = retry(|| client.grant(v1::GrantRequest { ttl_ms: 3_600_000, ..Default::default() })).await.id;
     loop {
@@ -196,7 +197,7 @@ async fn keep_alive(client: Client, seen: Shared, verdict: Verdict) {
     }
 }
 
-/// Sends the same write again and again. Once it was applied, no refusal by the rights may say that it was not.
+/// Repeats one write. Once it was applied, an auth error must not report it as not applied.
 async fn repeat(caller: Caller, verdict: Verdict, seed: u64) {
     let mut requests = Generator::new(seed, OWN_PREFIX, 0);
     let (mut write, mut was_applied) = (None, false);
@@ -207,7 +208,7 @@ async fn repeat(caller: Caller, verdict: Verdict, seed: u64) {
         };
         if let Some(response) = send_http(&caller.endpoint, caller.token.as_deref(), operation, id).await {
             if was_applied && matches!(response.status, 401 | 403) && response.is_not_applied() {
-                verdict.violate("a write that was applied is called not applied".to_owned());
+                verdict.violate("an applied write was reported as not applied".to_owned());
             }
             was_applied |= response.status == 200;
         }
@@ -215,12 +216,12 @@ async fn repeat(caller: Caller, verdict: Verdict, seed: u64) {
     }
 }
 
-/// Keeps a watch open for as long as the nodes let it.
+/// Keeps a watch open until the server cancels it, and records the revisions that it receives.
 async fn watch(client: Client, seen: Shared) {
     loop {
         let mut watch = client.watch(v1::WatchRequest { key: OWN.to_owned(), ..Default::default() });
         while let Ok(Ok(response)) = timeout(Duration::from_secs(3), watch.next()).await {
-            // Its header may be newer than its changes. The right has to be there for one of the two.
+            // The header may be newer than the events. The user must have had permission at one of the two revisions.
             let changed = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).max();
             let reported = changed.filter(|changed| *changed == revision_of(response.header));
             locked(&seen).served.extend(reported.map(|revision| (revision, "Watch".to_owned())));
@@ -229,7 +230,7 @@ async fn watch(client: Client, seen: Shared) {
     }
 }
 
-/// Tries what is never allowed, as any of these callers.
+/// Sends forbidden requests as any of the given callers.
 async fn intrude(
     callers: Vec<Caller>,
     guarded_from: u64,
@@ -246,7 +247,7 @@ async fn intrude(
         };
         let key = if action.reads_values() && chance.percent(50) { INBOX } else { SECRET };
         let is_stale = chance.percent(50);
-        // A node that has not heard of the rights tells everybody what is older than they are.
+        // A node that has not yet applied the enabling of auth serves older data to any caller.
         if let Some(revision) = caller.perform(action, key, is_stale).await
             && (revision >= guarded_from || !action.may_be_stale(is_stale))
         {
@@ -261,13 +262,13 @@ async fn intrude(
     }
 }
 
-/// Revokes a token while a node is cut off, and uses it there just before that node catches up.
+/// Revokes a token while a node is partitioned, and uses the token there just before that node catches up.
 fn revoke_behind_a_node(
     cluster: &mut Cluster,
     operators: &str,
     chance: &mut Chance,
 ) -> Result<(), Violation> {
-    let leader = cluster.until("somebody leads", Cluster::leader)?;
+    let leader = cluster.until("a leader is elected", Cluster::leader)?;
     let (node, token) = ((leader + 1) % 3, token::new());
     let [operator, client] = [(leader, operators), (node, &token)].map(|(node, token)| {
         Client::new(&Options { token: Some(token.to_owned()), ..cluster.options(&[node]) })
@@ -282,7 +283,7 @@ fn revoke_behind_a_node(
         (may_follow, lease)
     })?;
     cluster.cut_off(node);
-    cluster.wait("it is revoked", async move {
+    cluster.wait("the token is revoked", async move {
         change(&operator, Change::RemoveToken(token_of("user", &token))).await
     })?;
     let tries = cluster.spawn(async move {
@@ -294,16 +295,19 @@ fn revoke_behind_a_node(
     cluster.run_for(Duration::from_millis(chance.below(100)))?;
     cluster.repair();
     let served = cluster.join("the node answers", vec![tries])?.concat();
-    require!(may_follow || !served.contains(&true), "a revoked token reads, writes, keeps alive: {served:?}");
+    require!(
+        may_follow || !served.contains(&true),
+        "a revoked token was accepted (read, write, keep-alive): {served:?}"
+    );
     Ok(())
 }
 
-/// Plays a seed. Returns how many responses were judged.
+/// Runs the workload for one seed. Returns the number of responses verified.
 ///
 /// # Errors
-/// What must never happen, happened.
+/// Fails if an invariant is violated.
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
-    let mut nodes = cluster.found(3);
+    let mut nodes = cluster.bootstrap(3);
     cluster.calm()?;
     let seen = Shared::default();
     let [operators, users, expired, unknown] = [(); 4].map(|()| token::new());
@@ -312,7 +316,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             .expect("the endpoints are valid");
         Caller { name, client, endpoint: cluster.endpoint(nodes[0]), token: token.cloned() }
     };
-    // One node may miss that rights are enabled.
+    // One node may be down or partitioned while auth is enabled.
     let absence = chance.pick(&[None, Some(Fault::Kill), Some(Fault::Partition)]);
     match absence.filter(|fault| cluster.faults.strikes(*fault, "n3")) {
         Some(Fault::Kill) => cluster.kill(2, true),
@@ -321,7 +325,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     }
     let operator = caller(cluster, &nodes, "the operator", Some(&operators)).client;
     let tokens = [&operators, &users, &expired].map(String::clone);
-    let guarded_from = cluster.wait("rights are checked", enable(operator.clone(), tokens))?;
+    let guarded_from = cluster.wait("auth is enabled", enable(operator.clone(), tokens))?;
     cluster.recover();
     let operating = cluster.spawn(operate(
         operator.clone(),
@@ -355,7 +359,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     cluster.disturb(FAULTS, chance)?;
     cluster.recover();
     locked(&seen).has_ended = true;
-    cluster.join("the operator has given everything back", vec![operating])?;
+    cluster.join("the operator has restored all permissions", vec![operating])?;
     for node in nodes {
         let operator = caller(cluster, &[node], "the operator", Some(&operators)).client;
         let secret = cluster
@@ -363,12 +367,12 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             .kv;
         require!(
             secret.as_ref().is_some_and(|kv| kv.value == "secret"),
-            "somebody has changed the secret: {secret:?}"
+            "an unauthorized client changed the secret: {secret:?}"
         );
     }
     let (admin, client) = (operator.clone(), caller(cluster, &[0], "the user", Some(&users)).client);
     cluster.wait("the user is served again", async move {
-        // A change that was sent twice may have taken a right once more.
+        // A duplicated auth change may have revoked a permission again.
         while client.get(get_request(OWN)).await.is_err() {
             for given in [
                 role("app", "app/", "rw"),
@@ -383,13 +387,13 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let found = cluster.wait("the user's keys are read", read_all(operator, "app/"))?;
     let seen = locked(&seen);
     let applied = seen.not_applied.iter().find(|key| found.contains_key(*key));
-    require!(applied.is_none(), "a write was called not applied, and is there: {applied:?}");
+    require!(applied.is_none(), "a write was reported as not applied, but its key exists: {applied:?}");
     let written = found.values().filter(|kv| kv.key != OWN).map(|kv| (kv.mod_revision, "Set".to_owned()));
     for (revision, action) in seen.served.iter().cloned().chain(written) {
         let denied = seen.denied.iter().find(|denied| denied.contains(&revision));
         require!(
             denied.is_none(),
-            "{action} was served at revision {revision}, without a right at {denied:?}"
+            "{action} was served at revision {revision}, but the user had no permission at {denied:?}"
         );
     }
     Ok((seen.served.len() + found.len()) as u64 + seen.attempts)

@@ -1,15 +1,15 @@
-//! Workload: all ports speak TLS, and the authority is replaced as the handbook says, while faults strike.
+//! Workload: all ports use TLS, and the CA is rotated as documented in OPERATIONS.md while faults are injected.
 //!
-//! No acknowledged write is lost, and all nodes serve in the end. A certificate that has expired or whose authority was
-//! withdrawn opens nothing, not even on a connection that it opened before. Nobody speaks for a member without its certificate.
+//! No acknowledged write may be lost, and all nodes must eventually serve. A certificate that has expired or whose CA
+//! is no longer trusted grants no access, even on an existing connection. A peer cannot impersonate another member.
 //!
-//! The files are real ones, in a directory of the process's own. Their keys do not come from the seed, but Ed25519 makes all
-//! signatures equally long, so the packets are.
+//! The certificates are real files in a temporary directory. Their keys are not derived from the seed, but Ed25519
+//! signatures have a fixed length, so packet sizes stay deterministic.
 
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "certificates are no part of a data directory"
+    reason = "certificates are not part of a data directory"
 )]
 
 use std::fs::{self, File};
@@ -35,11 +35,11 @@ use crate::cluster::Cluster;
 use crate::lifecycle::ledger::Ledger;
 use crate::{Violation, get_request, locked, require, sleep_ms};
 
-/// The authorities that everybody trusts.
+/// The CA bundle that all nodes and clients trust.
 const TRUSTED: &str = "ca.crt";
-/// How long faults strike between two steps. Nodes look at their files every second.
+/// Duration of fault injection between two rotation steps. Nodes poll their certificate files every second.
 const STEP: Duration = Duration::from_secs(4);
-/// A connection ends within this time after its proof: nodes notice that within three seconds, and give it ten more.
+/// Deadline for closing a connection whose certificate became invalid: 3 s to detect that, plus a 10 s grace period.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -49,52 +49,56 @@ impl TestCa {
     fn new(name: &str) -> Self {
         let mut params = params(name, Vec::new(), YEAR);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(CertifiedIssuer::self_signed(params, key()).expect("the parameters are sound"))
+        Self(CertifiedIssuer::self_signed(params, key()).expect("the certificate parameters are valid"))
     }
 
-    /// Writes a certificate and its key. With hosts, it is good for servers, too.
+    /// Writes a certificate and its key. If `hosts` is not empty, the certificate is also valid for servers.
     fn issue(&self, name: &str, hosts: Vec<String>, valid: Duration) -> TlsFiles {
         let serves = (!hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth);
         let (mut params, key) = (params(name, hosts, valid), key());
         params.extended_key_usages =
             serves.into_iter().chain([ExtendedKeyUsagePurpose::ClientAuth]).collect();
         let (cert_file, key_file) = (format!("{name}.crt"), format!("{name}.key"));
-        write(&cert_file, &params.signed_by(&key, &self.0).expect("the parameters are sound").pem());
+        write(
+            &cert_file,
+            &params.signed_by(&key, &self.0).expect("the certificate parameters are valid").pem(),
+        );
         write(&key_file, &key.serialize_pem());
         TlsFiles { cacert: Some(TRUSTED.into()), cert: Some(cert_file.into()), key: Some(key_file.into()) }
     }
 
     fn issue_node(&self, cluster: &Cluster, node: usize) {
         let (name, endpoint) = (&cluster.nodes[node].name, cluster.endpoint(node));
-        let (host, _) = endpoint.split_once(':').expect("it has a port");
+        let (host, _) = endpoint.split_once(':').expect("the endpoint has a port");
         self.issue(name, vec![name.clone(), host.to_owned()], YEAR);
     }
 }
 
 fn key() -> KeyPair {
-    KeyPair::generate_for(&PKCS_ED25519).expect("the library has it")
+    KeyPair::generate_for(&PKCS_ED25519).expect("rcgen supports Ed25519")
 }
 
 fn params(name: &str, hosts: Vec<String>, valid: Duration) -> CertificateParams {
-    let mut params = CertificateParams::new(hosts).expect("they are names and addresses");
+    let mut params = CertificateParams::new(hosts).expect("the hosts are valid names or addresses");
     params.distinguished_name.push(DnType::CommonName, name);
     params.serial_number = Some(1.into());
     params.not_after = (SystemTime::now() + valid).into();
     params
 }
 
-/// Nodes notice a new file by its time, so that has to be the simulated one.
+/// Writes a file and sets its mtime to the simulated time, because nodes detect changes by mtime.
 fn write(path: &str, text: &str) {
     tracing::info!(path, "a file is replaced");
-    fs::write(path, text).expect("the directory is there");
-    let file = File::open(path).expect("it was written");
-    file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("it is ours");
-    file.set_modified(SystemTime::now()).expect("it is ours");
+    fs::write(path, text).expect("the directory exists");
+    let file = File::open(path).expect("the file was just written");
+    file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))
+        .expect("this process owns the file");
+    file.set_modified(SystemTime::now()).expect("this process owns the file");
 }
 
-/// Reads and watches for as long as it is served. `served`: how often that was.
+/// Spawns a client that keeps reading and watching, and counts its successful responses in `served`.
 fn linger(cluster: &mut Cluster, node: usize, tls: TlsFiles, served: &Arc<Mutex<u64>>) {
-    let client = Client::new(&Options { tls, ..cluster.options(&[node]) }).expect("the files are there");
+    let client = Client::new(&Options { tls, ..cluster.options(&[node]) }).expect("the TLS files exist");
     let (mut watch, watched) = (
         client.watch(v1::WatchRequest { prefix: "register/".to_owned(), ..Default::default() }),
         Arc::clone(served),
@@ -114,10 +118,10 @@ fn linger(cluster: &mut Cluster, node: usize, tls: TlsFiles, served: &Arc<Mutex<
     });
 }
 
-/// Whether n1 answers a harmless request for a vote that says it is from n2, and comes with the certificate of this name.
+/// Whether n1 answers a harmless vote request that claims to be from n2 but uses the certificate of `name`.
 fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
-    let status = cluster.until("n1 tells its status", |cluster| cluster.status(0))?;
-    let n2 = status.members.iter().find(|member| member.name == "n2").expect("it is a member");
+    let status = cluster.until("n1 reports its status", |cluster| cluster.status(0))?;
+    let n2 = status.members.iter().find(|member| member.name == "n2").expect("n2 is a member");
     let (cluster_id, to) = (status.header.cluster.get(), status.header.node.get());
     let vote = v1::RequestVoteRequest {
         cluster_id,
@@ -132,7 +136,7 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
     let written = "the files were written";
     let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
     let config = config
-        .expect("the provider has them")
+        .expect("the provider supports the TLS versions")
         .with_root_certificates(tls::load_ca_roots(Path::new(TRUSTED)).expect(written));
     let cert = tls::certificates(Path::new(&format!("{name}.crt"))).expect(written);
     let key = tls::private_key(Path::new(&format!("{name}.key"))).expect(written);
@@ -142,7 +146,7 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
         let connector = connector.clone();
         async move {
             let stream = connector
-                .connect("n1".try_into().expect("it is a name"), net::connect(address).await?)
+                .connect("n1".try_into().expect("n1 is a valid server name"), net::connect(address).await?)
                 .await?;
             Ok(Box::new(stream) as Box<dyn Duplex>)
         }
@@ -156,17 +160,17 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
     })
 }
 
-/// Plays a seed. Returns how many responses were judged.
+/// Runs the workload for one seed. Returns the number of responses verified.
 ///
 /// # Errors
-/// What must never happen, happened.
+/// Fails if an invariant is violated.
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
-    // The names of the files are the same in each run.
+    // Work in a temporary directory, so that the relative file names are identical in every run.
     let directory = tempfile::Builder::new()
         .prefix(&format!("lograft-dst-{}", std::process::id()))
         .tempdir()
         .expect("a directory can be made");
-    std::env::set_current_dir(directory.path()).expect("it was just made");
+    std::env::set_current_dir(directory.path()).expect("the directory was just created");
     cluster.simulation.expect_ciphers();
     let (old, new) = (TestCa::new("old"), TestCa::new("new"));
     write(TRUSTED, &old.0.pem());
@@ -193,7 +197,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     new.issue("admin", Vec::new(), YEAR);
     cluster.calm()?;
 
-    // No faults now: a restart would end the connections that must end by themselves.
+    // Inject no faults here: a restart would close the connections that the server must close on its own.
     let served = [(); 2].map(|()| Arc::default());
     linger(cluster, chance.pick(&nodes), old.issue("withdrawn", Vec::new(), YEAR), &served[0]);
     linger(cluster, chance.pick(&nodes), new.issue("expiring", Vec::new(), STEP), &served[1]);
@@ -203,11 +207,11 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     write(TRUSTED, &(new.0.pem() + &successor.unwrap_or_default()));
     cluster.run_for(STEP / 2 + DISCONNECT_TIMEOUT)?;
     let before = times_served();
-    require!(!before.contains(&0), "a good certificate was not served: {before:?}");
+    require!(!before.contains(&0), "a client with a valid certificate was not served: {before:?}");
     cluster.run_for(STEP / 2)?;
     require!(
         times_served() == before,
-        "a withdrawn and an expired certificate: served {before:?} times, then {:?}",
+        "clients with an untrusted and an expired certificate were served {before:?} times, then {:?}",
         times_served()
     );
 
@@ -215,7 +219,10 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     old.issue("former", vec!["n2".to_owned()], YEAR);
     for name in ["n2", "n3", "web1", "admin", "former"] {
         let speaks = speaks_for_n2(cluster, name)?;
-        require!(speaks == (name == "n2"), "whether the certificate of {name} speaks for n2: {speaks}");
+        require!(
+            speaks == (name == "n2"),
+            "wrong result for the certificate of {name}: accepted as n2 = {speaks}"
+        );
     }
     Ok(ledger.settle(cluster)?.len() as u64)
 }

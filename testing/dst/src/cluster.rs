@@ -1,4 +1,4 @@
-//! Nodes as their operators start them, and what everybody sees of them.
+//! A simulated cluster: starts and stops nodes as an operator would, and checks invariants on their status.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -23,59 +23,59 @@ use crate::simulation::{MachineId, Simulation, Task, data_dir};
 use crate::trace::Trace;
 use crate::{RECOVERY, Verdict, Violation, get_request, locked, require, retry};
 
-/// How often the status of each node is looked at.
+/// Interval between polls of each node's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause before a node that has failed is started again, in milliseconds.
+/// Delay before a failed node is restarted, in milliseconds.
 const RESTART_MS: u64 = 2_000;
-/// Deletions are forgotten so soon that watches start over.
+/// Tombstone retention in milliseconds, short enough that watches are forced to reset.
 pub const TOMBSTONE_AGE_MS: u64 = 2_000;
-/// What a disk says to whoever uses it after its power has failed.
+/// Part of the error message that a disk returns after a power cut.
 pub const DISK_STOPPED: &str = "disk has stopped";
-/// The ports of each node.
+/// The client port of every node.
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 
-/// The beginnings of addresses: each machine has one in this network.
+/// The first two octets of every machine's IP address.
 pub const NETWORK: [u8; 2] = [10, 0];
-/// The same for a cluster on one machine. There, tokens need no TLS, and nodes wait for each other less long.
+/// The address prefix of a loopback cluster, where tokens need no TLS and nodes wait less long for each other.
 pub const ONE_MACHINE: [u8; 2] = [127, 0];
 
-/// The nodes of a cluster, and a machine with their clients.
+/// The nodes of a simulated cluster and the machines that run their clients.
 #[derive(Debug)]
 pub struct Cluster {
-    /// The machines.
+    /// The simulation that runs all machines.
     pub simulation: Simulation,
-    /// The nodes, by position.
+    /// The nodes. Methods identify a node by its index here.
     pub nodes: Vec<Node>,
-    /// Where clients run: on the first one, unless they need one of their own.
+    /// The machines that run clients. Clients share the first one unless they need their own.
     pub client_machines: Vec<MachineId>,
     network: [u8; 2],
-    /// The limits of each node. They are small: many faults need a lot of data otherwise.
+    /// The limits of each node, set low so that little data is needed to reach them.
     pub limits: Limits,
-    /// The files of clients, if all ports speak TLS.
+    /// The clients' TLS files, if all ports use TLS.
     pub tls: Option<TlsFiles>,
-    /// What has gone wrong so far.
+    /// The faults injected so far.
     pub faults: Faults,
-    /// Where everybody reports what must never happen.
+    /// Collects invariant violations from all tasks.
     pub verdict: Verdict,
     seen: Arc<Mutex<Seen>>,
     chance: Chance,
 }
 
-/// A node, as its operator sees it.
+/// A node's configuration and process state.
 #[derive(Debug)]
 pub struct Node {
-    /// Its name.
+    /// The member name, such as `n1`.
     pub name: String,
-    /// Where it runs.
+    /// The machine that the node runs on.
     pub machine: MachineId,
-    /// The flags with which it is started, beside its name, its directory and its ports.
+    /// The node's startup flags, other than its name, data directory and ports.
     pub flags: BTreeMap<&'static str, String>,
-    /// How its last process ended by itself.
+    /// How the node's last process exited, unless it was killed.
     pub last_end: Option<End>,
-    /// The port for its peers at its next start.
+    /// The peer port for the node's next start.
     pub peer_port: u16,
-    /// The feature level of its program at its next start.
+    /// The feature level that the node's binary supports at its next start.
     pub feature_level: u32,
     pub(crate) address: IpAddr,
     running: Option<Running>,
@@ -93,18 +93,18 @@ impl std::fmt::Debug for Running {
     }
 }
 
-/// How the process of a node has ended.
+/// How a node's process exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It was told to.
+    /// The node shut down on request.
     Stopped,
-    /// It must not be started again with this data directory.
+    /// The node must not be restarted with this data directory.
     GoneForGood(String),
-    /// It may be started again.
+    /// The node failed and may be restarted.
     Failed(String),
 }
 
-/// What was seen of all nodes.
+/// The observed status of all nodes, for checking invariants across them.
 #[derive(Debug, Default)]
 struct Seen {
     leaders: BTreeMap<(ClusterId, Term), NodeId>,
@@ -127,7 +127,7 @@ impl Seen {
         if hash != status.state_hash {
             let (name, index) = (&status.name, status.applied_index);
             self.verdict.violate(format!(
-                "{name} has another state than others at entry {index} of cluster {cluster}"
+                "{name}'s state hash differs from other nodes' at entry {index} of cluster {cluster}"
             ));
         }
         self.statuses.insert(status.name.clone(), status);
@@ -142,10 +142,10 @@ fn dns_name(node: &str) -> String {
     format!("{node}.test")
 }
 
-/// What the program does between its start and its end.
+/// Runs a server from startup to exit.
 async fn serve(config: ServerConfig, stopped: oneshot::Receiver<()>, seen: Arc<Mutex<Seen>>) -> End {
     let mut stop = pin!(async {
-        // A dropped sender means stop, too.
+        // Dropping the sender also requests a shutdown.
         let _ = stopped.await;
     });
     let (name, feature_level) = (config.name.clone(), config.feature_level);
@@ -170,24 +170,24 @@ async fn serve(config: ServerConfig, stopped: oneshot::Receiver<()>, seen: Arc<M
         ActorEnd::Halted(reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_))) => {
             End::GoneForGood(reason.to_string())
         }
-        // Its power has failed in this very millisecond.
+        // The node lost power in this very step.
         ActorEnd::Halted(reason) if reason.to_string().contains(DISK_STOPPED) => {
             End::Failed(reason.to_string())
         }
         ActorEnd::Halted(reason) => {
-            // No disk fails here, and no peer lies.
+            // The simulation has no disk errors or Byzantine peers, so any other halt is a bug.
             locked(&seen).verdict.violate(format!("{name} has halted: {reason}"));
             End::Failed(reason.to_string())
         }
     }
 }
 
-/// Looks at the status of a node as long as it runs.
+/// Polls a node's status while it runs, and checks invariants.
 async fn look(node: NodeHandle, feature_level: u32, seen: Arc<Mutex<Seen>>) {
     while let Ok(status) = node.status().await {
         if status.feature_level > feature_level {
             let what = format!(
-                "{} knows feature level {feature_level}, and its cluster uses {}",
+                "{} supports feature level {feature_level}, but its cluster uses {}",
                 status.name, status.feature_level
             );
             locked(&seen).verdict.violate(what);
@@ -198,7 +198,7 @@ async fn look(node: NodeHandle, feature_level: u32, seen: Arc<Mutex<Seen>>) {
 }
 
 impl Cluster {
-    /// No nodes yet, and a machine for clients. `network`: how all addresses begin.
+    /// Creates a cluster with one client machine and no nodes. `network` is the prefix of all IP addresses.
     pub fn new(seed: u64, trace: Trace, network: [u8; 2]) -> Self {
         let mut simulation = Simulation::new(seed, trace);
         let clients = simulation.add_machine("clients", address(network, 1, 1));
@@ -227,7 +227,7 @@ impl Cluster {
         self.simulation.network().profile()
     }
 
-    /// Replaces the plain network. Call it before any node is added.
+    /// Replaces the default network profile. Must be called before any node is added.
     pub fn set_profile(&mut self, profile: Profile) {
         tracing::info!(?profile, "the network");
         self.simulation.network().set_profile(profile);
@@ -235,7 +235,7 @@ impl Cluster {
 
     /// Adds a node that does not run yet.
     pub fn add_node(&mut self) -> usize {
-        let number = u8::try_from(self.nodes.len() + 1).expect("there are few");
+        let number = u8::try_from(self.nodes.len() + 1).expect("there are fewer than 256 machines");
         let (name, address) = (format!("n{number}"), address(self.network, 0, number));
         let machine = self.simulation.add_machine(&name, address);
         self.simulation.network().add_node(dns_name(&name), address);
@@ -256,20 +256,20 @@ impl Cluster {
         self.nodes.len() - 1
     }
 
-    /// The positions of all nodes.
+    /// The indexes of all nodes.
     pub fn all(&self) -> Vec<usize> {
         (0..self.nodes.len()).collect()
     }
 
-    /// Starts this many nodes, which found a cluster together.
-    pub fn found(&mut self, count: usize) -> Vec<usize> {
+    /// Starts `count` nodes that bootstrap a cluster together.
+    pub fn bootstrap(&mut self, count: usize) -> Vec<usize> {
         let nodes: Vec<usize> = (0..count).map(|_| self.add_node()).collect();
         self.list_members(&nodes);
         self.recover();
         nodes
     }
 
-    /// Tells nodes that they are the first members of a cluster.
+    /// Configures `nodes` as the initial members of a cluster.
     pub fn list_members(&mut self, nodes: &[usize]) {
         let listed = self.listed(nodes);
         for &at in nodes {
@@ -279,20 +279,20 @@ impl Cluster {
         }
     }
 
-    /// These nodes, as `--initial-cluster` takes them.
+    /// Formats `nodes` as an `--initial-cluster` value.
     pub fn listed(&self, nodes: &[usize]) -> String {
         let listed = nodes.iter().map(|&at| format!("{}={}", self.nodes[at].name, self.peer_url(at)));
         listed.collect::<Vec<_>>().join(",")
     }
 
-    /// Where the other nodes reach this one.
+    /// The URL at which peers reach a node.
     pub fn peer_url(&self, node: usize) -> String {
         let Node { name, address, peer_port, .. } = &self.nodes[node];
         let host = if self.profile().dns_delay.is_some() { dns_name(name) } else { address.to_string() };
         format!("{}://{host}:{peer_port}", self.scheme())
     }
 
-    /// Where a node listens for the others.
+    /// The address on which a node listens for peers.
     pub fn peer_address(&self, node: usize) -> SocketAddr {
         SocketAddr::new(self.nodes[node].address, self.nodes[node].peer_port)
     }
@@ -302,7 +302,7 @@ impl Cluster {
         format!("{}:{CLIENT_PORT}", self.nodes[node].address)
     }
 
-    /// The same of all nodes.
+    /// The client endpoints of all nodes.
     pub fn endpoints(&self) -> Vec<String> {
         self.all().into_iter().map(|node| self.endpoint(node)).collect()
     }
@@ -317,7 +317,7 @@ impl Cluster {
 
     /// Runs a client on a machine of its own.
     pub fn spawn_on_own_machine(&mut self, task: impl Future<Output = ()> + Send + 'static) -> MachineId {
-        let number = u8::try_from(self.client_machines.len()).expect("there are few");
+        let number = u8::try_from(self.client_machines.len()).expect("there are fewer than 256 machines");
         let machine =
             self.simulation.add_machine(&format!("client{number}"), address(self.network, 2, number));
         self.client_machines.push(machine);
@@ -325,18 +325,18 @@ impl Cluster {
         machine
     }
 
-    /// Runs a task among the other clients.
+    /// Spawns a task on the shared client machine.
     pub fn spawn<T: Send + 'static>(&mut self, task: impl Future<Output = T> + Send + 'static) -> Task<T> {
         self.simulation.spawn(self.client_machines[0], task)
     }
 
-    /// What a client of these nodes is told, which it tries in this order.
+    /// Options for a client that tries `nodes` in the given order.
     pub fn options(&self, nodes: &[usize]) -> Options {
         let endpoints = nodes.iter().map(|node| self.client_url(*node)).collect();
         Options { endpoints, tls: self.tls.clone().unwrap_or_default(), ..Options::default() }
     }
 
-    /// A client of these nodes.
+    /// Creates a client that tries `nodes` in the given order.
     pub fn client(&self, nodes: &[usize]) -> Client {
         Client::new(&self.options(nodes)).expect("the endpoints are valid")
     }
@@ -361,7 +361,7 @@ impl Cluster {
         config
     }
 
-    /// Starts a node, unless it runs. One that is stopping is started again.
+    /// Starts a node unless it is running. A node that is shutting down is restarted.
     pub fn start(&mut self, node: usize) {
         if let Some(running) = &self.nodes[node].running {
             let is_stopping = running.stop.is_none();
@@ -376,12 +376,12 @@ impl Cluster {
         node.running = Some(Running { stop: Some(stop), task: self.simulation.start(node.machine, process) });
     }
 
-    /// Starts a node after a while.
+    /// Schedules a node to start after `pause`.
     pub fn start_after(&mut self, node: usize, pause: Duration) {
         self.nodes[node].starts_at = Some(self.simulation.now() + pause);
     }
 
-    /// Tells a node to stop.
+    /// Asks a node to shut down gracefully.
     pub fn stop(&mut self, node: usize) {
         self.nodes[node].starts_at = None;
         if let Some(running) = &mut self.nodes[node].running {
@@ -394,7 +394,7 @@ impl Cluster {
         self.nodes[node].running.is_some()
     }
 
-    /// Ends the process of a node at once, with or without its power.
+    /// Kills a node's process. If `has_power` is false, unflushed data may be lost too.
     pub fn kill(&mut self, node: usize, has_power: bool) {
         let node = &mut self.nodes[node];
         tracing::info!(node = node.name, has_power, "killed");
@@ -403,11 +403,11 @@ impl Cluster {
         self.simulation.kill(node.machine, &data_dir(&node.name), has_power);
     }
 
-    /// Ends a node, and takes its disk away. Returns the disk.
+    /// Kills a node and replaces its disk with an empty one. Returns the old disk.
     pub fn lose_disk(&mut self, node: usize) -> MemOs {
         self.kill(node, false);
         let node = &self.nodes[node];
-        tracing::info!(node = node.name, "its disk is lost");
+        tracing::info!(node = node.name, "disk lost");
         self.simulation.replace_disk(&data_dir(&node.name), MemOs::new())
     }
 
@@ -416,27 +416,27 @@ impl Cluster {
         data_dir(&self.nodes[node].name)
     }
 
-    /// What was last seen of a node, if it serves.
+    /// A node's last polled status, if it is serving.
     pub fn status(&self, node: usize) -> Option<Status> {
         locked(&self.seen).statuses.get(&self.nodes[node].name).cloned()
     }
 
-    /// A node that was last seen leading.
+    /// A node whose last polled status says that it is the leader.
     pub fn leader(&self) -> Option<usize> {
         self.all()
             .into_iter()
             .find(|node| self.status(*node).is_some_and(|status| status.role == RoleName::Leader))
     }
 
-    /// Every node that is seen at this entry must have the state with this hash.
+    /// Requires every node that is observed at applied index `index` to have this state hash.
     pub fn expect_state(&self, cluster: ClusterId, index: LogIndex, hash: u128) {
         locked(&self.seen).hashes.insert((cluster, index), hash);
     }
 
-    /// Lets a millisecond pass, and starts the nodes that are due.
+    /// Advances the simulation by one millisecond, and starts the nodes that are due.
     ///
     /// # Errors
-    /// Something was seen that must never happen.
+    /// Fails if an invariant was violated.
     pub fn step(&mut self) -> Result<(), Violation> {
         self.simulation.step();
         let now = self.simulation.now();
@@ -466,10 +466,10 @@ impl Cluster {
         self.verdict.check()
     }
 
-    /// Lets time pass.
+    /// Advances the simulation by `duration`.
     ///
     /// # Errors
-    /// As [`Self::step`].
+    /// Fails if an invariant was violated.
     pub fn run_for(&mut self, duration: Duration) -> Result<(), Violation> {
         let until = self.simulation.now() + duration;
         while self.simulation.now() < until {
@@ -478,25 +478,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// Lets time pass until something is there.
+    /// Advances the simulation until `find` returns a value.
     ///
     /// # Errors
-    /// It takes longer than a recovery may, or as [`Self::step`].
+    /// Fails if the recovery timeout expires or an invariant was violated.
     pub fn until<T>(&mut self, what: &str, mut find: impl FnMut(&Self) -> Option<T>) -> Result<T, Violation> {
         let until = self.simulation.now() + RECOVERY;
         loop {
             if let Some(found) = find(self) {
                 return Ok(found);
             }
-            require!(self.simulation.now() < until, "{what}: this has not happened within {RECOVERY:?}");
+            require!(self.simulation.now() < until, "timed out after {RECOVERY:?} waiting until: {what}");
             self.run_for(Duration::from_millis(5))?;
         }
     }
 
-    /// Runs a task among the clients until it has ended.
+    /// Runs a task on the shared client machine to completion.
     ///
     /// # Errors
-    /// As [`Self::until`].
+    /// Fails if the recovery timeout expires or an invariant was violated.
     pub fn wait<T: Send + 'static>(
         &mut self,
         what: &str,
@@ -506,18 +506,18 @@ impl Cluster {
         self.until(what, |_| task.take())
     }
 
-    /// Waits for tasks that end by themselves.
+    /// Advances the simulation until all `tasks` have finished.
     ///
     /// # Errors
-    /// As [`Self::until`].
+    /// Fails if the recovery timeout expires or an invariant was violated.
     pub fn join<T>(&mut self, what: &str, tasks: Vec<Task<T>>) -> Result<Vec<T>, Violation> {
         tasks.into_iter().map(|task| self.until(what, |_| task.take())).collect()
     }
 
-    /// Ends the faults, and waits until each node serves a read.
+    /// Repairs all faults, and waits until each node serves a read.
     ///
     /// # Errors
-    /// As [`Self::until`].
+    /// Fails if the recovery timeout expires or an invariant was violated.
     pub fn calm(&mut self) -> Result<(), Violation> {
         self.recover();
         for node in self.all() {

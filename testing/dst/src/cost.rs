@@ -1,7 +1,7 @@
 //! A fixed load on a cluster without faults, whose instructions `scripts/instructions` counts.
 //!
-//! A benchmark on a shared machine cannot tell 3 % from its noise. Here the same program does the same work each time, from
-//! the client through all three nodes.
+//! A benchmark on a shared machine cannot distinguish a 3 % change from noise. This load executes the same instructions
+//! on every run, from the client through all three nodes.
 
 use std::thread;
 
@@ -24,7 +24,7 @@ const VALUE_BYTES: usize = 256;
 /// How many operations are counted.
 pub const OPERATIONS: usize = CLIENTS * KEYS_OF_CLIENT;
 
-/// What the clients do, all at the leader.
+/// The operation that all clients send to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Operation {
     /// Overwrite keys
@@ -33,21 +33,21 @@ pub enum Operation {
     Get,
 }
 
-/// Fills a cluster, and then carries out [`OPERATIONS`].
+/// Fills a cluster with keys, then performs [`OPERATIONS`] operations.
 ///
 /// # Errors
-/// The cluster does not serve them.
+/// Fails if the cluster does not serve the operations.
 pub fn play(operation: Operation, seed: u64) -> Result<(), Violation> {
     let run = move || {
         let mut cluster = Cluster::new(seed, Trace::at(Level::INFO, Lines::default()), NETWORK);
         cluster.limits = Limits::default();
-        cluster.found(3);
+        cluster.bootstrap(3);
         let leader = cluster.until("a leader", Cluster::leader)?;
         let connections: Vec<_> = (0..CONNECTIONS).map(|_| cluster.client(&[leader])).collect();
         load(&mut cluster, &connections, Operation::Set)?;
         begin_counting();
         load(&mut cluster, &connections, operation)?;
-        // The end of the nodes is not counted.
+        // Leak the cluster, so that node shutdown is not counted.
         std::mem::forget(cluster);
         Ok(())
     };
@@ -55,7 +55,7 @@ pub fn play(operation: Operation, seed: u64) -> Result<(), Violation> {
     simulation.expect("the system can start a thread").join().expect("nothing panics")
 }
 
-/// The counter looks for this name.
+/// Marks the start of the measurement: callgrind zeroes its counters at a function of this name.
 #[inline(never)]
 fn begin_counting() {
     std::hint::black_box("the counters are zeroed");

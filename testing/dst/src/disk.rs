@@ -1,6 +1,6 @@
-//! The disks of the simulated machines: one for each data directory, named by the first part of its path.
+//! Simulated disks: one per data directory, identified by the first component of its path.
 //!
-//! A flush takes time, so that power is cut while something is not durable yet.
+//! Flushes take simulated time, so that a power cut can hit data that is not yet durable.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,12 +14,12 @@ use lograft_os::{Lock, Os, Output, ReadFile, Segment, threads};
 
 use crate::threads::is_running;
 
-/// The longest that a flush usually takes, in microseconds.
+/// Maximum duration of a normal flush, in microseconds.
 const FLUSH_US: u64 = 3_000;
-/// One flush in a hundred takes up to this long.
+/// Maximum duration of a slow flush (one in a hundred), in microseconds.
 const SLOW_FLUSH_US: u64 = 100_000;
 
-/// All disks.
+/// The disks of all simulated machines.
 #[derive(Clone, Debug)]
 pub(crate) struct Disks(Arc<Mutex<State>>);
 
@@ -38,24 +38,24 @@ impl Disks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The disk of this path.
+    /// The disk that holds `path`.
     pub(crate) fn for_path(&self, path: &Path) -> MemOs {
         self.state().disks.entry(root(path)).or_default().clone()
     }
 
-    /// What is left of this disk if its process ends now. Without power, any part of what was not flushed is lost.
+    /// The disk's contents if its process died now. Without power, any part of the unflushed data may be lost.
     pub(crate) fn after_end(&self, path: &Path, has_power: bool) -> MemOs {
         let disk = self.for_path(path);
         if has_power { disk.kill() } else { disk.crash(self.state().chance.seed()) }
     }
 
-    /// Puts another disk in the place of this one, and returns the old one.
+    /// Replaces the disk that holds `path`, and returns the old disk.
     pub(crate) fn replace(&self, path: &Path, by: MemOs) -> MemOs {
         self.state().disks.insert(root(path), by).unwrap_or_default()
     }
 
     fn wait_for_flush(&self) {
-        // A start flushes before anybody else runs.
+        // Flushes during startup run outside a simulated thread, so they cannot wait.
         if !is_running() {
             return;
         }
@@ -76,7 +76,7 @@ fn root(path: &Path) -> PathBuf {
     path.components().take(2).collect()
 }
 
-/// Something whose flushes take time.
+/// A wrapper that makes flushes take simulated time.
 #[derive(Debug)]
 pub(crate) struct Slow<T> {
     file: T,

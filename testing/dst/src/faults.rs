@@ -1,4 +1,4 @@
-//! What goes wrong. Each fault of a run has a number, so that a run can be played again with only some of them.
+//! Fault injection. Faults are numbered within a run, so that the run can be replayed with a subset of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,49 +9,49 @@ use serde::{Deserialize, Serialize};
 use crate::Violation;
 use crate::cluster::Cluster;
 
-/// The longest that a node is away, in milliseconds.
+/// Maximum downtime of a node, in milliseconds.
 const AWAY_MS: u64 = 1_500;
-/// The longest until links and disks are repaired, in milliseconds.
+/// Maximum time until links and disks are repaired, in milliseconds.
 const BROKEN_MS: u64 = 5_000;
-/// A loss or pause of up to this many milliseconds must not cost an election.
+/// Packet loss or a pause of up to this many milliseconds must not cause an election.
 pub const TOLERATED_MS: u64 = 150;
-/// A node that starts makes about half as many changes to its disk.
+/// About twice the number of disk operations that a node makes during startup.
 pub const START_CHANGES: u64 = 24;
-/// A full disk has up to so many bytes left: less than a node wants to have.
+/// Maximum free space on a "full" disk: less than the reserve that a node requires.
 const FULL_BYTES: u64 = 300 << 10;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
 pub enum Fault {
-    /// A node loses its power: pages that were not flushed are lost or torn.
+    /// A node loses power: unflushed pages are lost or torn.
     PowerCut,
-    /// A node loses its power at a change of its disk while it starts. If it serves by then, that counts as a power cut.
+    /// A node loses power at a disk operation during startup. If it is already serving, this counts as a power cut.
     CutStart,
-    /// All nodes lose their power.
+    /// All nodes lose power.
     Blackout,
-    /// A process ends at once.
+    /// A process is killed, as by SIGKILL.
     Kill,
-    /// A node is told to stop.
+    /// A node shuts down gracefully.
     Stop,
-    /// A process does nothing for a while.
+    /// A process is suspended for a while.
     Pause,
-    /// Each turn of a process takes time.
+    /// A process is slow: each of its turns takes simulated time.
     SlowTurns,
-    /// Nothing gets from one node to another.
+    /// All packets from one node to another are dropped, in one direction only.
     OneWayCut,
     /// A node is cut off from the others. Its clients still reach it.
     Partition,
-    /// Responses do not reach a machine with clients, and perhaps its requests do not arrive.
+    /// Responses to a client machine are dropped, and possibly its requests too.
     ClientCut,
     /// A disk is full.
     FullDisk,
-    /// An operator moves the leader.
+    /// An operator transfers leadership.
     Handover,
     /// A node starts with an empty disk.
     LostDisk,
     /// A node starts with an older copy of its directory.
     OldDirectory,
-    /// An operator gives a member an address where it is not.
+    /// An operator sets a member's peer URL to a wrong address.
     WrongAddress,
     /// A member starts at another address.
     Move,
@@ -74,7 +74,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// After these, everything has to go on by itself.
+    /// Faults from which the cluster must recover without an operator.
     const TRANSIENT: [Self; 12] = [
         Self::PowerCut,
         Self::CutStart,
@@ -90,7 +90,7 @@ impl Fault {
         Self::Handover,
     ];
 
-    /// A cluster should hardly notice these.
+    /// Faults that should barely affect a cluster.
     const MINOR: [Self; 5] =
         [Self::LossBurst, Self::LossBurst, Self::ShortPause, Self::DeadConnection, Self::DnsOutage];
 }
@@ -98,18 +98,18 @@ impl Fault {
 /// The faults of one run.
 #[derive(Debug, Default)]
 pub struct Faults {
-    /// The numbers of those that strike; `None`: all do.
+    /// The numbers of the faults to inject; `None` injects all.
     pub only: Option<BTreeSet<u64>>,
-    /// How many were due.
+    /// The number of faults scheduled so far, including skipped ones.
     pub due: u64,
-    /// How many of each kind have struck something: not a node that was down already, for example.
+    /// How many faults of each kind took effect. Killing a node that is already down, for example, does not count.
     pub struck: BTreeMap<Fault, u64>,
     /// When links and disks are repaired.
     pub repaired_at: Option<Duration>,
 }
 
 impl Faults {
-    /// A fault is due at this machine. Returns whether it strikes.
+    /// Numbers the next fault, at machine `at`, and counts it if it is enabled. Returns whether to inject it.
     pub fn strikes(&mut self, fault: Fault, at: &str) -> bool {
         let strikes = self.is_chosen(fault, at);
         if strikes {
@@ -118,7 +118,7 @@ impl Faults {
         strikes
     }
 
-    /// The same for a fault that may miss. The caller counts it if it does not.
+    /// Like [`Self::strikes`], for a fault that may have no effect: the caller counts it if it takes effect.
     pub fn is_chosen(&mut self, fault: Fault, at: &str) -> bool {
         self.due += 1;
         let is_chosen = self.only.as_ref().is_none_or(|only| only.contains(&self.due));
@@ -128,16 +128,16 @@ impl Faults {
         is_chosen
     }
 
-    /// A fault has struck.
+    /// Records that a fault took effect.
     pub fn count(&mut self, fault: Fault) {
         *self.struck.entry(fault).or_default() += 1;
     }
 }
 
 impl Cluster {
-    /// Strikes once, at the leader more often than at others. Half of the time, a minor fault strikes as well.
+    /// Injects one fault, preferring the leader as its target. Half of the time, also injects a minor fault.
     pub fn strike(&mut self, chance: &mut Chance) {
-        // Whether it strikes changes nothing of what is drawn later.
+        // Use a separate generator, so that skipping this fault does not change later random choices.
         let chance = &mut Chance::new(chance.seed(), 0);
         let (minor, at) = (chance.pick(&Fault::MINOR), chance.index(self.nodes.len()));
         let mut of_minor = Chance::new(chance.seed(), 0);
@@ -158,7 +158,7 @@ impl Cluster {
         let is_hit =
             if fault == Fault::Blackout { all.iter().any(|node| self.runs(*node)) } else { self.runs(node) };
         if is_hit && (all.len() > 1 || !needs_peers) {
-            // The cut of the start counts when its moment has come.
+            // A `CutStart` is counted later, when the power actually fails during startup.
             self.faults.count(if fault == Fault::CutStart { Fault::PowerCut } else { fault });
         }
         let (machine, away) = (self.nodes[node].machine, Duration::from_millis(chance.below(AWAY_MS)));
@@ -211,7 +211,7 @@ impl Cluster {
         }
     }
 
-    /// Strikes a node with a minor fault. A loss or pause lasts for `duration`, and an outage of DNS until the next repair.
+    /// Injects a minor fault at a node. A loss or pause lasts for `duration`, a DNS outage until the next repair.
     pub fn disturb_briefly(&mut self, fault: Fault, node: usize, duration: Duration, chance: &mut Chance) {
         let machine = self.nodes[node].machine;
         match fault {
@@ -238,7 +238,7 @@ impl Cluster {
         }
     }
 
-    /// The power of a node fails after so many further changes to its disk, unless things are repaired before.
+    /// Cuts a node's power after `changes` more disk operations, unless a repair comes first.
     pub fn cut_power_after(&mut self, node: usize, changes: u64) {
         self.simulation.disk(&self.data_dir(node)).stop_after(changes);
     }
@@ -252,10 +252,10 @@ impl Cluster {
         }
     }
 
-    /// Strikes again and again, for so long.
+    /// Injects faults repeatedly for `duration`.
     ///
     /// # Errors
-    /// As [`Self::step`].
+    /// Fails if an invariant was violated.
     pub fn disturb(&mut self, duration: Duration, chance: &mut Chance) -> Result<(), Violation> {
         let until = self.simulation.now() + duration;
         while self.simulation.now() < until {
@@ -278,7 +278,7 @@ impl Cluster {
         }
     }
 
-    /// The faults end: everything is repaired, and all nodes run.
+    /// Repairs all faults and starts all nodes.
     pub fn recover(&mut self) {
         self.repair();
         self.simulation.wake_all();

@@ -1,4 +1,4 @@
-//! A client of HTTP as plain as curl: a connection for each request. It speaks HTTP/1.0, so a body ends with its connection.
+//! A minimal HTTP client with one connection per request. It uses HTTP/1.0, so a body ends when the connection closes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,29 +9,31 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
-/// How long it waits for a node: longer than the node waits for a leader.
+/// Response timeout: longer than a node waits for a leader.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
-/// A response whose head has arrived.
+/// A response whose status line and headers have been read.
 pub(crate) struct Response {
     pub(crate) status: u16,
-    /// By their names in lower case.
+    /// The headers, by lowercase name.
     pub(crate) headers: BTreeMap<String, String>,
     body: BufReader<Stream>,
 }
 
-/// Sends a request such as `GET /v1/status`. `None`: no response has come.
+/// Sends a request such as `GET /v1/status`. Returns `None` if no response arrives.
 pub(crate) async fn send(endpoint: &str, request: &str, headers: &[String], body: &str) -> Option<Response> {
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let text = format!(
         "{request} HTTP/1.0\r\nhost: {endpoint}\r\ncontent-length: {}\r\n{headers}\r\n{body}",
         body.len()
     );
-    let mut stream =
-        timeout(Duration::from_secs(1), net::connect(endpoint.parse().expect("it is an address")))
-            .await
-            .ok()?
-            .ok()?;
+    let mut stream = timeout(
+        Duration::from_secs(1),
+        net::connect(endpoint.parse().expect("the endpoint is a valid address")),
+    )
+    .await
+    .ok()?
+    .ok()?;
     stream.write_all(text.as_bytes()).await.ok()?;
     let mut response = Response { status: 0, headers: BTreeMap::new(), body: BufReader::new(stream) };
     response.status = response.line().await?.split(' ').nth(1)?.parse().ok()?;
@@ -46,7 +48,7 @@ impl Response {
         Some(line.strip_suffix('\n')?.trim_end().to_owned())
     }
 
-    /// The next lines up to an empty one, by their names: headers, or a Server-Sent Event.
+    /// Reads `name: value` lines up to an empty line: either the headers or one Server-Sent Event.
     pub(crate) async fn fields(&mut self) -> Option<BTreeMap<String, String>> {
         let mut fields = BTreeMap::new();
         while let Some((name, value)) = self.line().await?.split_once(':') {
@@ -55,7 +57,7 @@ impl Response {
         Some(fields)
     }
 
-    /// The number in a header, which may be in quotes.
+    /// Parses a header as a number, which may be quoted.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
         self.headers.get(name)?.trim_matches('"').parse().ok()
     }
@@ -64,7 +66,7 @@ impl Response {
         self.headers.get(lograft::client::OUTCOME).is_some_and(|outcome| outcome == "not-applied")
     }
 
-    /// The body; `None` if it broke off.
+    /// Reads the body as JSON; `None` if it is truncated.
     pub(crate) async fn json(&mut self) -> Option<Value> {
         let mut body = Vec::new();
         timeout(TIMEOUT, self.body.read_to_end(&mut body)).await.ok()?.ok()?;
@@ -72,7 +74,7 @@ impl Response {
     }
 }
 
-/// A key of a document, if there is one at this place.
+/// Parses a JSON key-value pair; `None` if it is absent.
 pub(crate) fn key_value(kv: &Value) -> Option<v1::KeyValue> {
     let number = |name: &str| kv[name].as_u64().unwrap_or(0);
     Some(v1::KeyValue {
@@ -81,12 +83,12 @@ pub(crate) fn key_value(kv: &Value) -> Option<v1::KeyValue> {
         create_revision: number("create_revision"),
         mod_revision: number("mod_revision"),
         version: number("version"),
-        lease: kv["lease"].as_str().map_or(0, |id| id.parse().expect("it is an id")),
+        lease: kv["lease"].as_str().map_or(0, |id| id.parse().expect("the lease id is a number")),
         ..Default::default()
     })
 }
 
-/// Those of a list.
+/// Parses a JSON array of key-value pairs.
 pub(crate) fn key_values(kvs: &Value) -> Vec<v1::KeyValue> {
     kvs.as_array().into_iter().flatten().filter_map(key_value).collect()
 }

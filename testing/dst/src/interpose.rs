@@ -1,7 +1,7 @@
-//! The clock and the randomness of the C library, replaced on threads that simulate.
+//! Replaces libc's clock and random source on simulation threads.
 //!
-//! Everything in a process gets them from there in the end: the standard library, tokio with its timers, the seeds of hash
-//! maps, random ids. So they need no seam in production code. Other threads of the process keep the real ones.
+//! The standard library, tokio's timers, hash map seeds and random ids all go through libc, so production code needs no
+//! hooks for them. Other threads keep the real clock and random source.
 
 #![expect(unsafe_code, reason = "functions of the C library take pointers")]
 
@@ -9,34 +9,34 @@ use std::cell::Cell;
 use std::ffi::{c_int, c_uint, c_void};
 use std::time::Duration;
 
-/// When each simulation begins, by the wall clock: 2026-01-01.
+/// The wall-clock time at which every simulation starts: 2026-01-01.
 const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 
 thread_local! {
-    /// The true time since the beginning; `None` on a thread that does not simulate.
+    /// Simulated time since the start, without drift; `None` outside a simulation thread.
     static ELAPSED: Cell<Option<Duration>> = const { Cell::new(None) };
-    /// The clock of the machine whose turn it is.
+    /// The clock of the machine that is currently running.
     static CLOCK: Cell<Clock> = const { Cell::new(Clock::TRUE) };
-    /// The state of the generator; `None` on a thread that does not simulate.
+    /// The state of the random generator; `None` outside a simulation thread.
     static RANDOM: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// The clock of a machine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    /// It counts so many milliseconds in a true second.
+    /// The clock's rate: milliseconds counted per simulated second.
     pub(crate) speed_permille: u32,
 }
 
 impl Clock {
     const TRUE: Self = Self { speed_permille: 1000 };
 
-    /// That of the machine whose turn it is.
+    /// The clock of the machine that is currently running.
     pub(crate) fn current() -> Self {
         CLOCK.get()
     }
 
-    /// Does something by this clock.
+    /// Runs `f` with this clock as the current one.
     pub(crate) fn scope<T>(self, f: impl FnOnce() -> T) -> T {
         let before = CLOCK.replace(self);
         let done = f();
@@ -45,7 +45,7 @@ impl Clock {
     }
 }
 
-/// Makes this thread simulate, for as long as it lives.
+/// Switches the calling thread permanently to the simulated clock and random source.
 ///
 /// # Panics
 /// If the program was linked in a way that leaves the real functions in place.
@@ -58,45 +58,45 @@ pub(crate) fn simulate(seed: u64) {
     assert_ne!(before, RANDOM.get(), "getrandom is not replaced");
 }
 
-/// Sets the clock of this thread to this time after the beginning.
+/// Sets the calling thread's simulated time, measured from the start of the simulation.
 pub(crate) fn set_clock(now: Duration) {
     ELAPSED.set(Some(now));
 }
 
-/// Takes the place of `clock_gettime(3)`.
+/// Overrides libc's `clock_gettime(3)`.
 ///
 /// # Safety
 /// `time` points to a `timespec`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
     let Some(elapsed) = ELAPSED.get() else {
-        // SAFETY: the arguments are those of the caller.
+        // SAFETY: the caller's arguments are passed through unchanged.
         let result = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) };
         return c_int::try_from(result).unwrap_or(-1);
     };
     let now = EPOCH + elapsed * CLOCK.get().speed_permille / 1000;
     let now = libc::timespec { tv_sec: now.as_secs() as libc::time_t, tv_nsec: now.subsec_nanos().into() };
-    // SAFETY: the caller hands over a place for it.
+    // SAFETY: the caller guarantees that `time` points to a writable `timespec`.
     unsafe { time.write(now) };
     0
 }
 
-/// Takes the place of `getrandom(2)`.
+/// Overrides libc's `getrandom(2)`.
 ///
 /// # Safety
 /// `buffer` points to `length` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
     let Some(mut state) = RANDOM.get() else {
-        // SAFETY: the arguments are those of the caller.
+        // SAFETY: the caller's arguments are passed through unchanged.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) } as isize;
     };
     for at in 0..length {
-        // SplitMix64, a byte of each number.
+        // SplitMix64, using one byte of each output.
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (state ^ state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        // SAFETY: it is one of the caller's bytes.
+        // SAFETY: `at` is below `length`, so the byte is within the caller's buffer.
         unsafe { buffer.cast::<u8>().add(at).write((mixed >> 56) as u8) };
     }
     RANDOM.set(Some(state));

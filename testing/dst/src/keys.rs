@@ -1,9 +1,9 @@
 //! Workload: clients write, read and watch a few keys through all nodes, with the client library and over HTTP.
 //!
-//! A write of these keys has an id, and is sent again until it is answered. Other writes are sent only once, each to a key of
-//! its own, which shows in the end what became of it. So every revision is accounted for, and the whole history is known:
-//! `model` plays it again, and each response must be the model's at the revision that it names. No response may name an older
-//! revision than was known before its request. Together, that is linearizability.
+//! Writes to the shared keys carry a request id and are retried until answered. Other writes are sent once, each to a
+//! unique key, so a final read reveals their outcome. Every revision is thus accounted for and the full history is
+//! known. `model` replays it, and each response must match the model at the response's revision. That revision must not
+//! be older than any that was observed before the request was sent. Together, these checks establish linearizability.
 
 mod execution;
 pub(crate) mod model;
@@ -31,19 +31,19 @@ const WATCHERS: u64 = 5;
 const VISITORS: u64 = 2;
 /// A lease that outlasts the run.
 const LEASE: u64 = 7;
-/// How long faults strike.
+/// Duration of the fault injection phase.
 const FAULTS: Duration = Duration::from_secs(20);
 
-/// What all clients have seen.
+/// Observations shared by all clients, verified at the end of the run.
 #[derive(Debug, Default)]
 struct Seen {
     calls: Vec<Call>,
     /// The writes that were sent once and not answered, by their keys.
     unanswered: Vec<(String, Failure)>,
-    /// Whoever asks now is told of this revision, or of a later one.
+    /// The highest revision observed so far. Later requests must return at least this revision.
     newest: u64,
     has_ended: bool,
-    /// The revision after all writes.
+    /// The final revision, once all writes have finished.
     last: Option<u64>,
 }
 
@@ -63,7 +63,7 @@ fn key(number: u64) -> String {
 struct Writer {
     name: String,
     transports: Vec<Transport>,
-    /// HTTP to each node. Its status codes distinguish a refusal from a transient failure.
+    /// An HTTP transport for each node. HTTP status codes distinguish a rejection from a transient failure.
     http: Vec<Transport>,
     seen: Shared,
     verdict: Verdict,
@@ -166,7 +166,7 @@ impl Writer {
                 (Op::List(list), Answer::Done(_, OpResult::List(mut page)))
                     if page.more && list.sort() == v1::list_request::Sort::Key =>
                 {
-                    list.start_after = page.kvs.pop().expect("a page with more has a key").key;
+                    list.start_after = page.kvs.pop().expect("a page with `more` set is not empty").key;
                 }
                 _ => return,
             }
@@ -174,7 +174,7 @@ impl Writer {
     }
 }
 
-/// Deletes the first of these keys with a `limit`, twice under one id. The repetition must delete nothing.
+/// Sends a DeleteRange with a `limit` twice under one request id. The retry must delete nothing more.
 async fn delete_a_page(
     transports: [Transport; 2],
     client: Client,
@@ -202,31 +202,32 @@ async fn delete_a_page(
     Ok(())
 }
 
-/// A leader of five that has only one follower left takes a write from it, and stops. The write is committed later.
+/// In a cluster of five, a leader with only one reachable follower accepts a write forwarded by that follower, then
+/// stops. The write commits later, so it must not be reported as not applied.
 fn stop_leader_with_uncommitted_write(cluster: &mut Cluster) -> Result<(), Violation> {
-    let leader = cluster.until("somebody leads", Cluster::leader)?;
+    let leader = cluster.until("a leader is elected", Cluster::leader)?;
     let [follower, others @ ..] = [1, 2, 3, 4].map(|index| (leader + index) % 5);
     others.iter().for_each(|node| cluster.kill(*node, true));
     let transport = Transport::Http(cluster.endpoint(follower), None);
-    let write = cluster.spawn(async move { transport.send(&Operation::set("doubt"), "").await });
+    let write = cluster.spawn(async move { transport.send(&Operation::set("maybe"), "").await });
     cluster.run_for(Duration::from_millis(100))?;
     cluster.stop(leader);
     let failure = cluster.join("the follower answers", vec![write])?.remove(0).err();
     others[..2].iter().for_each(|node| cluster.start(*node));
-    let found = cluster.wait("the key is read", crate::read_all(cluster.client(&[follower]), "doubt"))?;
+    let found = cluster.wait("the key is read", crate::read_all(cluster.client(&[follower]), "maybe"))?;
     require!(
         found.is_empty() || failure.is_none_or(|failure| failure == Failure::Unknown),
-        "a forwarded write was called not applied, and is there"
+        "a forwarded write was reported as not applied, but exists"
     );
     Ok(())
 }
 
-/// Plays a seed. Returns how many responses were judged.
+/// Runs the workload for one seed. Returns the number of responses verified.
 ///
 /// # Errors
-/// What must never happen, happened.
+/// Fails if an invariant is violated.
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
-    let mut nodes = cluster.found(chance.pick(&[3, 3, 3, 3, 5]));
+    let mut nodes = cluster.bootstrap(chance.pick(&[3, 3, 3, 3, 5]));
     let seen = Shared::default();
     cluster.wait("a lease is granted", crate::grant(cluster.client(&nodes), LEASE))?;
     // Slow readers fall behind by megabytes, unless that would saturate the network.
@@ -235,7 +236,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let mut writers = Vec::new();
     for number in 0..=WRITERS {
         chance.shuffle(&mut nodes);
-        // Even the shortest one must leave time to connect, and for a forwarded write.
+        // Even the shortest client timeout must allow for connecting and for a forwarded write.
         let round_trip = cluster.profile().nodes.round_trip();
         let command_timeout = Duration::from_millis(chance.pick(&[300, 1_500, 5_000])).max(6 * round_trip);
         let library = |nodes: &[usize], request_ids| {
@@ -245,7 +246,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             )
         };
         let http = || cluster.endpoints().into_iter().map(|endpoint| Transport::Http(endpoint, None));
-        // Some go on at once when a node fails, while others stay with that node.
+        // Some clients fail over immediately when a node fails, while others keep retrying that node.
         let transports = match number {
             0 | 1 => vec![library(&nodes, true), library(&nodes, true), library(&nodes, false)],
             2 => nodes.iter().map(|node| library(&[*node], true)).collect(),
@@ -279,7 +280,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     cluster.run_for(Duration::from_secs(1))?;
     locked(&seen).has_ended = true;
     cluster.join("all writes are answered", writers)?;
-    // A change that most watchers have to be told. The others hear of their progress.
+    // Make a final change that most watchers must receive. The others receive a progress notification.
     let (transport, operation) =
         (Transport::Library(cluster.client(&nodes)), Operation::set(&key(watchers::WATCHED)));
     let last = cluster.wait("the last write", async move {
@@ -287,12 +288,12 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         Call { operation, known: Known::default(), answer }
     })?;
     let Answer::Done(revision, _) = last.answer else {
-        return Err(Violation(format!("it has no condition: {last:?}")));
+        return Err(Violation(format!("an unconditional write failed: {last:?}")));
     };
     locked(&seen).last = Some(revision);
     locked(&seen).calls.push(last);
     let watched: Vec<_> =
-        cluster.join("all watchers are told everything", watchers)?.into_iter().flatten().collect();
+        cluster.join("all watchers have received all events", watchers)?.into_iter().flatten().collect();
     let (client, unanswered) = (cluster.client(&nodes), std::mem::take(&mut locked(&seen).unanswered));
     let found = cluster.wait("the last read", crate::read_all(client, "once/"))?;
     let mut calls = std::mem::take(&mut locked(&seen).calls);
@@ -300,7 +301,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         let Some(v1::KeyValue { mod_revision, .. }) = found.get(&key) else { continue };
         require!(
             failure == Failure::Unknown,
-            "{key} was called not applied, and is there at revision {mod_revision}"
+            "{key} was reported as not applied, but exists at revision {mod_revision}"
         );
         calls.push(Call {
             operation: Operation::set(&key),
@@ -312,7 +313,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     calls.iter().enumerate().try_for_each(|(position, call)| history.verify(position, call))?;
     require!(
         found == history.keys_at(&("once/".to_owned().."once0".to_owned()), u64::MAX),
-        "the keys that were written once differ from what their writers were told"
+        "the keys that were written once differ from the responses to their writes"
     );
     watched.iter().try_for_each(|watched| watched.verify(&history))?;
     let mut transports =

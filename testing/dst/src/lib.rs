@@ -1,20 +1,20 @@
-//! Deterministic simulation testing of the whole program: real servers with their ports, links, log threads and database
-//! files, and real clients, in one process and on one thread. A seed determines everything.
+//! Deterministic simulation testing (DST) of the whole program: real servers, with their listeners, peer links, log
+//! threads and snapshots, and real clients, in one process and on one thread. A seed determines the entire run.
 //!
-//! `testing/sim` simulates the core of a node, a million events a second. This crate runs what people get, and finds what
-//! goes wrong between the parts: in founding and joining, links, the client library's retries, restored backups.
+//! `testing/sim` simulates only the core of a node, at a million events per second. This crate runs the code that
+//! ships, and finds integration bugs: in bootstrap and joining, peer links, client retries, and backup restore.
 //!
-//! Where to read on:
+//! Modules:
 //! - [`simulation`]: machines, processes and their clock
-//! - `network`, `disk`, `threads`, `interpose`: what takes the place of the operating system
-//! - [`cluster`]: nodes as operators see them, and what must never be seen of them
-//! - [`faults`]: what happens to them
+//! - `network`, `disk`, `threads`, `interpose`: the simulated operating system
+//! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
+//! - [`faults`]: fault injection
 //! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`]
-//! - [`play`]: one seed, and how one that fails is shortened
+//! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
-//! Caveats: threads take turns only where they wait, so races between threads stay unseen; `scripts/schedules` looks for
-//! those. Computing takes no time, unless a machine is paused or slow.
+//! Limitations: threads switch only where they block, so data races are not detected; `scripts/schedules` looks for
+//! those. Computation takes no simulated time, unless a machine is paused or slow.
 
 pub mod auth;
 pub mod certificates;
@@ -40,19 +40,19 @@ use std::time::Duration;
 
 use lograft::client::{Client, v1};
 
-/// By then, everything must work again once the faults have ended.
+/// How long the cluster may take to recover after the faults have ended.
 const RECOVERY: Duration = Duration::from_secs(60);
 
-/// Something that must never happen.
+/// A violated invariant, with its description.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation(pub String);
 
-/// The first violation that anybody has seen. Clones share it.
+/// Holds the first violation that any task has reported. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict(Arc<Mutex<Option<Violation>>>);
 
 impl Verdict {
-    /// Something was seen that must never happen.
+    /// Reports a violation. Only the first one is kept.
     pub fn violate(&self, what: String) {
         tracing::error!("{what}");
         locked(&self.0).get_or_insert(Violation(what));
@@ -63,7 +63,7 @@ impl Verdict {
     }
 }
 
-/// Ends a function with a [`Violation`] unless something holds.
+/// Returns early with a [`Violation`] unless the condition holds.
 macro_rules! require {
     ($holds:expr, $($what:tt)+) => {
         if !$holds {
@@ -73,7 +73,7 @@ macro_rules! require {
 }
 use require;
 
-/// Tries until it succeeds.
+/// Retries `attempt` until it succeeds.
 async fn retry<T, E, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut() -> F) -> T {
     loop {
         if let Ok(done) = attempt().await {
@@ -86,7 +86,7 @@ async fn retry<T, E, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut()
 /// Keys, by their names.
 type Map = BTreeMap<String, v1::KeyValue>;
 
-/// All keys with a prefix, page by page.
+/// Reads all keys with a prefix, page by page.
 async fn read_all(client: Client, prefix: &str) -> Map {
     let mut all = Map::new();
     loop {
@@ -123,7 +123,7 @@ fn get_request(key: &str) -> v1::GetRequest {
     v1::GetRequest { key: key.to_owned(), ..Default::default() }
 }
 
-/// The lock of a simulated process that was killed may be poisoned.
+/// Locks a mutex and ignores poisoning, which killing a simulated process may cause.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,8 +1,9 @@
-//! Workload: clusters are founded, grow from one node, lose disks and power, move, are upgraded, and are restored.
+//! Workload: clusters bootstrap, grow from one node, lose disks and power, change addresses, upgrade, and are restored.
 //!
-//! Operators do what the documentation says: a node that has lost its disk is started with the flags that it always had, and
-//! replaced once it says that this is needed. They also make the mistakes that it forgives. No more disks are lost than a
-//! cluster may lose. Then no acknowledged write may be gone, and a restored cluster has what its backup had.
+//! The simulated operator follows the documentation: a node that lost its disk is restarted with its usual flags, and
+//! replaced once it reports that this is needed. The operator also makes mistakes that Lograft must tolerate. Disk loss
+//! never exceeds the cluster's fault tolerance, so no acknowledged write may be lost, and a restored cluster must
+//! contain the backup's data.
 
 pub(crate) mod ledger;
 mod operations;
@@ -23,19 +24,19 @@ use ledger::Ledger;
 /// How many clients write.
 const WRITERS: u64 = 2;
 
-/// A run.
+/// The state of one run of the lifecycle workload.
 struct Lifecycle<'a> {
     cluster: &'a mut Cluster,
     chance: &'a mut Chance,
     ledger: Ledger,
-    /// The node whose disk was lost, until the new one has its vote.
+    /// The node whose disk was lost, until its replacement is a voter.
     without_disk: Option<usize>,
 }
 
-/// Plays a seed. Returns how many responses were judged.
+/// Runs the workload for one seed. Returns the number of responses verified.
 ///
 /// # Errors
-/// What must never happen, happened.
+/// Fails if an invariant is violated.
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
     let initial_members = chance.pick(&[1, 3, 3, 3, 5]);
     let is_upgraded = chance.percent(30);
@@ -76,7 +77,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     Ok(lifecycle.ledger.settle(lifecycle.cluster)?.len() as u64)
 }
 
-/// Now and then, power fails while a node makes its directory.
+/// Sometimes cuts the power while a node initializes its data directory.
 fn cut_first_start(cluster: &mut Cluster, node: usize, chance: &mut Chance) {
     let changes = chance.below(START_CHANGES);
     if chance.percent(30) && cluster.faults.is_chosen(Fault::CutStart, &cluster.nodes[node].name) {
@@ -89,20 +90,20 @@ impl Lifecycle<'_> {
         self.cluster.all()
     }
 
-    /// Has these nodes make a change of the members, however many attempts that takes. A fault may strike in the middle.
+    /// Retries a membership change through the given nodes until it succeeds. A fault may be injected meanwhile.
     fn change(&mut self, through: &[usize], change: Change) -> Result<(), Violation> {
         let (client, what) = (self.cluster.client(through), format!("{change:?} is made"));
         let change = v1::MemberChange { change: Some(change) };
         let changed = self.cluster.spawn(async move {
             // The response to an earlier removal may have been lost.
             while let Err(error) = client.member_change(vec![change.clone()]).await
-                && !error.to_string().contains("is no member")
+                && !error.to_string().contains("is not a member")
             {
-                tracing::info!(%error, "the members are not changed");
+                tracing::info!(%error, "membership change failed");
                 sleep_ms(100).await;
             }
         });
-        // A change takes about as long.
+        // A membership change takes about this long, so the fault lands in the middle of it.
         self.cluster.run_for(Duration::from_millis(self.chance.below(30)))?;
         if self.chance.percent(50) {
             self.cluster.strike(self.chance);
@@ -110,7 +111,7 @@ impl Lifecycle<'_> {
         self.cluster.until(&what, |_| changed.take())
     }
 
-    /// Faults strike for a while, with pauses of at most so many milliseconds.
+    /// Injects faults for `duration`, at most `pause_ms` apart.
     fn disturb(&mut self, duration: Duration, pause_ms: u64) -> Result<(), Violation> {
         let until = self.cluster.simulation.now() + duration;
         while self.cluster.simulation.now() < until {
@@ -128,8 +129,8 @@ impl Lifecycle<'_> {
             return self.cluster.strike(self.chance);
         }
         let node = self.chance.index(self.cluster.nodes.len());
-        // A majority must keep its disks. What a cluster of one or two has is gone with a disk. If a node that was told of no
-        // others finds none, it founds a cluster of its own.
+        // A majority must keep its disks, so a cluster of one or two cannot lose any. Also, an empty node without
+        // `--initial-cluster` bootstraps a new cluster unless its peers reach it.
         let knows_others = self.cluster.nodes[node].flags.contains_key("initial-cluster");
         if knows_others
             && self.without_disk.is_none()
@@ -143,11 +144,11 @@ impl Lifecycle<'_> {
         }
     }
 
-    /// Whether the cluster may lose a disk: at least three members have a vote, and all nodes belong to them.
+    /// Whether the cluster can tolerate a lost disk: every node is a voter, and there are at least three.
     fn has_three_voters(&self) -> bool {
         let nodes = self.cluster.nodes.len();
         let voters = |at: usize| {
-            // Until a change is committed, the voters before it are needed, too.
+            // Until a membership change commits, the previous voters are needed too.
             let is_settled = |status: &Status| status.configuration_index <= status.commit_index;
             let members = self.cluster.status(at).filter(is_settled)?.members;
             Some(members.iter().filter(|member| !member.learner && !member.leaving).count())
@@ -155,12 +156,12 @@ impl Lifecycle<'_> {
         nodes >= 3 && (0..nodes).all(|at| voters(at) == Some(nodes))
     }
 
-    /// Does what a node without its disk has asked for, and finds out whether it has been done.
+    /// Replaces the member whose disk was lost if its node asks for that, and checks whether it has rejoined.
     fn replace_if_needed(&mut self) -> Result<(), Violation> {
         let Some(node) = self.without_disk else { return Ok(()) };
         let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
         if self.cluster.runs(node) && self.cluster.status(node).is_some() && self.has_three_voters() {
-            // It serves: the cluster had not begun, or it was replaced.
+            // The node is serving: either the cluster had not yet bootstrapped, or the member was replaced.
             self.without_disk = None;
             return Ok(());
         }
@@ -183,16 +184,17 @@ impl Lifecycle<'_> {
         let replaced = self.cluster.wait("the member is replaced", replaced)?;
         tracing::info!(?replaced, "replaced");
         if is_displaced {
-            // It had founded a cluster by itself before anybody told it that it must not.
+            // The node had bootstrapped its own cluster before any peer reached it.
             drop(self.cluster.lose_disk(node));
         } else {
-            // It may be about to say so once more, because it has asked before.
+            // The node may be about to exit again on a rejection that it received before the replacement.
             self.cluster.kill(node, true);
         }
         self.cluster.nodes[node].last_end = None;
         self.cluster.start(node);
         if !self.cluster.nodes[node].flags.contains_key("initial-cluster") {
-            // Without that flag, it bootstraps a cluster of its own unless the others reach it while it listens.
+            // Without `--initial-cluster`, the node bootstraps its own cluster unless its peers reach it during
+            // startup.
             self.cluster.repair();
             self.cluster.run_for(Duration::from_secs(3))?;
         }
@@ -204,8 +206,8 @@ impl Lifecycle<'_> {
         let known = self.all();
         let node = self.cluster.add_node();
         let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
-        // No fault may start it before it has its flags.
-        let new = self.cluster.nodes.pop().expect("it was just added");
+        // Hide the new node from fault injection, which could start it before its flags are set.
+        let new = self.cluster.nodes.pop().expect("the node was just added");
         known.iter().for_each(|at| self.cluster.start(*at));
         self.change(&known, Change::Add(v1::AddMember { name, peer_urls: vec![url], no_auto_promote }))?;
         self.cluster.nodes.push(new);
@@ -219,7 +221,7 @@ impl Lifecycle<'_> {
         self.cluster.disturb(pause, self.chance)
     }
 
-    /// A member is added, and removed soon after, whatever it knows by then. It must learn of that, and end.
+    /// Adds a member and removes it soon after, at any stage of joining. The node must learn of its removal and exit.
     fn add_and_remove_member(&mut self) -> Result<(), Violation> {
         let no_auto_promote = self.chance.percent(50);
         self.grow(no_auto_promote)?;
@@ -231,10 +233,10 @@ impl Lifecycle<'_> {
         )?;
         self.cluster.repair();
         self.cluster.start(newest);
-        self.cluster.until("a member that was removed ends", |cluster| {
+        self.cluster.until("a removed member exits", |cluster| {
             match &cluster.nodes[newest].last_end {
                 Some(End::GoneForGood(_)) => Some(()),
-                // It had not begun as a member.
+                // The node was removed before it had joined.
                 Some(End::Failed(why)) if why.contains("member add") => Some(()),
                 Some(End::Failed(_) | End::Stopped) | None => None,
             }
@@ -244,8 +246,8 @@ impl Lifecycle<'_> {
         Ok(())
     }
 
-    /// The first node of a cluster that has grown knows no others. Without its disk, it must not found another cluster while
-    /// they are there.
+    /// Wipes the disk of a grown cluster's first node, which has no `--initial-cluster`. The node must not bootstrap a
+    /// second cluster while its peers are up.
     fn lose_the_first_disk(&mut self) -> Result<(), Violation> {
         self.recover()?;
         if !self.cluster.faults.strikes(Fault::LostDisk, "n1") {
@@ -263,7 +265,8 @@ impl Lifecycle<'_> {
         self.replace_if_needed()
     }
 
-    /// While they are away it does, and must end when they are back. Nobody writes meanwhile: that would be lost with it.
+    /// The wiped first node bootstraps a second cluster while its peers are down, and must exit when they return. No
+    /// client writes meanwhile, because those writes would be lost.
     fn bootstrap_second_cluster(&mut self) -> Result<(), Violation> {
         self.ledger = Ledger::with(self.ledger.settle(self.cluster)?.into_keys().collect());
         self.all().into_iter().for_each(|node| self.cluster.kill(node, false));
@@ -276,7 +279,7 @@ impl Lifecycle<'_> {
         Ok(())
     }
 
-    /// The faults end. All nodes must get their votes, and serve.
+    /// Repairs all faults, and requires every node to become a voter and serve requests.
     fn recover(&mut self) -> Result<(), Violation> {
         self.cluster.recover();
         let until = self.cluster.simulation.now() + RECOVERY;
@@ -285,11 +288,11 @@ impl Lifecycle<'_> {
             self.replace_if_needed()?;
             require!(
                 self.cluster.simulation.now() < until,
-                "not all nodes get a vote; without its disk: {:?}",
+                "not all nodes became voters; node that lost its disk: {:?}",
                 self.without_disk
             );
         }
-        // Until the last change is complete, the voters before it are needed, too.
+        // Until the last membership change completes, the previous voters are needed too.
         self.cluster.run_for(Duration::from_secs(1))?;
         self.cluster.calm()
     }

@@ -1,9 +1,9 @@
-//! Workloads: the cluster is available on whatever network the seed draws.
+//! Workloads that check availability on a randomly generated network.
 //!
 //! - [`failover`]: once a majority runs and is connected, a leader serves within a small bound.
 //! - [`stability`]: a disturbance below the limit causes no election.
 //!
-//! Unlike in the other workloads, faults strike one at a time, and the cluster settles between them.
+//! Unlike in the other workloads, faults are injected one at a time, and the cluster settles between them.
 
 use std::time::Duration;
 
@@ -19,18 +19,19 @@ use crate::faults::{Fault, TOLERATED_MS};
 use crate::network::Path;
 use crate::{Violation, require, set_request, sleep_ms};
 
-/// How many faults a seed has.
+/// The number of faults per seed.
 const EPISODES: u64 = 4;
 
-/// From the moment that a majority suspects its leader to a served write, on top of [`ELECTION_ROUND_TRIPS`]. It allows for
-/// slow flushes and split votes, and is far below the election timeout of 1 s.
+/// Time allowed from a majority suspecting its leader to a served write, in addition to [`ELECTION_ROUND_TRIPS`]. It
+/// covers slow flushes and split votes, and is far below the election timeout of 1 s.
 const ELECTION: Duration = Duration::from_millis(350);
-/// Two for pre-vote and vote, three for the first entry and a forwarded write, and five for a split vote and its backoff.
+/// Round trips per failover: two for pre-vote and vote, three for the first entry and a forwarded write, and five for a
+/// split vote and its backoff.
 const ELECTION_ROUND_TRIPS: u32 = 10;
 /// How long a silent leader may remain unsuspected, on top of [`SUSPICION_ROUND_TRIPS`].
 const SUSPICION: Duration = Duration::from_millis(400);
 const SUSPICION_ROUND_TRIPS: u32 = 2;
-/// How often a leader shows that it is alive.
+/// Interval between the leader's liveness heartbeats.
 const HEARTBEAT_INTERVAL_MS: u64 = 50;
 /// How long links may take to return after a restart or a partition, on top of [`RECONNECT_ROUND_TRIPS`].
 const RECONNECT: Duration = Duration::from_secs(1);
@@ -44,10 +45,10 @@ const INDEFINITELY: Duration = Duration::from_secs(3_600);
 const PROBE_INTERVAL_MS: u64 = 20;
 
 const LARGE_VALUE_BYTES: usize = 1_000_000;
-/// What a member misses while it is down.
+/// The number of values that a member misses while it is down.
 const MISSED_VALUES: usize = 30;
 const MISSED_VALUE_BYTES: usize = 50_000;
-/// How much more than that it may be sent: framing, heartbeats, and the writes of other clients.
+/// Allowed catch-up traffic beyond the missed data: framing, heartbeats, and the writes of other clients.
 const CATCH_UP_OVERHEAD_PERCENT: u64 = 20;
 
 struct Run<'a> {
@@ -59,14 +60,14 @@ struct Run<'a> {
     /// The leader and its term when the cluster last settled.
     leader: usize,
     term: Term,
-    /// The last episode has already waited for its aftermath.
+    /// Whether the last episode has already waited for [`AFTERMATH`].
     is_settled: bool,
 }
 
-/// Plays a seed in which leaders are lost. Returns how many faults were judged.
+/// Runs a seed in which leaders fail. Returns the number of faults checked.
 ///
 /// # Errors
-/// The cluster was unavailable for too long.
+/// Fails if the cluster was unavailable for too long.
 pub fn failover(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
     use Fault::{Blackout, Kill, LeaderReturns, Partition, Pause, PowerCut, TotalPartition};
     let faults =
@@ -74,10 +75,10 @@ pub fn failover(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Viola
     play(cluster, chance, &faults, |run, fault| run.lose_leader(fault))
 }
 
-/// Plays a seed in which the leader must stay. Returns how many faults were judged.
+/// Runs a seed in which the leader must not change. Returns the number of faults checked.
 ///
 /// # Errors
-/// There was an election, a write failed, or a member was sent far more than it lacked.
+/// Fails if there was an election, a write failed, or a member was sent far more data than it lacked.
 pub fn stability(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
     use Fault::{CatchUp, DeadConnection, DnsOutage, LargeValue, LossBurst, ShortPause};
     let faults =
@@ -91,12 +92,12 @@ fn play(
     faults: &[Fault],
     episode: fn(&mut Run<'_>, Fault) -> Result<(), Violation>,
 ) -> Result<u64, Violation> {
-    // Spikes would add to the disturbances, and the clients' distance to the measured times.
+    // Disable latency spikes and client latency, which would distort the disturbances and the measured times.
     let mut profile = cluster.profile();
     (profile.nodes.spike, profile.clients) = (Duration::ZERO, Path::LOCAL);
     cluster.set_profile(profile);
     cluster.limits = Limits { max_segment_bytes: 4 << 20, ..Limits::default() };
-    let nodes = cluster.found(chance.pick(&[3, 5]));
+    let nodes = cluster.bootstrap(chance.pick(&[3, 5]));
     let client = |node: &usize| {
         let options = Options { command_timeout: Duration::from_secs(20), ..cluster.options(&[*node]) };
         Client::new(&options).expect("the endpoint is valid")
@@ -124,7 +125,7 @@ fn play(
     };
     let mut verified = 0;
     for _ in 0..EPISODES {
-        // Leaving a fault out changes nothing that is drawn later.
+        // Use a separate generator, so that skipping a fault does not change later random choices.
         run.chance = Chance::new(chance.seed(), 0);
         let fault = run.chance.pick(faults);
         if fault == Fault::DnsOutage && profile.dns_delay.is_none() {
@@ -218,7 +219,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Strikes at the leader, and requires that `others`, which are a majority, serve in time.
+    /// Injects a fault at the leader, and requires that `others`, which are a majority, serve in time.
     fn strike_leader(&mut self, fault: Fault, leader: usize, others: &[usize]) -> Result<(), Violation> {
         let machine = self.cluster.nodes[leader].machine;
         let suspicion = SUSPICION + SUSPICION_ROUND_TRIPS * self.round_trip;
@@ -241,7 +242,7 @@ impl Run<'_> {
             }
             Fault::LeaderReturns => {
                 self.cluster.simulation.pause(machine, INDEFINITELY);
-                // The followers suspect it between one pulse interval before the timeout and the timeout itself.
+                // The followers suspect the leader up to one heartbeat interval before the timeout.
                 let election =
                     u64::try_from((suspicion + 2 * self.round_trip).as_millis()).unwrap_or(u64::MAX);
                 let earliest =
@@ -263,7 +264,7 @@ impl Run<'_> {
                 self.cluster.repair();
                 self.reconnect_bound()
             }
-            _ => unreachable!("{fault:?} costs no leader"),
+            _ => unreachable!("{fault:?} does not affect the leader"),
         };
         self.require_service(others, before_election + self.election_bound())
     }
@@ -288,7 +289,7 @@ impl Run<'_> {
             }
             Fault::LargeValue => self.write(node, "large", LARGE_VALUE_BYTES)?,
             Fault::CatchUp => return self.catch_up(follower),
-            _ => unreachable!("{fault:?} may cost an election"),
+            _ => unreachable!("{fault:?} may cause an election"),
         }
         self.cluster.run_for(AFTERMATH)?;
         // Pre-votes leave the term alone, so an unchanged term does not show that every node has recovered.
@@ -306,7 +307,7 @@ impl Run<'_> {
 
     fn write(&mut self, node: usize, key: &str, bytes: usize) -> Result<(), Violation> {
         let (client, request) = (self.clients[node].clone(), set_request(key, &"v".repeat(bytes)));
-        let written = self.cluster.wait("a write ends", async move { client.set(request).await })?;
+        let written = self.cluster.wait("a write completes", async move { client.set(request).await })?;
         self.require_same_term()?;
         written.map(drop).map_err(|error| Violation(format!("a write of {bytes} bytes failed: {error}")))
     }

@@ -1,8 +1,9 @@
-//! Workload: clients on machines of their own want the same lock, or to lead, and pause while they do.
+//! Workload: clients on separate machines contend for one lock or election, and are paused at random.
 //!
-//! Two clients never believe at the same time that they hold it, each by its own clock. No lease ends while its holder relies
-//! on it. What is written under the lock never goes back to an earlier holder, however late that one wakes up. Nobody waits for
-//! a free lock, a lock that is taken away is lost, and a lease that nobody keeps alive ends in time on slow nodes, too.
+//! Invariants: two clients never both believe that they hold the lock, each by its own clock. No lease expires while
+//! its holder relies on it. Writes under the lock are fenced, so an earlier holder cannot write after a later one. No
+//! client waits for a free lock, a holder notices when it loses the lock, and an unrenewed lease expires in time even
+//! on slow nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -24,18 +25,18 @@ const CONTENDERS: usize = 4;
 const LOCK: &str = "job";
 /// The prefix of the keys that are written under the lock.
 const GUARDED: &str = "guarded/";
-/// How long faults strike.
+/// Duration of the fault injection phase.
 const FAULTS: Duration = Duration::from_secs(25);
-/// Without faults, everybody hears of a change within this time.
+/// Without faults, every client learns of a change within this time.
 const SOON: Duration = Duration::from_secs(3);
 
-/// What the contenders know.
+/// Observations shared by the contenders.
 #[derive(Debug, Default)]
 struct Held {
     by: Option<(usize, Arc<Lock>, Clock)>,
-    /// By revision, the holder's number in what was written under the lock.
+    /// The holder's number for each write under the lock, by revision.
     written: BTreeMap<u64, u64>,
-    /// How often each contender has had it.
+    /// How often each contender has held the lock.
     turns: [u64; CONTENDERS],
     verdict: Verdict,
 }
@@ -47,7 +48,7 @@ impl Held {
         if !lock.is_held() {
             return;
         }
-        tracing::info!(key = lock.key(), "has the lock");
+        tracing::info!(key = lock.key(), "lock acquired");
         if let Some((other, ..)) =
             self.by.as_ref().filter(|(_, theirs, clock)| clock.scope(|| theirs.is_held()))
         {
@@ -61,7 +62,7 @@ impl Held {
         self.by.take_if(|(holder, ..)| *holder == number);
     }
 
-    /// Something was written under the lock at this revision.
+    /// Records a write under the lock, and checks that holders never go backwards.
     fn write(&mut self, revision: u64, holder: u64) {
         let before = self.written.range(..revision).next_back().map(|(_, holder)| *holder);
         let after = self.written.range(revision..).next().map(|(_, holder)| *holder);
@@ -87,7 +88,7 @@ impl Contender {
         loop {
             let (ttl, name) =
                 (Duration::from_millis(self.chance.between(1_000, 4_000)), self.number.to_string());
-            // Some give up waiting. The others wait for longer than the judge does.
+            // Some contenders time out quickly. The others wait longer than the test does.
             let wait_limit = Duration::from_millis(self.chance.pick(&[300, 600_000, 600_000, 600_000]));
             let Ok(Ok(lock)) = timeout(wait_limit, self.client.campaign(LOCK, name.into(), ttl)).await else {
                 sleep_ms(self.chance.below(200)).await;
@@ -96,7 +97,7 @@ impl Contender {
             let lock = Arc::new(lock);
             locked(&self.held).take(self.number, &lock);
             for _ in 0..self.chance.below(8) {
-                // Whether the lock is still held does not matter: the cluster has to refuse late writes.
+                // Write even if the lock may be lost: the cluster must reject late writes.
                 if let Some(revision) =
                     self.write(lock.lease().id()).await.and_then(|answer| answer.changed_at())
                 {
@@ -107,7 +108,7 @@ impl Contender {
             }
             locked(&self.held).leave(self.number);
             let lease = lock.lease().id();
-            // If unlocking fails, the lease ends by itself.
+            // If unlocking fails, the lease expires on its own.
             if let Some(lock) = Arc::into_inner(lock).filter(|_| self.chance.percent(80))
                 && lock.unlock().await.is_ok()
                 && let Some(answer) = self.write(lease).await
@@ -129,7 +130,7 @@ impl Contender {
         let id = format!("{:x}", self.chance.seed());
         let answer = transports[0].send(&operation, &id).await.ok()?;
         tracing::debug!("over {}: {operation:?}: {answer:?}", transports[0]);
-        // The first answer stands, even if the lease has ended since.
+        // A retry must return the first answer, even if the lease has expired since.
         if self.chance.percent(25)
             && let Ok(again) = transports[1].send(&operation, &id).await
             && again != answer
@@ -139,7 +140,7 @@ impl Contender {
         Some(answer)
     }
 
-    /// As long as it holds the lock, everybody is told that it leads.
+    /// Checks that the election reports this contender as leader while it holds the lock.
     async fn look(&mut self, lock: &Lock) {
         if self.chance.percent(20) {
             drop(lock.proclaim(self.number.to_string().into()).await);
@@ -148,7 +149,7 @@ impl Contender {
         let is_own = |kv: &v1::KeyValue| kv.key == lock.key() && kv.value == self.number.to_string();
         if lock.is_held() && !leader.kv.as_ref().is_some_and(is_own) {
             locked(&self.held).verdict.violate(format!(
-                "{} holds the lock, and {:?} leads",
+                "{} holds the lock, but the election's leader is {:?}",
                 lock.key(),
                 leader.kv
             ));
@@ -156,7 +157,7 @@ impl Contender {
     }
 }
 
-/// Holds one lease after another, and keeps each alive by hand, at any node and ever later.
+/// Holds one lease after another, and renews each manually, at random nodes and ever closer to expiry.
 async fn rely_on_leases(clients: Vec<Client>, verdict: Verdict, mut chance: Chance) {
     loop {
         let (sent, ttl_ms) = (Instant::now(), chance.between(500, 3_000));
@@ -173,7 +174,7 @@ async fn rely_on_leases(clients: Vec<Client>, verdict: Verdict, mut chance: Chan
                 Ok(kept) if kept.ttl_ms > 0 => until = sent + Duration::from_millis(kept.ttl_ms),
                 Ok(_) if Instant::now() < until => {
                     return verdict
-                        .violate(format!("lease {} has ended while its holder relies on it", lease.id));
+                        .violate(format!("lease {} expired while its holder relied on it", lease.id));
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -181,7 +182,7 @@ async fn rely_on_leases(clients: Vec<Client>, verdict: Verdict, mut chance: Chan
     }
 }
 
-/// Without faults: whoever loses their key is out at once, and the next one has the lock.
+/// Checks, without faults, that a client whose key is deleted loses the lock at once, and that the next waiter gets it.
 async fn check_lock_loss(
     client: Client,
     by_setting: bool,
@@ -196,7 +197,7 @@ async fn check_lock_loss(
     };
     let mut turn = Box::pin(third.turn());
     drop(timeout(Duration::from_millis(200), &mut turn).await);
-    // It looks at the line at about the moment at which it loses its place.
+    // The waiter reads the queue at about the moment when its key is deleted.
     let looks = async {
         sleep_ms(delay_ms).await;
         second.turn().await
@@ -209,13 +210,13 @@ async fn check_lock_loss(
     let (is_notified, lease) = (timeout(SOON, first.lost()).await.is_ok(), first.lease().id());
     drop(first);
     Ok(async {
-        require!(!has_overtaken, "a waiter has the lock because the waiter before it is gone");
-        require!(is_notified, "a holder does not hear that its key is gone");
+        require!(!has_overtaken, "a waiter acquired a held lock when its predecessor left the queue");
+        require!(is_notified, "a holder was not notified that its key was deleted");
         require!(
             seconds_turn.is_ok_and(|turn| turn.is_err()),
             "a waiter without a key has the lock, or still waits"
         );
-        require!(timeout(SOON, turn).await == Ok(Ok(())), "somebody waits for a free lock");
+        require!(timeout(SOON, turn).await == Ok(Ok(())), "a client waits for a free lock");
         let revoked = async { while retry(|| client.keep_alive(lease)).await.ttl_ms > 0 {} };
         require!(timeout(SOON, revoked).await.is_ok(), "a lock that was taken away keeps its lease");
         Ok(())
@@ -230,8 +231,8 @@ async fn is_renewed(client: Client) -> Result<bool, Error> {
     Ok(lease.is_held())
 }
 
-/// Grants a lease for [`SOON`], and returns how long its key stays while somebody only asks for its time. `None`: another node
-/// took over meanwhile, and gave it more time.
+/// Grants a lease for [`SOON`] and returns how long its key survives while a client only polls the TTL. Returns `None`
+/// if the leader changed meanwhile, which extends the lease.
 async fn outlive(client: Client) -> Result<Option<Duration>, Error> {
     let lease =
         client.grant(v1::GrantRequest { ttl_ms: SOON.as_secs() * 1000, ..Default::default() }).await?;
@@ -247,12 +248,12 @@ async fn outlive(client: Client) -> Result<Option<Duration>, Error> {
     }
 }
 
-/// Plays a seed. Returns how many responses were judged.
+/// Runs the workload for one seed. Returns the number of responses verified.
 ///
 /// # Errors
-/// What must never happen, happened.
+/// Fails if an invariant is violated.
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
-    let mut nodes = cluster.found(3);
+    let mut nodes = cluster.bootstrap(3);
     cluster.calm()?;
     chance.shuffle(&mut nodes);
     let refused = |error: Error| Violation(format!("without any fault: {error}"));
@@ -264,8 +265,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         .map_err(refused)??;
     let is_renewed =
         cluster.wait("a lease is kept alive", is_renewed(cluster.client(&nodes[..1])))?.map_err(refused)?;
-    require!(is_renewed, "without any fault, a lease has ended that was kept alive");
-    let stayed = cluster.wait("a lease ends", outlive(cluster.client(&nodes)))?.map_err(refused)?;
+    require!(is_renewed, "without any fault, a lease expired although it was kept alive");
+    let stayed = cluster.wait("a lease expires", outlive(cluster.client(&nodes)))?.map_err(refused)?;
     require!(
         stayed.is_some_and(|stayed| stayed < SOON * 4 / 3),
         "without any fault, a lease of {SOON:?} lives for {stayed:?}"
@@ -274,7 +275,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         && cluster.faults.strikes(Fault::SlowTurns, "the leader")
     {
         cluster.simulation.slow_down(cluster.nodes[leader].machine, 3 * SOON);
-        let stayed = cluster.wait("a lease ends", outlive(cluster.client(&nodes)))?.ok().flatten();
+        let stayed = cluster.wait("a lease expires", outlive(cluster.client(&nodes)))?.ok().flatten();
         require!(stayed < Some(2 * SOON), "a lease of {SOON:?} has lived for {stayed:?}");
     }
     let held = Arc::new(Mutex::new(Held { verdict: cluster.verdict.clone(), ..Held::default() }));

@@ -1,4 +1,4 @@
-//! The program `lograft-dst`: plays seeds, and prints how to play a failure again.
+//! The `lograft-dst` binary: runs seeds, and prints how to replay a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -12,17 +12,17 @@ use lograft_dst::cost;
 use lograft_dst::faults::Fault;
 use lograft_dst::play::{Scenario, Summary, Workload};
 
-/// A long run tells its progress after so many seeds.
+/// A long run reports its progress every this many seeds.
 const PROGRESS_SEEDS: u64 = 250;
 
-/// So many seeds of every workload must bring every kind of fault.
+/// With at least this many seeds of every workload, every kind of fault must have been injected.
 const THOROUGH_SEEDS: u64 = 100;
 
-/// Whole clusters of Lograft under a seed: real servers and clients on simulated machines
+/// Deterministic simulation testing of Lograft: real servers and clients on simulated machines
 #[derive(Debug, Parser)]
 #[command(name = "lograft-dst", version, max_term_width = 110)]
 struct Arguments {
-    /// What happens [default: all of them, in turn]
+    /// The workload to run [default: all, in turn]
     workload: Option<Workload>,
     /// The first seed
     #[arg(long, value_name = "FIRST", default_value_t = 0)]
@@ -30,25 +30,25 @@ struct Arguments {
     /// The number of seeds of each workload [default: 20; with --seconds: unlimited]
     #[arg(long, value_name = "N")]
     seeds: Option<u64>,
-    /// Begin no further seed after this time
+    /// Start no new seed after this many seconds
     #[arg(long, value_name = "N")]
     seconds: Option<u64>,
-    /// How many seeds are played at a time
+    /// Number of seeds to run in parallel
     #[arg(long, value_name = "N", default_value_t = 2)]
     jobs: u64,
-    /// Do not shorten a seed that fails
+    /// Do not minimize a failing seed
     #[arg(long)]
     plain: bool,
-    /// Play this seed alone, and leave the log of all nodes in a file
+    /// Run only this seed, and write the log of all nodes to a file
     #[arg(long, value_name = "SEED", requires = "workload", conflicts_with_all = ["seed", "seeds", "seconds"])]
     play: Option<u64>,
-    /// Only the faults with these numbers strike; the log tells them
+    /// Inject only the faults with these numbers, as shown in the log
     #[arg(long, value_name = "N", num_args = 0.., requires = "play")]
     faults: Option<Vec<u64>>,
-    /// Print what the seed came to as JSON, and leave no file
+    /// Print the result as JSON, and write no log file
     #[arg(long, requires = "play")]
     json: bool,
-    /// Only play the load whose instructions scripts/instructions counts, and print how many operations it has
+    /// Run only the fixed load for scripts/instructions, and print its number of operations
     #[arg(long, value_name = "OPERATION", conflicts_with = "workload")]
     cost: Option<cost::Operation>,
 }
@@ -75,15 +75,15 @@ fn main() -> ExitCode {
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Plays seeds until one fails, all are played, or the time is over.
-#[expect(clippy::disallowed_methods, reason = "how long it takes changes nothing of what happens")]
+/// Runs seeds until one fails, all are done, or the time limit is reached.
+#[expect(clippy::disallowed_methods, reason = "real time only limits the number of seeds")]
 fn play_all(arguments: &Arguments) -> Vec<(Scenario, Summary)> {
     let begun = Instant::now();
     let is_over = || arguments.seconds.is_some_and(|seconds| begun.elapsed() > Duration::from_secs(seconds));
     let workloads = arguments.workload.map_or(Workload::ALL.to_vec(), |workload| vec![workload]);
     let seeds = arguments.seeds.unwrap_or(if arguments.seconds.is_some() { u64::MAX } else { 20 });
     let (next, runs) = (AtomicU64::new(0), Mutex::new(Vec::<(Scenario, Summary)>::new()));
-    let locked = || runs.lock().expect("nobody panics with the lock held");
+    let locked = || runs.lock().expect("the mutex is not poisoned");
     let work = || {
         while !is_over() && locked().iter().all(|(_, run)| run.violation.is_none()) {
             let index = next.fetch_add(1, Ordering::Relaxed);
@@ -101,10 +101,10 @@ fn play_all(arguments: &Arguments) -> Vec<(Scenario, Summary)> {
         }
     };
     std::thread::scope(|scope| (0..arguments.jobs.max(1)).for_each(|_| drop(scope.spawn(work))));
-    runs.into_inner().expect("nobody panics with the lock held")
+    runs.into_inner().expect("the mutex is not poisoned")
 }
 
-/// Prints what all seeds came to, and how to play the first failure again. Returns whether there was none.
+/// Prints a summary of all seeds, and how to replay the first failure. Returns whether all passed.
 fn report(runs: &[(Scenario, Summary)], is_plain: bool) -> bool {
     for workload in Workload::ALL {
         let own: Vec<_> =
@@ -128,32 +128,35 @@ fn report(runs: &[(Scenario, Summary)], is_plain: bool) -> bool {
     let scenario = if is_plain || run.due == 0 {
         scenario.clone()
     } else {
-        print_line(&format!("looking for the fewest of its {} faults with which it fails", run.due));
+        print_line(&format!("minimizing the seed's {} faults", run.due));
         let shortest =
             scenario.shortened(run.due, |shorter| shorter.play_in_subprocess().violation.is_some());
-        print_line(&format!("with those: {}", shortest.play_in_subprocess().violation.unwrap_or_default()));
+        print_line(&format!(
+            "with the minimal faults: {}",
+            shortest.play_in_subprocess().violation.unwrap_or_default()
+        ));
         shortest
     };
     print_line(&format!(
-        "play it again, with a log: cargo run --release -p lograft-dst -- {}",
+        "replay with a log: cargo run --release -p lograft-dst -- {}",
         scenario.arguments().join(" ")
     ));
     false
 }
 
-/// Prints what makes seeds that have passed prove less than they seem to. Returns whether there is nothing.
+/// Prints warnings about missing coverage or nondeterminism in the passed seeds. Returns whether there are none.
 fn is_sound(runs: &[(Scenario, Summary)]) -> bool {
     let never_struck = Fault::value_variants()
         .iter()
         .filter(|fault| runs.iter().all(|(_, run)| !run.faults.contains_key(fault)));
-    let mut warnings: Vec<_> = never_struck.map(|fault| format!("{fault:?} has never struck")).collect();
+    let mut warnings: Vec<_> = never_struck.map(|fault| format!("{fault:?} was never injected")).collect();
     for workload in Workload::ALL {
         let mut own = runs.iter().filter(|(scenario, _)| scenario.workload == workload);
         match own.find(|(_, run)| run.verified > 0) {
-            None => warnings.push(format!("{} has judged nothing", workload.name())),
+            None => warnings.push(format!("{} verified no responses", workload.name())),
             Some((scenario, run)) if scenario.play_in_subprocess().hash != run.hash => {
                 warnings.push(format!(
-                    "{}, seed {}: it plays differently the second time",
+                    "{}, seed {}: nondeterministic: a second run differed",
                     workload.name(),
                     scenario.seed
                 ));
@@ -169,7 +172,7 @@ fn totals(runs: &[&Summary]) -> String {
     let sum = |of: fn(&Summary) -> u64| runs.iter().map(|run| of(run)).sum::<u64>();
     let reached: BTreeSet<_> = runs.iter().flat_map(|run| &run.marks).collect();
     format!(
-        "{} seeds, {} simulated minutes, {} responses judged, {} faults, {} marks, {} failed",
+        "{} seeds, {} simulated minutes, {} responses verified, {} faults, {} marks, {} failed",
         runs.len(),
         sum(|run| run.ms) / 60_000,
         sum(|run| run.verified),
@@ -179,15 +182,15 @@ fn totals(runs: &[&Summary]) -> String {
     )
 }
 
-/// Plays a seed in this process, and prints what it came to. Returns whether it has passed.
-#[expect(clippy::disallowed_methods, reason = "a log is a file for people")]
+/// Runs a seed in this process and prints its result. Returns whether it passed.
+#[expect(clippy::disallowed_methods, reason = "the log file is output, not simulated state")]
 fn play_one(scenario: &Scenario, is_json: bool) -> bool {
     let (name, seed) = (scenario.workload.name(), scenario.seed);
-    // Before the run, which may go to a directory of its own.
+    // Resolve the path first, because the workload may change the working directory.
     let path = std::env::current_dir().unwrap_or_default().join(format!("lograft-dst-{name}-{seed}.log"));
     let (summary, log) = scenario.play();
     if is_json {
-        print_line(&serde_json::to_string(&summary).expect("it is numbers and text"));
+        print_line(&serde_json::to_string(&summary).expect("a summary serializes to JSON"));
     } else {
         print_line(&format!("{name}, seed {seed}: {}", summary.violation.as_deref().unwrap_or("passed")));
         match std::fs::write(&path, log) {

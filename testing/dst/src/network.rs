@@ -1,9 +1,9 @@
-//! A simulated network that behaves as TCP does: bytes arrive in order or not at all, a receiver that reads nothing holds up
-//! its sender, and whoever speaks to a machine that has restarted is told so.
+//! A simulated network with TCP semantics: bytes arrive in order or not at all, a receiver that does not read applies
+//! backpressure, and a machine that has restarted resets its old connections.
 //!
-//! [`Profile`] describes its latency, bandwidth and DNS, and `tcp` how segments cross it. A cut link loses all packets, so what
-//! was sent arrives with the first retransmission after the repair. A machine that loses power sends nothing more: the others
-//! notice by their own timeouts, or when it is back.
+//! [`Profile`] describes latency, bandwidth and DNS, and `tcp` models segment delivery. A cut link drops all packets,
+//! so pending data arrives with the first retransmission after the repair. A machine that loses power goes silent: its
+//! peers notice through their own timeouts, or when it restarts.
 
 mod profile;
 mod tcp;
@@ -26,14 +26,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub use profile::{Path, Profile};
 use tcp::{Bottleneck, Content, Event, Flow, FlowId, Route};
 
-/// What may be under way or unread in one direction of a connection.
+/// Maximum bytes in flight or unread in one direction of a connection.
 const WINDOW_BYTES: usize = 256 << 10;
-/// The first port that is given to a client.
+/// The first ephemeral port.
 const FIRST_CLIENT_PORT: u16 = 40_000;
 /// No machine has this address.
 const DEAD_ADDRESS: [u8; 4] = [192, 0, 2, 1];
 
-/// The network. Clones are the same one.
+/// A handle to the simulated network. Clones share the state.
 #[derive(Clone, Debug)]
 pub(crate) struct Network(Arc<Mutex<State>>);
 
@@ -41,14 +41,14 @@ pub(crate) struct Network(Arc<Mutex<State>>);
 struct State {
     now: Duration,
     chance: Chance,
-    /// The machine whose turn it is.
+    /// The machine that is currently running.
     current: IpAddr,
-    /// How often each machine has started; without power, it is missing.
+    /// The boot number of each machine that has power.
     powered: BTreeMap<IpAddr, u64>,
     starts: u64,
     listeners: BTreeMap<SocketAddr, Port>,
     connections: BTreeMap<u64, [End; 2]>,
-    /// By time, then in the order in which they were scheduled.
+    /// Pending events, ordered by time and then by scheduling order.
     events: BTreeMap<(Duration, u64), (FlowId, Event)>,
     scheduled: u64,
     profile: Profile,
@@ -60,17 +60,17 @@ struct State {
     bottlenecks: BTreeMap<Route, Bottleneck>,
     /// The routes whose queue was full.
     congested: BTreeSet<Route>,
-    /// These lose all packets until they are repaired.
+    /// Routes that drop all packets until they are repaired.
     cuts: BTreeSet<Route>,
     lossy_until: BTreeMap<Route, Duration>,
-    /// These lose all packets for good, as when a firewall has dropped their state.
+    /// Connections that drop all packets permanently, as when a firewall has lost their state.
     dead_connections: BTreeSet<u64>,
     next_connection: u64,
     hash: u64,
     is_encrypted: bool,
 }
 
-/// Connections that nobody has accepted yet.
+/// A listening port's backlog of connections that have not been accepted yet.
 #[derive(Debug, Default)]
 struct Port {
     waiting: VecDeque<u64>,
@@ -81,21 +81,21 @@ struct Port {
 #[derive(Debug)]
 struct End {
     address: SocketAddr,
-    /// The start of the machine to which it belongs.
+    /// The boot number of the machine when this end was opened.
     start: u64,
     is_connected: bool,
-    /// The process has it open.
+    /// Whether the process still has the socket open.
     is_open: bool,
-    /// The process sends nothing more.
+    /// Whether this end has shut down its sending side.
     has_finished: bool,
     received: VecDeque<u8>,
-    /// What is under way to this end or unread there.
+    /// Bytes in flight to this end or unread here.
     outstanding: usize,
-    /// The other end sends nothing more.
+    /// Whether the other end's FIN has arrived.
     is_finished: bool,
     broken: Option<ErrorKind>,
     reader: Option<Waker>,
-    /// Of the other end, which waits for room here.
+    /// Wakes the other end's writer, which waits for space in this end's window.
     writer: Option<Waker>,
     incoming: Flow,
 }
@@ -151,16 +151,19 @@ impl State {
         }
     }
 
-    /// Hands the next segment of a flow to its end.
+    /// Delivers the next in-order segment of a flow to the receiving end.
     fn arrive(&mut self, id: FlowId, content: Content, woken: &mut Vec<Waker>) {
         self.mix(id, &content);
-        let ends = self.connections.get_mut(&id.connection).expect("it is in use");
+        let ends = self.connections.get_mut(&id.connection).expect("the connection exists");
         let end = &mut ends[id.to];
         woken.extend(end.reader.take());
         match content {
             Content::Connect => {
                 (end.start, end.is_open, end.is_connected) = (self.powered[&end.address.ip()], true, true);
-                let port = self.listeners.get_mut(&end.address).expect("it was not rejected");
+                let port = self
+                    .listeners
+                    .get_mut(&end.address)
+                    .expect("the listener exists, or the segment would have been rejected");
                 port.waiting.push_back(id.connection);
                 woken.extend(port.waker.take());
                 self.send(id.reverse(), Content::Accepted);
@@ -233,12 +236,12 @@ impl Network {
         self.state().is_encrypted = true;
     }
 
-    /// From now on, this machine connects.
+    /// Sets the machine from which new connections originate.
     pub(crate) fn set_current(&self, machine: IpAddr) {
         self.state().current = machine;
     }
 
-    /// Connects a machine to the network. Nobody there knows its earlier connections.
+    /// Powers a machine on. It has no state from its earlier connections.
     pub(crate) fn power_on(&self, machine: IpAddr) {
         let mut state = self.state();
         if !state.powered.contains_key(&machine) {
@@ -248,7 +251,7 @@ impl Network {
         }
     }
 
-    /// A machine says and hears nothing more.
+    /// Powers a machine off: it no longer sends or receives packets.
     pub(crate) fn power_off(&self, machine: IpAddr) {
         self.state().powered.remove(&machine);
     }
@@ -308,7 +311,7 @@ impl Network {
         self.state().bottlenecks.get(&(from, to)).map_or(0, |bottleneck| bottleneck.bytes)
     }
 
-    /// Delivers what arrives until then.
+    /// Delivers all packets that are due by `now`.
     pub(crate) fn deliver(&self, now: Duration) {
         let mut woken = Vec::new();
         {
@@ -321,12 +324,12 @@ impl Network {
                 let (id, event) = next.remove();
                 state.handle(id, event, &mut woken);
             }
-            // Once a second, because the search takes longer than a step.
+            // Clean up only once per second, because the scan costs more than a step.
             if now.subsec_millis() == 0 {
                 state.connections.retain(|_, ends| ends.iter().any(|end| end.is_open));
             }
         }
-        // Whoever is woken may come back here.
+        // Wake tasks last, because a woken task may call back into the network.
         woken.into_iter().for_each(Waker::wake);
     }
 
@@ -338,7 +341,7 @@ impl Network {
 impl net::Network for Network {
     fn lookup(&self, authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let state = self.state();
-        let (name, port) = authority.rsplit_once(':').expect("it has a port");
+        let (name, port) = authority.rsplit_once(':').expect("the authority has a port");
         let port = port.parse().expect("the port is a number");
         let found = match state.names.get(name) {
             _ if state.dns_outage.is_some() => Err(io::Error::other("temporary failure in name resolution")),
@@ -356,7 +359,8 @@ impl net::Network for Network {
         let state = &mut *self.state();
         let connection = state.next_connection;
         state.next_connection += 1;
-        let port = FIRST_CLIENT_PORT + u16::try_from(connection % 20_000).expect("it is small");
+        let port =
+            FIRST_CLIENT_PORT + u16::try_from(connection % 20_000).expect("the port offset fits in u16");
         let start = state.powered.get(&state.current).copied().unwrap_or_default();
         let from = SocketAddr::new(state.current, port);
         state
@@ -403,7 +407,7 @@ struct Listener {
 impl Accept for Listener {
     fn poll_accept(&self, context: &mut Context<'_>) -> Poll<io::Result<(Stream, SocketAddr)>> {
         let mut state = self.network.state();
-        let port = state.listeners.get_mut(&self.address).expect("it is open");
+        let port = state.listeners.get_mut(&self.address).expect("the listener is open");
         let Some(connection) = port.waiting.pop_front() else {
             port.waker = Some(context.waker().clone());
             return Poll::Pending;
@@ -428,7 +432,7 @@ impl Drop for Listener {
     }
 }
 
-/// One end of a connection, as its process has it.
+/// A process's handle to one end of a connection.
 #[derive(Debug)]
 struct Socket {
     network: Network,
@@ -551,7 +555,7 @@ impl Drop for Socket {
             match (is_read, own.has_finished) {
                 (true, true) => None,
                 (true, false) => Some(Content::Finish),
-                // The other side has sent something that nobody will read.
+                // Closing a socket with unread data resets the connection.
                 (false, _) => Some(Content::Reset(ErrorKind::ConnectionReset)),
             }
         });

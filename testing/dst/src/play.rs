@@ -1,4 +1,4 @@
-//! Plays a seed, and shortens one that fails.
+//! Runs a seed, and minimizes the faults of a failing one.
 
 #![expect(clippy::disallowed_types, reason = "each seed has a process of its own")]
 
@@ -19,21 +19,21 @@ use crate::network::Profile;
 use crate::trace::{Lines, Trace};
 use crate::{Violation, auth, certificates, keys, lifecycle, liveness, locks};
 
-/// After so much real time, a seed is taken not to end. One takes seconds.
+/// Real time after which a seed counts as hung. A seed normally takes seconds.
 const SEED_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What the clients and the operators of a cluster do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Workload {
-    /// Clusters are founded, grow, lose disks and power, and are restored
+    /// Clusters bootstrap, grow, lose disks and power, and are restored
     Lifecycle,
     /// Clients write, read and watch a few keys through all nodes
     Keys,
-    /// Clients that pause want the same lock
+    /// Clients contend for one lock and are paused at random
     Locks,
-    /// A user loses rights and tokens, and gets them back
+    /// A user's permissions and tokens are revoked and restored
     Auth,
-    /// Nodes and clients speak TLS, and get the certificates of another authority
+    /// Nodes and clients use TLS while the CA is rotated
     Certificates,
     /// Leaders are lost, and a successor must serve within a small bound
     Failover,
@@ -42,7 +42,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    /// All of them.
+    /// All workloads.
     pub const ALL: [Self; 7] = [
         Self::Lifecycle,
         Self::Keys,
@@ -53,7 +53,7 @@ impl Workload {
         Self::Stability,
     ];
 
-    /// As it is called on the command line.
+    /// The workload's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Lifecycle => "lifecycle",
@@ -66,7 +66,7 @@ impl Workload {
         }
     }
 
-    /// Returns how many responses were judged.
+    /// Runs the workload. Returns the number of responses verified.
     fn run(self, cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
         match self {
             Self::Lifecycle => lifecycle::run(cluster, chance),
@@ -83,38 +83,38 @@ impl Workload {
 /// Everything that determines a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scenario {
-    /// What happens.
+    /// The workload to run.
     pub workload: Workload,
-    /// All choices follow from it.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// The numbers of the faults that strike, from 1; `None`: all do.
+    /// The numbers of the faults to inject, starting at 1; `None` injects all.
     pub faults: Option<BTreeSet<u64>>,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// What happened that must never happen.
+    /// The violated invariant, if any.
     pub violation: Option<String>,
-    /// The same for each run of a scenario.
+    /// A hash of the execution, identical for every run of a scenario.
     pub hash: u64,
     /// The simulated time in milliseconds.
     pub ms: u64,
-    /// Responses that were judged.
+    /// The number of responses verified.
     pub verified: u64,
-    /// Faults that have struck.
+    /// The number of injected faults of each kind.
     pub faults: BTreeMap<Fault, u64>,
-    /// The number of the last fault that was due.
+    /// The number of faults scheduled, including skipped ones.
     pub due: u64,
-    /// The rare branches that were taken.
+    /// The coverage marks that were hit.
     pub marks: BTreeSet<String>,
 }
 
 impl Scenario {
-    /// Plays it in this process. Returns what it came to, and the log of all nodes.
+    /// Runs the scenario in this process. Returns its result and the log of all nodes.
     ///
-    /// Only the first run of a process plays as it always does: tokio counts in a process how many generators it has seeded.
-    /// [`Self::play_in_subprocess`] has a process for each.
+    /// Only the first run in a process is reproducible, because tokio seeds its generators from a process-wide counter.
+    /// [`Self::play_in_subprocess`] avoids that.
     pub fn play(&self) -> (Summary, String) {
         let (lines, Self { workload, seed, faults }) = (Lines::default(), self.clone());
         let log = lines.clone();
@@ -125,7 +125,7 @@ impl Scenario {
                 cluster.set_profile(Profile::draw(&mut Chance::new(seed, 6)));
             }
             cluster.faults.only = faults;
-            // Also the panic of a task that nobody waits for is a violation.
+            // A panic in a detached task is a violation too.
             let verdict = cluster.verdict.clone();
             std::panic::set_hook(Box::new(move |panic| verdict.violate(panic.to_string())));
             let played =
@@ -142,26 +142,26 @@ impl Scenario {
                 due: cluster.faults.due,
                 marks: reached.map(|(mark, _)| format!("{mark:?}")).collect(),
             };
-            // The process ends now. What the nodes would do on their way out is no part of the run.
+            // Leak the cluster: the process is about to exit, and node shutdown is not part of the run.
             std::mem::forget(cluster);
             summary
         };
-        // A simulation replaces the clock of its thread for good. Its nodes need more stack than a test has.
+        // Use a new thread: a simulation replaces its thread's clock permanently, and needs a larger stack.
         let (sender, ended) = mpsc::channel();
         thread::Builder::new()
             .stack_size(16 << 20)
             .spawn(move || drop(sender.send(run())))
             .expect("the system can start a thread");
         let endless = |_| Summary {
-            violation: Some("a task never waits, or never goes on".to_owned()),
+            violation: Some("the run hung: a task never yields or is blocked forever".to_owned()),
             ..Summary::default()
         };
         (ended.recv_timeout(SEED_TIMEOUT).unwrap_or_else(endless), lines.text())
     }
 
-    /// Plays it in a process of its own.
+    /// Runs the scenario in a new process.
     pub fn play_in_subprocess(&self) -> Summary {
-        let program = std::env::current_exe().expect("this program is there");
+        let program = std::env::current_exe().expect("the current executable has a path");
         let output = Command::new(program)
             .args(self.arguments())
             .arg("--json")
@@ -170,13 +170,13 @@ impl Scenario {
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
             let printed = String::from_utf8_lossy(&output.stderr);
             Summary {
-                violation: Some(format!("its process has ended: {}: {printed}", output.status)),
+                violation: Some(format!("the seed's process exited: {}: {printed}", output.status)),
                 ..Summary::default()
             }
         })
     }
 
-    /// The arguments with which the program plays it.
+    /// The `lograft-dst` arguments that replay the scenario.
     pub fn arguments(&self) -> Vec<String> {
         let mut arguments = vec![self.workload.name().to_owned(), "--play".to_owned(), self.seed.to_string()];
         if let Some(faults) = &self.faults {
@@ -186,7 +186,8 @@ impl Scenario {
         arguments
     }
 
-    /// Leaves out as many of its `due` faults as it can while it still `fails`: all, halves, quarters, and so on.
+    /// Drops as many of the `due` faults as possible while the scenario still `fails`: all, halves, quarters, and so
+    /// on.
     #[must_use]
     pub fn shortened(&self, due: u64, mut fails: impl FnMut(&Self) -> bool) -> Self {
         let with = |faults: &[u64]| Self { faults: Some(faults.iter().copied().collect()), ..self.clone() };

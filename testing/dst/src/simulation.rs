@@ -1,8 +1,8 @@
-//! Simulated machines: their processes, their clocks, and power that fails.
+//! Simulated machines, with their processes, clocks and power cuts.
 //!
-//! A process is a runtime of its own, with its threads. Time goes on in steps of a millisecond. In each step, every machine
-//! has a turn: its threads run until they wait, and then its tasks. So a process that ends takes everything with it, and the
-//! order of events depends on the seed alone.
+//! Each process is a separate tokio runtime with its own threads. Time advances in steps of one millisecond. In each
+//! step, every machine gets a turn: its threads run until they block, and then its tasks. Killing a process therefore
+//! stops all its work, and the order of events depends only on the seed.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -27,24 +27,24 @@ use crate::network::Network;
 use crate::threads::{self, Thread};
 use crate::trace::Trace;
 
-/// How far the clock goes in a step.
+/// Simulated time per step.
 pub const STEP: Duration = Duration::from_millis(1);
 
-/// By how much a clock may be fast or slow, in thousandths: two differ by less than the 1 % that leases bear.
+/// Maximum clock drift in thousandths, so that two clocks differ by less than the 1 % that leases tolerate.
 const DRIFT_PERMILLE: u32 = 4;
 
 /// The longest that a turn of a slow machine takes, in milliseconds.
 const SLOW_TURN_MS: u64 = 120;
 
-/// Who acts between the turns of the machines, in the log.
+/// The name in the log for actions outside any machine's turn.
 const OPERATOR: &str = "operator";
 
-/// What all simulated machines share, as production code sees it.
+/// The simulated environment that production code sees, shared by all machines.
 #[derive(Debug)]
 struct World {
     now: Cell<Duration>,
     disks: Disks,
-    /// Threads that the process whose turn it is has started.
+    /// Threads newly spawned by the currently running process.
     started: RefCell<Vec<Thread>>,
 }
 
@@ -76,7 +76,7 @@ pub struct Simulation {
     chance: Chance,
 }
 
-/// A machine, by its position.
+/// The index of a machine in the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MachineId(usize);
 
@@ -85,9 +85,9 @@ struct Machine {
     name: String,
     address: IpAddr,
     process: Option<Process>,
-    /// Its process has no turn before that.
+    /// The process gets no turn before this time.
     paused_until: Duration,
-    /// Until then, each of its turns takes time.
+    /// Until this time, each turn of the process takes simulated time.
     slow_until: Duration,
     clock: Clock,
 }
@@ -104,18 +104,18 @@ impl fmt::Debug for Process {
     }
 }
 
-/// Ends the turn of a runtime instead of letting it wait for the real time.
+/// Ends a runtime's turn when it goes idle, instead of letting it wait in real time.
 #[derive(Debug, Default)]
 struct Turn {
-    /// How often nothing was left to do.
+    /// How often the runtime has gone idle in this turn.
     pauses: AtomicU32,
     waker: Mutex<Option<Waker>>,
-    /// Work went to tokio's own threads, where nothing is simulated.
+    /// Whether work was sent to tokio's own threads, which are not simulated.
     has_left: AtomicBool,
 }
 
 impl Turn {
-    /// In the first pause, the timers that are due wake their tasks. In the second one, the turn is over.
+    /// Idle pauses per turn: in the first, due timers wake their tasks, and the second ends the turn.
     const PAUSES: u32 = 2;
 
     fn pause(&self) {
@@ -155,18 +155,18 @@ impl Process {
     }
 }
 
-/// What a task returns once it has ended.
+/// A handle to the result of a simulated task.
 pub struct Task<T>(Arc<Mutex<Option<T>>>);
 
 impl<T> Task<T> {
-    /// The result, if the task has ended. It is there once.
+    /// Takes the result if the task has finished. Later calls return `None`.
     pub fn take(&self) -> Option<T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 
 impl Simulation {
-    /// Makes this thread simulate for as long as it lives.
+    /// Creates a simulation, and switches the calling thread permanently to simulated time and randomness.
     pub fn new(seed: u64, trace: Trace) -> Self {
         interpose::simulate(seed);
         let network = Network::new(seed);
@@ -178,17 +178,17 @@ impl Simulation {
         Self { world, network, machines: Vec::new(), trace, chance: Chance::new(seed, 3) }
     }
 
-    /// The time since the beginning.
+    /// The simulated time since the start.
     pub fn now(&self) -> Duration {
         self.world.now.get()
     }
 
-    /// The hash of all that happened: the same seed gives the same one.
+    /// A hash of the execution so far, identical for every run of a seed.
     pub fn hash(&self) -> u64 {
         self.network.hash() ^ self.trace.hash()
     }
 
-    /// Adds a machine, which is switched on and runs nothing.
+    /// Adds a machine that is powered on and has no process.
     pub fn add_machine(&mut self, name: &str, address: IpAddr) -> MachineId {
         self.network.power_on(address);
         let clock =
@@ -200,16 +200,16 @@ impl Simulation {
         MachineId(self.machines.len() - 1)
     }
 
-    /// Starts a process, which runs this task.
+    /// Starts a process on a machine and runs `task` in it.
     ///
     /// # Panics
-    /// If one runs there already.
+    /// If the machine already runs a process.
     pub fn start<T: Send + 'static>(
         &mut self,
         machine: MachineId,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Task<T> {
-        assert!(self.machines[machine.0].process.is_none(), "a process runs there");
+        assert!(self.machines[machine.0].process.is_none(), "the machine already runs a process");
         self.network.power_on(self.machines[machine.0].address);
         self.machines[machine.0].process = Some(self.machines[machine.0].clock.scope(Process::new));
         self.spawn(machine, task)
@@ -218,13 +218,13 @@ impl Simulation {
     /// Runs a task in the process of a machine.
     ///
     /// # Panics
-    /// If none runs there.
+    /// If the machine runs no process.
     pub fn spawn<T: Send + 'static>(
         &mut self,
         machine: MachineId,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Task<T> {
-        let process = self.machines[machine.0].process.as_ref().expect("a process runs there");
+        let process = self.machines[machine.0].process.as_ref().expect("the machine runs a process");
         let result = Arc::new(Mutex::new(None));
         let returned = Arc::clone(&result);
         // Boxed, so that the runtime is compiled for one type of task.
@@ -238,8 +238,8 @@ impl Simulation {
         Task(result)
     }
 
-    /// Ends the process of a machine at once. The disk at `data` keeps what was written, and without power only what was
-    /// flushed, and perhaps more. The other machines learn of it, unless the power is gone.
+    /// Kills a machine's process. With power, the disk at `data` keeps everything written, and peers see the
+    /// connections close. Without power, only flushed data is certain to survive, and peers are not notified.
     pub fn kill(&mut self, machine: MachineId, data: &Path, has_power: bool) {
         let Machine { name, address, process, .. } = &mut self.machines[machine.0];
         if !has_power {
@@ -249,12 +249,12 @@ impl Simulation {
         self.network.set_current(*address);
         self.trace.enter(self.world.now.get(), name);
         drop(process.take());
-        // Nothing that the process did while it was dropped has reached the disk.
+        // Discard any writes that the process made while it was being dropped.
         self.world.disks.replace(data, after);
         self.trace.enter(self.world.now.get(), OPERATOR);
     }
 
-    /// Puts another disk in the place of the one at `data`, whose process has ended. Returns the old one.
+    /// Replaces the disk at `data`, whose process must have exited. Returns the old disk.
     pub fn replace_disk(&mut self, data: &Path, by: MemOs) -> MemOs {
         self.world.disks.replace(data, by)
     }
@@ -264,24 +264,24 @@ impl Simulation {
         self.world.disks.for_path(data)
     }
 
-    /// Lets a process do nothing for a while, as if its machine were busy.
+    /// Suspends a process for `duration`, as if its machine were overloaded.
     pub fn pause(&mut self, machine: MachineId, duration: Duration) {
         self.machines[machine.0].paused_until = self.now() + duration;
     }
 
-    /// Lets each turn of a process take time, for a while.
+    /// Makes each turn of a process take simulated time, for `duration`.
     pub fn slow_down(&mut self, machine: MachineId, duration: Duration) {
         self.machines[machine.0].slow_until = self.now() + duration;
     }
 
-    /// No process is paused or slow any more.
+    /// Ends all pauses and slowdowns.
     pub fn wake_all(&mut self) {
         for machine in &mut self.machines {
             (machine.paused_until, machine.slow_until) = (Duration::ZERO, Duration::ZERO);
         }
     }
 
-    /// From now on, only the lengths of packets count for the hash: the keys of TLS do not come from the seed.
+    /// Hashes only the lengths of packets from now on, because TLS keys are not derived from the seed.
     pub fn expect_ciphers(&mut self) {
         self.network.expect_ciphers();
     }
@@ -310,7 +310,7 @@ impl Simulation {
         self.network.heal();
     }
 
-    /// Lets a millisecond pass.
+    /// Advances the simulation by one millisecond.
     pub fn step(&mut self) {
         let now = self.now() + STEP;
         self.world.now.set(now);

@@ -1,6 +1,6 @@
-//! The threads of simulated processes, as coroutines: one runs at a time, until it waits for something.
+//! The threads of simulated processes, as coroutines: one runs at a time, until it blocks.
 
-#![expect(unsafe_code, reason = "a coroutine finds its way back by a pointer to its own stack")]
+#![expect(unsafe_code, reason = "a coroutine yields through a pointer into its own stack")]
 
 use std::cell::Cell;
 use std::fmt;
@@ -9,7 +9,7 @@ use std::ptr::NonNull;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 
 thread_local! {
-    /// Where the running coroutine was entered; `None` while none runs.
+    /// The yielder of the running coroutine; `None` while none runs.
     static ENTERED: Cell<Option<NonNull<Yielder<(), ()>>>> = const { Cell::new(None) };
 }
 
@@ -17,7 +17,7 @@ thread_local! {
 pub(crate) struct Thread {
     name: &'static str,
     coroutine: Coroutine<(), (), ()>,
-    /// `None` until it has run.
+    /// The coroutine's yielder; `None` until its first run.
     yielder: Option<NonNull<Yielder<(), ()>>>,
 }
 
@@ -36,7 +36,7 @@ impl Thread {
         Self { name, coroutine, yielder: None }
     }
 
-    /// Runs it until it waits. Returns whether it has ended.
+    /// Runs the thread until it blocks. Returns whether it has finished.
     pub(crate) fn run(&mut self) -> bool {
         ENTERED.set(self.yielder);
         let result = self.coroutine.resume(());
@@ -50,13 +50,13 @@ pub(crate) fn is_running() -> bool {
     ENTERED.get().is_some()
 }
 
-/// Leaves the running thread until its process has its next turn.
+/// Suspends the running thread until its process's next turn.
 ///
 /// # Panics
-/// If no thread runs: a task of the runtime must not wait like this.
+/// If called outside a simulated thread: an async task must not block.
 pub(crate) fn yield_now() {
-    let yielder = ENTERED.get().expect("a task waits as only a thread may: it would hold up its whole node");
-    // SAFETY: it lives on the stack of the running coroutine, below this function. `run` sets it for the one that it
-    // enters, and a coroutine that has ended is never entered again.
+    let yielder = ENTERED.get().expect("blocking call in an async task: it would stall the whole node");
+    // SAFETY: the yielder lives on the running coroutine's stack, below this frame. `run` sets the pointer for the
+    // coroutine that it resumes, and a finished coroutine is never resumed.
     unsafe { yielder.as_ref() }.suspend(());
 }

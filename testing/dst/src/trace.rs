@@ -1,4 +1,4 @@
-//! What the simulated processes log: the lines to read, and a hash of all of them.
+//! Captures and hashes the log output of the simulated processes.
 
 use std::fmt::{Debug, Formatter, Result};
 use std::io::{self, Write};
@@ -12,13 +12,13 @@ use tracing_subscriber::fmt::{self, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Layer, Registry};
 
-/// Takes everything that is logged on this thread, as long as it exists.
+/// Captures everything that is logged on this thread, until dropped.
 pub struct Trace {
     lines: Lines,
     _subscribed: DefaultGuard,
 }
 
-/// What was logged. Clones are the same log.
+/// The captured log lines. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Lines(Arc<Mutex<State>>);
 
@@ -37,15 +37,15 @@ impl Debug for Trace {
 }
 
 impl Trace {
-    /// Keeps and hashes what is logged.
+    /// Starts capturing log output into `lines`.
     pub fn new(lines: Lines) -> Self {
         Self::at(Level::DEBUG, lines)
     }
 
-    /// The same from this level on.
+    /// Starts capturing log output of `level` and above into `lines`.
     pub(crate) fn at(level: Level, lines: Lines) -> Self {
         let layer = fmt::layer().with_ansi(false).without_time().with_writer(lines.clone());
-        // Not the frames of HTTP/2.
+        // Capture only Lograft's events, not HTTP/2 frames.
         let ours = Targets::new().with_target("lograft", level);
         let subscriber = Registry::default().with(layer.with_filter(ours));
         Self { lines, _subscribed: tracing::subscriber::set_default(subscriber) }
@@ -56,7 +56,7 @@ impl Trace {
         self.lines.state().hash
     }
 
-    /// What is logged now comes from this machine.
+    /// Attributes subsequent log lines to `machine` at time `now`.
     pub(crate) fn enter(&self, now: Duration, machine: &str) {
         let mut state = self.lines.state();
         state.now = now;

@@ -32,7 +32,7 @@ const FROZEN: &str = "10.0.0.9:1";
 
 #[derive(Default)]
 struct Script {
-    /// Empty: lookups fail.
+    /// The addresses that the name resolves to. If empty, lookups fail.
     addresses: RefCell<Vec<&'static str>>,
     dns_delay: Cell<Duration>,
     lookups: Cell<u32>,
@@ -51,7 +51,7 @@ impl Script {
         script
     }
 
-    /// The address that was reached or the error, and the milliseconds that it took.
+    /// Dials. Returns the address reached or the error, and the elapsed milliseconds.
     async fn dial(&self) -> (String, u128) {
         let started = Instant::now();
         let handshake = |stream: Stream| match stream.peer_addr().unwrap().to_string() {

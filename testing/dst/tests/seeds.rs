@@ -6,11 +6,11 @@ use std::process::Command;
 
 use lograft_dst::play::{Scenario, Workload};
 
-/// What the program prints.
+/// Runs `lograft-dst` and returns its output.
 fn run(arguments: &[&str]) -> String {
     let mut program = Command::new(env!("CARGO_BIN_EXE_lograft-dst"));
     let output = program.args(arguments).output().expect("the program runs");
-    let text = String::from_utf8(output.stdout).expect("it prints text");
+    let text = String::from_utf8(output.stdout).expect("the output is UTF-8");
     assert!(output.status.success(), "{text}");
     text
 }

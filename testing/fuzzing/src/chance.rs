@@ -3,15 +3,15 @@
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
-/// A source of decisions.
+/// A seeded random number generator.
 ///
-/// Each part of a run has its own, made from the run's seed and a label. When one part draws more or less
-/// often, the others' decisions stay the same.
+/// Each component of a run has its own generator, derived from the run's seed and a label, so that changing how often
+/// one component draws does not affect the others.
 #[derive(Clone, Debug)]
 pub struct Chance(Xoshiro256PlusPlus);
 
 impl Chance {
-    /// The source for the part of a run with this label.
+    /// Creates the generator for the component with this label.
     pub fn new(seed: u64, label: u64) -> Self {
         Self(Xoshiro256PlusPlus::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ label))
     }
@@ -36,7 +36,7 @@ impl Chance {
         self.below(100) < percent
     }
 
-    /// One of these items.
+    /// Picks one item at random.
     pub fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         from[self.index(from.len())]
     }
@@ -50,6 +50,6 @@ impl Chance {
 
     /// An index into a sequence of this length.
     pub fn index(&mut self, len: usize) -> usize {
-        usize::try_from(self.below(len as u64)).expect("it is below `len`")
+        usize::try_from(self.below(len as u64)).expect("the index is below `len`")
     }
 }

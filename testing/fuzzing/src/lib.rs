@@ -1,4 +1,4 @@
-//! What the fuzz targets share: choices drawn from the fuzzer's bytes, and the corpora that `cargo test` replays.
+//! Helpers for the fuzz targets: choices drawn from the fuzzer's bytes, and corpus replay for `cargo test`.
 //!
 //! A target is a function that takes bytes and panics if something is wrong: a parser panics, an allocation is out of
 //! proportion to the input, encoding changes a value, a request slips past a check. Targets are in modules named
@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 pub mod chance;
+pub mod reference;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,18 +19,18 @@ use std::path::{Path, PathBuf};
 use arbitrary::Result;
 pub use arbitrary::Unstructured;
 
-/// Choices from the rest of an input. Past its end every choice is 0.
+/// Draws values from the remaining fuzzer input. Once the input is exhausted, every value is 0.
 pub trait Choices<'a> {
-    /// At most `count` bytes.
+    /// Consumes up to `count` bytes.
     fn take(&mut self, count: usize) -> &'a [u8];
 
-    /// A byte.
+    /// Draws a byte.
     fn byte(&mut self) -> u8;
 
-    /// A number of 16 bits.
+    /// Draws a 16-bit number.
     fn u16(&mut self) -> u16;
 
-    /// A number of 64 bits.
+    /// Draws a 64-bit number.
     fn u64(&mut self) -> u64;
 
     /// A number below `bound`, which must not be 0.
@@ -108,8 +109,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 mod tests {
     use super::*;
 
-    /// The bound on all corpora together: every `cargo test` reads them, and every clone of the source holds
-    /// them.
+    /// Limit on the total size of all corpora, which every `cargo test` reads and every clone contains.
     const MAX_CORPORA_BYTES: usize = 400 << 10;
 
     fn names(dir: &Path) -> BTreeSet<String> {

@@ -1,4 +1,4 @@
-//! The bytes of one file: as processes see them, as the disk holds them, and every version in between.
+//! The contents of one file: in the page cache, on disk, and every unflushed version in between.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,15 +12,15 @@ const MAX_VERSIONS: usize = 16;
 /// A file's bytes. Clones share them until one is changed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
-    /// As processes see them.
+    /// The contents in the page cache, which reads return.
     pub(super) cached: Arc<Vec<u8>>,
-    /// As the disk holds them.
+    /// The contents on disk.
     pub(super) durable: Arc<Vec<u8>>,
     /// By page number: every version since the last flush.
     pub(super) dirty: BTreeMap<usize, Vec<Arc<[u8]>>>,
     /// Every length that the file had since the last flush, if it grew.
     pub(super) lengths: Vec<usize>,
-    /// The space that it takes on the disk; 0 once that was freed.
+    /// The disk space allocated to the file; 0 once reclaimed.
     pub(super) allocated_bytes: u64,
 }
 
@@ -56,7 +56,7 @@ impl Contents {
         self.changed(start, end);
     }
 
-    /// Remembers the new versions of the pages in a range.
+    /// Records a new version of each page in this byte range.
     fn changed(&mut self, start: usize, end: usize) {
         for page in start / PAGE_BYTES..end.div_ceil(PAGE_BYTES) {
             let version = Arc::from(page_bytes(&self.cached, page));
@@ -68,8 +68,8 @@ impl Contents {
         }
     }
 
-    /// Makes the disk hold what processes see. A flush that fails writes the n-th dirty page only if bit n is
-    /// set, and marks all of them clean; then the file ends with the last page that the disk holds.
+    /// Writes the dirty pages to disk. A failing flush (`fails` is `Some`) writes the n-th dirty page only if bit n is
+    /// set, but marks all pages clean; the durable file then ends with the last page that reached the disk.
     pub(super) fn flush(&mut self, fails: Option<u64>) -> io::Result<()> {
         let reaches =
             |position: usize| fails.is_none_or(|survivors| position < 64 && survivors >> position & 1 == 1);
@@ -85,7 +85,7 @@ impl Contents {
         }
     }
 
-    /// From now on processes see what the disk holds.
+    /// Drops the page cache, so that reads return the durable contents.
     pub(super) fn drop_cache(&mut self) {
         self.cached = Arc::clone(&self.durable);
     }
@@ -107,7 +107,7 @@ impl Contents {
     }
 }
 
-/// Writes bytes into a file, which becomes longer if it must. Bytes that were never written are zero.
+/// Writes bytes into a file, extending it with zeros if necessary.
 pub(super) fn put(file: &mut Arc<Vec<u8>>, start: usize, bytes: &[u8]) {
     let file = Arc::make_mut(file);
     let end = start + bytes.len();

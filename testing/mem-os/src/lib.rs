@@ -1,17 +1,15 @@
-//! A disk in memory that loses unflushed data at a crash: for tests and seeded runs.
+//! An in-memory disk that loses unflushed data in a crash, for tests and deterministic simulation.
 //!
 //! Killing a process does not test durability, because the page cache survives it. This disk models a power cut:
 //! every 4 KiB page keeps all the versions written since its last flush, and a [`PowerCut`] chooses for each page
-//! whether the disk holds the old version, a newer one, or a mixture of their 512-byte sectors. Each name change
-//! since the last sync of its directory survives or is lost, independently of the others. A file that was appended to
-//! ends where it did at its last sync or at the end of a later append.
+//! whether the disk holds the old version, a newer one, or a mixture of their 512-byte sectors. Each create, rename or
+//! removal since the last directory sync survives or is lost independently of the others. A file that was appended to
+//! keeps the length of its last sync or of any later append.
 //!
-//! The same seed on the same history gives the same disk. Copies of a disk share whatever neither has changed
-//! since.
+//! The same seed and the same operations produce the same disk. Copies of a disk are copy-on-write.
 //!
-//! Caveats: a sector is never torn, and flushed data is never damaged (use [`MemOs::flip_bit`] for that).
-//! Directories need not be created. The room of a removed file is free once no power cut can bring its name back,
-//! even if somebody has it open.
+//! Caveats: a sector is never torn, and flushed data is never corrupted (use [`MemOs::flip_bit`] for that). Directories
+//! need not be created. A removed file's space is freed once the removal is durable, even if the file is still open.
 
 #![forbid(unsafe_code)]
 
@@ -33,7 +31,7 @@ pub use power_cut::{PowerCut, SECTORS_IN_PAGE, Unflushed, UnflushedPage};
 use recording::Change;
 pub use recording::Recorded;
 
-/// A disk in memory. Clones are the same disk.
+/// An in-memory disk. Clones are handles to the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemOs {
     disk: Arc<Mutex<Disk>>,
@@ -50,9 +48,9 @@ pub struct OpCounts {
     pub prepared: u64,
     /// Small files written.
     pub files_written: u64,
-    /// Growing files created.
+    /// Append-only files created.
     pub created: u64,
-    /// Appends to them.
+    /// Appends to append-only files.
     pub appends: u64,
     /// Renames.
     pub renames: u64,
@@ -64,7 +62,7 @@ pub struct OpCounts {
     pub opens: u64,
     /// Reads of a file.
     pub reads: u64,
-    /// The bytes that they read.
+    /// Total bytes read from files.
     pub bytes_read: u64,
 }
 
@@ -85,13 +83,13 @@ impl OpCounts {
 
 #[derive(Debug, Default)]
 struct Disk {
-    /// Files by number. Those without a name stay, but take no room.
+    /// Files by inode number. Unlinked files stay here, but use no disk space.
     files: Vec<Contents>,
-    /// The names as processes see them.
+    /// The directory entries visible to processes.
     names: BTreeMap<PathBuf, usize>,
-    /// The names that certainly survive a crash.
+    /// The directory entries that are guaranteed to survive a crash.
     durable_names: BTreeMap<PathBuf, usize>,
-    /// The name changes since their directory was synced.
+    /// Directory entry changes since the last sync of their directory.
     pending: Vec<NameChange>,
     counts: OpCounts,
     failing_flush: Option<FailingFlush>,
@@ -107,7 +105,7 @@ struct Disk {
     recording: Option<Vec<Recorded>>,
 }
 
-/// A part of a file that the disk cannot read any more.
+/// An unreadable byte range of a file (a bad sector).
 #[derive(Clone, Debug)]
 struct BadRange {
     file: usize,
@@ -155,7 +153,7 @@ impl MemOs {
         self.lock().failing_flush = Some(FailingFlush { after, survivors });
     }
 
-    /// Cancels an arranged flush failure. Returns whether one was still outstanding.
+    /// Cancels an injected flush failure. Returns whether one was still pending.
     pub fn heal_flushes(&self) -> bool {
         self.lock().failing_flush.take().is_some()
     }
@@ -165,8 +163,8 @@ impl MemOs {
         self.lock().free_bytes = Some(free_bytes);
     }
 
-    /// Makes opening, mapping and preparing files fail with this error number; `None` ends that. Files that are open
-    /// stay so.
+    /// Makes opening, mapping and preparing files fail with this errno; `None` clears the fault. Files that are already
+    /// open are unaffected.
     pub fn fail_opening(&self, error: Option<i32>) {
         self.lock().opening_fails = error;
     }
@@ -179,20 +177,20 @@ impl MemOs {
         true
     }
 
-    /// Makes every operation fail after this many further changes: the moment of a crash.
+    /// Stops the disk after `changes` more mutating operations, to simulate a crash: all later operations fail.
     pub fn stop_after(&self, changes: u64) {
         let mut disk = self.lock();
         disk.stop_at = Some(disk.counts.changes() + changes);
     }
 
-    /// Takes back [`Self::stop_after`], unless its moment has come.
+    /// Cancels [`Self::stop_after`], unless the disk has already stopped.
     pub fn cancel_stop(&self) {
         if !self.has_stopped() {
             self.lock().stop_at = None;
         }
     }
 
-    /// Whether the moment of [`Self::stop_after`] has come.
+    /// Whether the disk has stopped as scheduled by [`Self::stop_after`].
     pub fn has_stopped(&self) -> bool {
         let disk = self.lock();
         disk.stop_at.is_some_and(|stop_at| disk.counts.changes() >= stop_at)
@@ -208,8 +206,8 @@ impl MemOs {
         self.corrupt(path, |bytes| flip(bytes, bit))
     }
 
-    /// Flips one bit of a file on the disk only. Processes see it once the cache was dropped, unless the page is
-    /// written again. Returns false past the end of what the disk holds.
+    /// Flips one bit of a file on disk only. Reads see the flip once the cache is dropped, unless the page is rewritten
+    /// first. Returns false if the bit is past the end of the durable contents.
     pub fn flip_bit_on_disk(&self, path: &Path, bit: u64) -> bool {
         let mut disk = self.lock();
         let Some(&file) = disk.names.get(path) else { return false };
@@ -226,7 +224,7 @@ impl MemOs {
         })
     }
 
-    /// A file's bytes as processes see them.
+    /// Returns a file's contents as a read would see them, or `None` if the file does not exist.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         let disk = self.lock();
         let file = *disk.names.get(path)?;
@@ -272,7 +270,7 @@ impl Disk {
         self.opening_fails.map_or(Ok(()), |error| Err(io::Error::from_raw_os_error(error)))
     }
 
-    /// This disk for another process: its contents stay, arranged failures do not.
+    /// Returns a copy of this disk for the next process: the same contents, without the scheduled failures.
     fn survivor(&self) -> MemOs {
         let disk = Self {
             files: self.files.clone(),
@@ -318,7 +316,7 @@ impl Disk {
         file
     }
 
-    /// Frees the space of the files that have no name and can never get one back.
+    /// Frees the space of unlinked files that no power cut can restore.
     fn reclaim_space(&mut self) {
         let pending = self.pending.iter().filter_map(|change| match change {
             NameChange::Made { file, .. } | NameChange::Renamed { file, .. } => Some(file),
@@ -532,7 +530,7 @@ impl Segment for MemSegment {
     }
 }
 
-/// A file of a [`MemOs`] that grows.
+/// An append-only file of a [`MemOs`].
 #[derive(Debug)]
 pub struct MemOutput {
     os: MemOs,
@@ -543,7 +541,7 @@ impl Output for MemOutput {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut disk = self.os.lock();
         disk.count(|counts| &mut counts.appends)?;
-        // A full disk takes what fits.
+        // On a full disk, the append is partial: only the bytes that fit are written.
         let fits = disk.free_bytes.map_or(bytes.len(), |free| usize::try_from(free).unwrap_or(usize::MAX));
         let taken = &bytes[..bytes.len().min(fits)];
         disk.allocate_space(taken.len() as u64)?;
@@ -563,7 +561,7 @@ impl Output for MemOutput {
     }
 }
 
-/// A file of a [`MemOs`].
+/// A file of a [`MemOs`], opened for reading.
 #[derive(Debug)]
 pub struct MemFile {
     os: MemOs,

@@ -1,4 +1,4 @@
-//! What a power cut may leave on a disk: drawn from a seed, or chosen sector by sector and name by name.
+//! The possible disk states after a power cut: drawn from a seed, or chosen per sector and per directory entry.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ pub const SECTORS_IN_PAGE: usize = PAGE_BYTES / SECTOR_BYTES;
 /// What a power cut may lose: pages written and names changed since they were last made durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unflushed {
-    /// The pages, file by file.
+    /// The unflushed pages, ordered by file.
     pub pages: Vec<UnflushedPage>,
-    /// How many name changes.
+    /// The number of unsynced directory entry changes.
     pub names: usize,
-    /// For each file that grew, how many lengths it had since; 0 is the durable one.
+    /// For each file that grew, the number of lengths it has had since its last flush.
     pub lengths: Vec<usize>,
 }
 
@@ -38,13 +38,13 @@ pub struct UnflushedPage {
     pub sectors: [Vec<usize>; SECTORS_IN_PAGE],
 }
 
-/// What one power cut leaves.
+/// The outcome of one power cut: which unflushed changes survive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PowerCut {
     /// For each page of [`Unflushed`], the version that each of its sectors has on the disk; 0 is the durable
     /// one.
     pub sectors: Vec<[usize; SECTORS_IN_PAGE]>,
-    /// For each name change, whether it survives.
+    /// For each unsynced directory entry change, whether it survives.
     pub names: Vec<bool>,
     /// For each file that grew, which of its lengths it has on the disk; 0 is the durable one. Lost bytes before that
     /// end read as zeros.
@@ -52,7 +52,7 @@ pub struct PowerCut {
 }
 
 impl PowerCut {
-    /// Everything that was not flushed is lost.
+    /// A power cut that loses all unflushed changes.
     pub fn lose_all(unflushed: &Unflushed) -> Self {
         Self {
             sectors: vec![[0; SECTORS_IN_PAGE]; unflushed.pages.len()],
@@ -61,7 +61,7 @@ impl PowerCut {
         }
     }
 
-    /// Everything survives, as if it had been flushed.
+    /// A power cut in which all unflushed changes survive.
     pub fn lose_nothing(unflushed: &Unflushed) -> Self {
         Self {
             sectors: unflushed.pages.iter().map(|page| [page.newest; SECTORS_IN_PAGE]).collect(),
@@ -70,7 +70,7 @@ impl PowerCut {
         }
     }
 
-    /// Any outcome, drawn from a seed.
+    /// A random power cut, determined by `seed`.
     pub fn random(unflushed: &Unflushed, seed: u64) -> Self {
         let mut chance = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut sectors = Vec::with_capacity(unflushed.pages.len());
@@ -117,7 +117,7 @@ impl PowerCut {
 /// Picks a version, from the durable one to the newest.
 fn choose(newest: usize, chance: &mut Xoshiro256PlusPlus) -> usize {
     let pick = chance.next_u64() % (newest as u64 + 1);
-    usize::try_from(pick).expect("it is at most `newest`")
+    usize::try_from(pick).expect("the version is at most `newest`")
 }
 
 impl Contents {
@@ -148,7 +148,7 @@ impl MemOs {
         self.cut_power(&PowerCut::random(&self.unflushed(), seed))
     }
 
-    /// What a power cut could lose now.
+    /// Returns the unflushed changes, which a power cut could lose now.
     pub fn unflushed(&self) -> Unflushed {
         let disk = self.lock();
         let mut pages = Vec::new();

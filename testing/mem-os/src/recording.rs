@@ -1,4 +1,4 @@
-//! The changes made to a disk, each with the disk as it left it: the moments at which power can be cut.
+//! Records each change to a disk together with the resulting disk state. These are the possible crash points.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -81,14 +81,14 @@ impl MemOs {
         self.lock().recording = Some(Vec::new());
     }
 
-    /// The changes recorded since the last call, in order. Recording goes on.
+    /// Takes the changes recorded since the last call, in order. Recording continues.
     pub fn take_recorded(&self) -> Vec<Recorded> {
         self.lock().recording.as_mut().map(std::mem::take).unwrap_or_default()
     }
 }
 
 impl Disk {
-    /// Called after every change.
+    /// Records a change if recording is on. Must be called after every change.
     pub(super) fn record(&mut self, change: impl FnOnce() -> Change) {
         if self.recording.is_some() {
             let recorded = Recorded { change: change(), after: self.survivor() };

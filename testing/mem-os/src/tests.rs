@@ -66,9 +66,9 @@ fn a_failed_flush_forgets_that_the_pages_were_never_written() {
     os.fail_next_flush();
     segment.flush().unwrap_err();
     segment.flush().expect("the second flush returns ok");
-    assert_eq!(&read(&os, "s").unwrap()[..4], b"lost", "the cache still shows it");
+    assert_eq!(&read(&os, "s").unwrap()[..4], b"lost", "the page cache still has the write");
     os.open(&path("s")).unwrap().sync_and_drop_cache().unwrap();
-    assert_eq!(&read(&os, "s").unwrap()[..4], [0; 4], "the disk never had it");
+    assert_eq!(&read(&os, "s").unwrap()[..4], [0; 4], "the write never reached the disk");
 }
 
 #[test]
@@ -170,15 +170,15 @@ fn a_file_that_grew_ends_at_any_length_since_its_last_sync() {
     os.sync_dir(Path::new("/d")).unwrap();
     output.append(&[2; 1000]).unwrap();
     output.append(&[3; 6000]).unwrap();
-    assert_eq!(read(&os, "f").unwrap().len(), 12_000, "readers see it at once");
+    assert_eq!(read(&os, "f").unwrap().len(), 12_000, "appends are visible before the sync");
     assert_eq!(os.unflushed().lengths, [2]);
     let mut seen = BTreeSet::new();
     for seed in 0..500 {
         let bytes = read(&os.crash(seed), "f").unwrap();
-        assert_eq!(bytes[..5000], [1; 5000], "what was synced is there");
+        assert_eq!(bytes[..5000], [1; 5000], "synced bytes survive");
         let expected = [[2; 1000].as_slice(), &[3; 6000]].concat();
         let kept = |(byte, written): (&u8, &u8)| byte == written || *byte == 0;
-        assert!(bytes[5000..].iter().zip(&expected).all(kept), "the rest is there or zero");
+        assert!(bytes[5000..].iter().zip(&expected).all(kept), "unsynced bytes survive or read as zero");
         seen.insert((bytes.len(), bytes.get(5000).copied(), bytes.get(11_999).copied()));
     }
     let some = [
@@ -207,10 +207,14 @@ fn a_failed_sync_of_a_file_that_grew_loses_its_end() {
     output.append(&[1; 3 * 4096]).unwrap();
     os.fail_flush(0, 0b010);
     output.sync().unwrap_err();
-    assert_eq!(read(&os, "f").unwrap(), [1; 3 * 4096], "the cache still shows it");
+    assert_eq!(read(&os, "f").unwrap(), [1; 3 * 4096], "the page cache still has the write");
     output.sync().expect("the second sync returns ok");
     os.open(&path("f")).unwrap().sync_and_drop_cache().unwrap();
-    assert_eq!(read(&os, "f").unwrap(), [[0; 4096], [1; 4096]].concat(), "the disk has one page of it");
+    assert_eq!(
+        read(&os, "f").unwrap(),
+        [[0; 4096], [1; 4096]].concat(),
+        "only the second page reached the disk"
+    );
 }
 
 #[test]
@@ -225,14 +229,14 @@ fn a_full_disk_takes_a_partial_append_and_a_removed_file_frees_its_space() {
     assert_eq!(read(&os, "f").unwrap().len(), 1000);
     os.sync_dir(Path::new("/d")).unwrap();
     os.remove(&path("f")).unwrap();
-    assert_eq!(os.free_bytes(Path::new("/d")).unwrap(), 0, "a power cut can bring it back");
+    assert_eq!(os.free_bytes(Path::new("/d")).unwrap(), 0, "the removal is not durable yet");
     let after: BTreeSet<_> =
         (0..50).map(|seed| os.crash(seed).free_bytes(Path::new("/d")).unwrap()).collect();
     assert_eq!(after, BTreeSet::from([0, 1000]));
     os.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(os.free_bytes(Path::new("/d")).unwrap(), 1000);
     os.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!(os.free_bytes(Path::new("/d")).unwrap(), 1000, "once");
+    assert_eq!(os.free_bytes(Path::new("/d")).unwrap(), 1000, "the space is freed only once");
 }
 
 #[test]

@@ -1,19 +1,19 @@
-//! Bit flips: every bit of a log at rest, one at a time, and how recovery deals with each.
+//! Bit flip testing: flips every bit of a log at rest, one at a time, and checks how recovery handles it.
 //!
-//! A log of several segments is written: entries, terms and votes, replaced suffixes, sync markers. Two database
-//! files cover its beginning, and the segments before the older one are removed. The last write is flushed, but no
-//! record after it proves that. Then each bit of each file is flipped alone, including those of headers, unused space
-//! and the prepared segment. Production recovery must
+//! The test writes a log of several segments, with entries, terms and votes, overwritten suffixes and sync markers. Two
+//! snapshots cover a prefix of the log, and the segments before the older snapshot are removed. The last write is
+//! flushed, but no later record proves it durable. Then each bit of each file is flipped in turn, including headers,
+//! unused space and the preallocated segment. Production recovery must
 //!
-//! - refuse to start, and name the place of the damage or that of the last whole record before it; or
-//! - recover everything, if nothing reads the bit; or
-//! - cut the log from there on, if the bit is in the part that nothing proves.
+//! - refuse to start, and report the position of the corruption or of the last intact record before it; or
+//! - recover everything, if the bit is never read; or
+//! - truncate the log there, if the bit is in the tail that is not proved durable.
 //!
-//! If the damage is in the newest database file, recovery must refuse that file, and reach the same state from the
-//! older one and the log.
+//! If the newest snapshot is corrupt, recovery must reject it and reach the same state from the older snapshot and the
+//! log.
 //!
-//! It must never panic, and never silently lose or change anything proved durable. `docs/FORMAT.md` defines what counts
-//! as proved.
+//! Recovery must never panic, and never silently lose or change data that is proved durable. `docs/FORMAT.md` defines
+//! what counts as proved.
 
 use std::fmt;
 use std::ops::{ControlFlow, Range};
@@ -41,7 +41,7 @@ const SMALL: LogOptions =
 const LARGE: LogOptions = LogOptions { max_segment_bytes: 32 << 10, ..SMALL };
 /// Logs of at least this many KiB of records use [`LARGE`].
 const LARGE_FROM_KIB: u64 = 16;
-/// The bytes of records before the compaction: enough for a segment of [`SMALL`] that it can remove.
+/// Bytes of records written before compaction: enough that it can remove one [`SMALL`] segment.
 const COMPACTED_BYTES: u64 = 8 << 10;
 /// The bits in one unit of work.
 const BITS_AT_ONCE: u64 = 4_096;
@@ -49,7 +49,7 @@ const BITS_AT_ONCE: u64 = 4_096;
 /// The outcomes of the flips.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flips {
-    /// The files.
+    /// The number of files in the log directory.
     pub files: u64,
     /// The bits that were flipped.
     pub bits: u64,
@@ -57,7 +57,7 @@ pub struct Flips {
     pub detected: u64,
     /// The flips after which everything was recovered.
     pub harmless: u64,
-    /// The flips after which a tail that nothing proves was cut.
+    /// The flips after which recovery truncated a tail that was not proved durable.
     pub cut: u64,
 }
 
@@ -75,7 +75,7 @@ impl fmt::Display for Failure {
         let Self { what, seed, kib, bit } = self;
         writeln!(f, "bit {bit}: {what}")?;
         let again = replay::command(&format!("flips --kib {kib} --seed {seed} --bit {bit}"));
-        write!(f, "play it again: {again}")
+        write!(f, "to reproduce: {again}")
     }
 }
 
@@ -91,7 +91,7 @@ impl Flips {
 /// Flips every bit of a log with at least `kib` KiB of records, in `jobs` threads.
 ///
 /// # Errors
-/// The first bit whose flip recovery handled wrongly.
+/// Returns the first bit whose flip recovery handled incorrectly.
 pub fn run(seed: u64, kib: u64, jobs: usize) -> Result<Flips, Failure> {
     let log = Sample::write(seed, kib);
     let bits = log.bits();
@@ -117,7 +117,7 @@ pub fn run(seed: u64, kib: u64, jobs: usize) -> Result<Flips, Failure> {
 /// Flips one bit, numbered across all files in order.
 ///
 /// # Errors
-/// Recovery handled the flip wrongly.
+/// Fails if recovery handled the flip incorrectly.
 pub fn flip(seed: u64, kib: u64, bit: u64) -> Result<Flips, Failure> {
     let log = Sample::write(seed, kib);
     let flips = log.flip_all(bit..bit.saturating_add(1).min(log.bits()));
@@ -138,22 +138,23 @@ struct Sample {
     os: MemOs,
     options: LogOptions,
     files: Vec<File>,
-    /// Only what a record proves counts as durable here.
+    /// The expected log contents. Only writes that a later record proves count as durable.
     ledger: Ledger,
-    /// The byte ranges of the last write, in more than one file if it began a segment. No record proves them.
+    /// The byte ranges of the last write (in several files if it started a segment). No later record proves them
+    /// durable.
     unproved: Vec<(PathBuf, Range<u64>)>,
 }
 
 #[derive(Debug)]
 struct File {
     path: PathBuf,
-    /// Its first bit, numbered across all files.
+    /// The number of the file's first bit, counted across all files.
     first_bit: u64,
     bits: u64,
 }
 
 impl Sample {
-    /// Writes the log.
+    /// Writes a random log with at least `kib` KiB of records.
     fn write(seed: u64, kib: u64) -> Self {
         let os = MemOs::new();
         let options = if kib < LARGE_FROM_KIB { SMALL } else { LARGE };
@@ -166,7 +167,7 @@ impl Sample {
         let write = writer.next_write();
         writer.ledger.append(&write);
         writer.log.append_write(&write).expect("the log has credit");
-        writer.log.flush().expect("the disk works");
+        writer.log.flush().expect("no disk fault is injected");
         let written = os.take_recorded();
         let written = written.iter().filter_map(Recorded::written);
         let unproved = written.map(|(name, ranges)| (Path::new(DIR).join(name), ranges)).collect();
@@ -185,7 +186,7 @@ impl Sample {
         self.files.iter().map(|file| file.bits).sum()
     }
 
-    /// The outcomes of these bits, or the first that was handled wrongly.
+    /// Flips each bit in the range. Returns the outcome counts, or the first bit that recovery handled incorrectly.
     fn flip_all(&self, bits: Range<u64>) -> Result<Flips, (u64, String)> {
         let mut flips = Flips::default();
         for bit in bits {
@@ -202,8 +203,13 @@ impl Sample {
 
     fn flip(&self, bit: u64) -> Result<FlipOutcome, Violation> {
         let holds = |file: &&File| bit - file.first_bit < file.bits;
-        let file =
-            self.files.iter().rev().find(|file| file.first_bit <= bit).filter(holds).expect("a file has it");
+        let file = self
+            .files
+            .iter()
+            .rev()
+            .find(|file| file.first_bit <= bit)
+            .filter(holds)
+            .expect("the bit is within a file");
         let bit = bit - file.first_bit;
         let pos = format!("bit {} of byte {} of {}", bit % 8, bit / 8, file.path.display());
         let os = self.os.kill();
@@ -217,11 +223,11 @@ impl Sample {
         let is_newest = file.path == files::path(Path::new(DIR), self.ledger.snapshot());
         ensure!(
             refused.len() == usize::from(is_newest),
-            "{} database files are refused: {refused:?}",
+            "{} snapshots were rejected: {refused:?}",
             refused.len()
         );
         let covered = if is_newest { self.ledger.older_snapshot() } else { Some(self.ledger.snapshot()) };
-        ensure!(covered == Some(snapshot), "the start takes the database file of {snapshot}");
+        ensure!(covered == Some(snapshot), "recovery chose the wrong snapshot: {snapshot}");
         let (log, recovered) = match Log::open(os.clone(), Path::new(DIR), IDENTITY, self.options, snapshot) {
             Ok(opened) => opened,
             Err(LogError::Corrupt { file: named, offset, .. }) => {
@@ -229,12 +235,14 @@ impl Sample {
                 let is_near = (named == file.path && offset <= byte) || Some(&named) == before;
                 ensure!(
                     is_near,
-                    "damage reported at the wrong place: offset {offset} of {}",
+                    "corruption reported at the wrong position: offset {offset} of {}",
                     named.display()
                 );
                 return Ok(FlipOutcome::Detected);
             }
-            Err(error) => return Err(Violation::new(format!("refused, but not as damage: {error}"))),
+            Err(error) => {
+                return Err(Violation::new(format!("recovery failed without reporting corruption: {error}")));
+            }
         };
         let found = self.ledger.verify_with_snapshot(snapshot, &log, &recovered)?;
         if self.ledger.written().is_kept_by(&found) {
@@ -244,16 +252,16 @@ impl Sample {
             |(path, ranges): &(PathBuf, Range<u64>)| *path == file.path && ranges.contains(&byte);
         ensure!(
             self.unproved.iter().any(is_unproved),
-            "cut although it is proved durable: {} of {}",
+            "recovery truncated records that were proved durable: {} of {}",
             found.brief(),
             self.ledger.written().brief(),
         );
-        ensure!(recovered.repaired.is_some(), "a tail was cut, but recovery does not report it");
+        ensure!(recovered.repaired.is_some(), "recovery truncated the tail without reporting it");
         Ok(FlipOutcome::Cut)
     }
 }
 
-/// Writes the log that is damaged later.
+/// Writes the log whose bits are flipped later.
 struct Writer {
     chance: Chance,
     log: Log<MemOs>,
@@ -268,14 +276,14 @@ impl Writer {
         Self { chance: Chance::new(seed, 3), log, ledger: Ledger::default(), seq: WriteSeq::ZERO }
     }
 
-    /// Writes something and may flush it. Returns the bytes of records written.
+    /// Appends one random write and may flush it. Returns the bytes of records written.
     fn step(&mut self) -> u64 {
         let write = self.next_write();
         self.ledger.append(&write);
         self.log.append_write(&write).expect("the log has credit");
         match self.chance.below(10) {
-            0..7 => drop(self.log.flush().expect("the disk works")),
-            7 => self.log.write_sync_marker().expect("the disk works"),
+            0..7 => drop(self.log.flush().expect("no disk fault is injected")),
+            7 => self.log.write_sync_marker().expect("no disk fault is injected"),
             _ => {}
         }
         self.log.prepare_next().expect("the disk has space");
@@ -290,25 +298,25 @@ impl Writer {
         }
     }
 
-    /// Writes two database files that cover most of the log, and drops the entries that the older one covers.
+    /// Writes two snapshots that cover most of the log, and compacts the entries that the older one covers.
     fn compact(&mut self, os: &MemOs) {
         self.prove();
         let last = self.ledger.written().last_index().get();
         for index in [last - 5, last - 3].map(LogIndex::new) {
-            let covered = self.ledger.written().entry(index).expect("it was written").id;
+            let covered = self.ledger.written().entry(index).expect("the data was written earlier").id;
             files::write(os, Path::new(DIR), IDENTITY, covered);
             self.ledger.covered(covered);
         }
         self.log.commit(self.ledger.committed());
         self.log.compact(LogIndex::new(last - 5));
-        let mut removal = self.log.take_removal().expect("a segment holds no entry any more");
-        removal.run().expect("the disk works");
+        let mut removal = self.log.take_removal().expect("compaction has emptied a segment");
+        removal.run().expect("no disk fault is injected");
         self.log.removed();
     }
 
-    /// Flushes everything and writes a record that proves it.
+    /// Flushes the log and writes a sync marker, which proves all earlier records durable.
     fn prove(&mut self) {
-        self.log.write_sync_marker().expect("the disk works");
+        self.log.write_sync_marker().expect("no disk fault is injected");
         self.ledger.flushed(self.seq);
     }
 

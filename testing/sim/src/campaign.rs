@@ -1,4 +1,4 @@
-//! Plays many seeds on a few threads and adds up the results. Shortens the first failure.
+//! Runs many seeds on a few threads, sums up the results, and shrinks the first failure.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -63,7 +63,7 @@ impl Totals {
     }
 }
 
-/// Plays `seeds` seeds from `first` on, until one fails or `enough` returns true.
+/// Runs `seeds` seeds starting at `first`, until one fails or `enough` returns true.
 pub(super) fn play(
     first: u64,
     seeds: u64,
@@ -82,11 +82,11 @@ pub(super) fn play(
             }
             let scenario = scenario_of(first + pos);
             let result = attempt(&scenario, &mut Trace::hashed());
-            let mut outcome = outcome.lock().expect("nobody panics while adding up");
+            let mut outcome = outcome.lock().expect("no thread panics while holding the totals");
             match result {
                 Ok(summary) => outcome.0.add(&summary),
-                // Seeds start in order, and each is played to its end. So any number of threads finds the
-                // same first failing seed.
+                // Seeds start in order and each runs to completion, so the first failing seed does not depend on the
+                // number of threads.
                 Err(what) => {
                     if outcome.1.as_ref().is_none_or(|first| scenario.seed < first.scenario.seed) {
                         outcome.1 = Some(Failure { scenario, what });
@@ -101,19 +101,18 @@ pub(super) fn play(
             scope.spawn(work);
         }
     });
-    outcome.into_inner().expect("nobody panics while adding up")
+    outcome.into_inner().expect("no thread panics while holding the totals")
 }
 
-/// The most rounds of shortening, each of which tries every reduction.
+/// The maximum number of shrinking rounds. Each round tries every reduction.
 const MAX_ROUNDS: usize = 10;
 
-/// Removes whatever a failing scenario does not need in order to fail: kinds of faults, network disturbances,
-/// nodes, time.
+/// Shrinks a failing scenario by removing fault kinds, network faults, nodes and time while it still fails.
 ///
-/// The shortened scenario may fail in a different way. That is a failure too.
+/// The shrunk scenario may fail with a different violation.
 pub(super) fn shorten(failure: Failure) -> Failure {
     let mut best = failure;
-    // Some things can be removed only once another is gone.
+    // Some reductions succeed only after others, so repeat until nothing changes.
     for _ in 0..MAX_ROUNDS {
         let before = best.scenario.diff(&Scenario::from_seed(best.scenario.seed));
         for smaller in smaller_than(&best.scenario) {
@@ -135,7 +134,7 @@ fn smaller_than(scenario: &Scenario) -> Vec<Change> {
     for fault in kinds().filter(|_| kinds().nth(1).is_some()) {
         changes.push(Box::new(move |scenario| scenario.faults = vec![fault]));
     }
-    // Removes one kind at a time from the faults left by then.
+    // Try removing each remaining fault kind.
     for fault in kinds() {
         changes.push(Box::new(move |scenario| scenario.faults.retain(|&there| there != fault)));
     }

@@ -1,17 +1,16 @@
-//! The invariants, checked against a record of the whole cluster, which no single node has.
+//! The safety invariants, checked against a global view of the cluster.
 //!
-//! - At most one leader per term, and in one life only.
+//! - Each term has at most one leader, and that leader does not lead the term again after a restart.
 //! - Entries with the same index and term are equal, and so are all entries before them (Log Matching, §5.3).
-//! - What is committed anywhere is committed everywhere (State Machine Safety, Raft §5.4.3), is durable on a
-//!   majority of the voters when it is first reported committed, and is in the log of every later leader (Leader
-//!   Completeness, §5.4).
-//! - A leader counts copies only of entries of its own term. Committing one commits all entries before it (§5.4.2).
-//! - Nothing at or below a node's commit index is written again.
-//! - Commit and applied index never go back within a life; equal applied indexes have equal state hashes.
-//! - What a node believes to be durable on its own disk is durable. So is what a leader believes of a peer's
-//!   disk, unless the peer has moved on to a later term.
-//! - No more is in flight to a peer than the limits allow.
-//! - For what leaves a node, see [`leaving`]; for the configurations, [`configurations`].
+//! - All nodes commit the same entry at an index (State Machine Safety, §5.4.3). The entry is durable on a majority of
+//!   the voters when first reported committed, and is in the log of every later leader (Leader Completeness, §5.4).
+//! - A leader counts replicas only for entries of its own term. Committing one commits all entries before it (§5.4.2).
+//! - No entry at or below a node's commit index is overwritten.
+//! - The commit and applied indexes never decrease while a node runs; equal applied indexes have equal state hashes.
+//! - A node's persisted index is really durable. So is a leader's match index for a peer, unless the peer has moved on
+//!   to a later term.
+//! - The messages and bytes in flight to a peer stay within the limits.
+//! - For outbound messages, see [`leaving`]; for membership configurations, see [`configurations`].
 //!
 //! Each check looks only at what is new, so a run does not become slower as its log grows.
 
@@ -45,55 +44,55 @@ struct Committed {
     reported_in: Term,
 }
 
-/// What a node last reported in this life.
+/// The state that a node last reported since it started.
 #[derive(Clone, Debug, Default)]
 struct LastSeen {
     commit: LogIndex,
     applied: LogIndex,
     led: Option<Term>,
-    /// The end of its log.
+    /// The last index of the node's log.
     last: LogIndex,
-    /// For a leader: how far each node's log matches its own.
+    /// On a leader: the match index of each node.
     matched: BTreeMap<NodeId, LogIndex>,
 }
 
-/// An entry that was written somewhere.
+/// An entry that some node has written to its log.
 #[derive(Debug)]
 struct Written {
     entry: Entry,
     /// The term of the preceding entry.
     before: Term,
-    /// The entry that holds the configuration in force at this one; the origin for the first configuration.
+    /// The configuration entry in force at this entry; the origin for the initial configuration.
     configuration: EntryId,
 }
 
-/// What a node may have in flight to a peer.
+/// The limits on messages and bytes in flight to one peer.
 #[derive(Debug)]
 struct Bounds {
     messages: usize,
-    /// Bytes of entries in flight, below which another message may be sent.
+    /// Another message may be sent while fewer bytes of entries than this are in flight.
     bytes: usize,
     message_entries: usize,
-    /// Bytes of entries in one message, unless it holds a single entry.
+    /// The maximum bytes of entries in one message, unless it holds a single entry.
     message_bytes: usize,
     /// The largest entry so far.
     entry_bytes: usize,
 }
 
-/// The disks of all machines, by the nodes that they hold.
+/// The disks of all machines, by node id.
 type Disks<'a> = BTreeMap<NodeId, &'a Disk>;
 
 #[derive(Debug)]
 pub(super) struct Checks {
-    /// Who led each term, and in which life.
+    /// The leader of each term, and the generation (restart count) of its process.
     leaders: BTreeMap<Term, (NodeId, u64)>,
     written: BTreeMap<EntryId, Written>,
     configurations: Configurations,
-    /// From index 1.
+    /// The committed entries, starting at index 1.
     committed: Vec<Committed>,
-    /// By applied index.
+    /// State hashes by applied index.
     hashes: BTreeMap<LogIndex, u128>,
-    /// The headers of database files, by database index. Every node writes the same one.
+    /// Snapshot headers by last included index. All nodes must write the same header for an index.
     files: BTreeMap<LogIndex, SnapshotHeader>,
     last_seen: BTreeMap<NodeId, LastSeen>,
     bounds: Bounds,
@@ -122,31 +121,31 @@ impl Checks {
         }
     }
 
-    /// Checks a database file that a node is about to write. It must equal that of every other node at this index, and
+    /// Checks a snapshot that a node is about to write. It must equal every other node's snapshot at this index, and
     /// match the committed entries.
     pub(super) fn snapshot(&mut self, order: &SnapshotOrder) -> Result<(), Violation> {
         let header = &order.header;
         let known = self.files.entry(header.last.index).or_insert_with(|| header.clone());
-        ensure!(known == header, "a database file {header:?}, but elsewhere {known:?}");
+        ensure!(known == header, "snapshot header {header:?} differs from another node's: {known:?}");
         let term = usize::try_from(header.last.index.get() - 1).ok().and_then(|pos| self.committed.get(pos));
         ensure!(
             term.is_some_and(|committed| committed.entry.id == header.last),
-            "a database file covers {}, which is not committed",
+            "a snapshot covers {}, which is not committed",
             header.last
         );
         let membership = self.configuration_at(header.last)?;
         ensure!(
             header.configuration == *membership,
-            "a database file up to {} with {:?}, but in force is {membership:?}",
+            "the snapshot up to {} has membership {:?}, expected {membership:?}",
             header.last,
             header.configuration
         );
         let keys = self.model.keys_at(header.revision);
-        ensure!(keys == header.keys, "a database file of {} keys, but there are {keys}", header.keys);
+        ensure!(keys == header.keys, "the snapshot has {} keys, expected {keys}", header.keys);
         Ok(())
     }
 
-    /// Checks a map against the committed entries. `whose`: for the error.
+    /// Checks a store's contents against the committed entries. `whose` names the store in the error.
     pub(super) fn map(&self, whose: impl Display, store: &Store) -> Result<(), Violation> {
         let revision = store.revision();
         let all: Vec<_> = store.range(&KeyRange::default()).collect();
@@ -170,28 +169,28 @@ impl Checks {
     /// Checks the claim, made to a client, that this node led this term.
     pub(super) fn led(&self, id: NodeId, term: Term) -> Result<(), Violation> {
         let known = self.leaders.get(&term).map(|(id, _)| *id);
-        ensure!(known == Some(id), "node {id} was said to lead term {term}, which {known:?} led");
+        ensure!(known == Some(id), "node {id} was reported as leader of term {term}, but that was {known:?}");
         Ok(())
     }
 
-    /// A node begins a new life, in this data directory.
+    /// Records that a node has started in the data directory with this incarnation.
     pub(super) fn record_start(&mut self, node: NodeId, incarnation: u64) {
         self.configurations.record_start(node, incarnation);
         self.last_seen.insert(node, LastSeen::default());
     }
 
-    /// What a living node last reported.
+    /// Returns the state that a running node last reported.
     fn seen(&mut self, node: NodeId) -> &mut LastSeen {
-        self.last_seen.get_mut(&node).expect("the node lives")
+        self.last_seen.get_mut(&node).expect("the node has started")
     }
 
     /// Checks entries that a node is about to write to `log`, from the index of the first one on.
     pub(super) fn writes(&mut self, node: NodeId, log: &Image, entries: &[Entry]) -> Result<(), Violation> {
         let Some(first) = entries.first() else { return Ok(()) };
         let commit = self.seen(node).commit;
-        ensure!(first.id.index > commit, "writes {} again, but commit is already {commit}", first.id);
+        ensure!(first.id.index > commit, "overwrites {} at or below commit index {commit}", first.id);
         let before = first.id.index.prev().and_then(|prev| log.entry(prev)).map_or(log.log_start(), |e| e.id);
-        ensure!(Some(before.index) == first.id.index.prev(), "writes {} after {before}", first.id);
+        ensure!(Some(before.index) == first.id.index.prev(), "log gap: writes {} after {before}", first.id);
         let mut configuration = self.in_force_at(before)?;
         let mut before = before.term;
         for entry in entries {
@@ -224,14 +223,14 @@ impl Checks {
         let raft = node.raft();
         let (id, log) = (raft.id(), disks[&raft.id()].handed_in());
         let seen = self.seen(id);
-        ensure!(raft.commit() >= seen.commit, "the commit index went back from {}", seen.commit);
-        ensure!(node.applied() >= seen.applied, "the applied index went back from {}", seen.applied);
+        ensure!(raft.commit() >= seen.commit, "the commit index decreased from {}", seen.commit);
+        ensure!(node.applied() >= seen.applied, "the applied index decreased from {}", seen.applied);
         ensure!(node.applied() <= raft.commit(), "applied an entry that is not committed");
         if raft.is_leader() && seen.led == Some(raft.term()) && raft.commit() > seen.commit {
             let term = raft.term_at(raft.commit()).unwrap_or_default();
             ensure!(
                 term == raft.term(),
-                "the leader of term {} commits {} of term {term} by counting",
+                "the leader of term {} commits {} of term {term} by counting replicas",
                 raft.term(),
                 raft.commit()
             );
@@ -262,11 +261,11 @@ impl Checks {
         Ok(())
     }
 
-    /// Checks what a node believes to be durable: on its own disk and, if it leads, on those of its peers. Also checks
-    /// what it has in flight.
+    /// Checks that a node's persisted index and, on a leader, the peers' match indexes are really durable. Also checks
+    /// the in-flight limits.
     fn check_durability_claims(&mut self, node: &Node, disks: &Disks<'_>) -> Result<(), Violation> {
         let raft = node.raft();
-        // Entries that the log no longer holds were committed.
+        // Compacted entries were committed, so look up their terms in the committed history.
         let committed = &self.committed;
         let term_of = |index: LogIndex| {
             let pos = usize::try_from(index.get().checked_sub(1)?).ok()?;
@@ -281,7 +280,7 @@ impl Checks {
         if !raft.is_leader() {
             return Ok(());
         }
-        let seen = self.last_seen.get_mut(&raft.id()).expect("the node lives");
+        let seen = self.last_seen.get_mut(&raft.id()).expect("the node has started");
         for (&id, disk) in disks {
             let Some((matched, _)) = raft.progress(id) else { continue };
             let seen = seen.matched.entry(id).or_default();
@@ -313,13 +312,13 @@ impl Checks {
         let committed = log.entry(raft.commit()).map_or(log.log_start(), |entry| entry.id);
         ensure!(
             self.may_campaign(raft.id(), log.last(), committed)?,
-            "{} was elected in term {}, but has no vote",
+            "{} was elected in term {}, but is not a voter",
             raft.id(),
             raft.term()
         );
         for committed in &self.committed {
             let id = committed.entry.id;
-            // Its database file covers the entries before its log start.
+            // The leader's snapshot covers the entries before its log start.
             let has = matches!(raft.term_at(id.index), Ok(term) if term == id.term)
                 || raft.term_at(id.index) == Err(NoTerm::Compacted);
             ensure!(
@@ -344,13 +343,17 @@ impl Checks {
     ) -> Result<(), Violation> {
         let pos = usize::try_from(index.get() - 1).expect("simulated logs are short");
         let Some(entry) = log.entry(index) else {
-            // A database file covers only what is committed.
+            // A snapshot covers only committed entries.
             let is_covered = index <= log.log_start().index && pos < self.committed.len();
             ensure!(is_covered, "{index} is committed, but was never written here");
             return Ok(());
         };
         if let Some(known) = self.committed.get(pos) {
-            ensure!(known.entry == *entry, "committed {entry:?}, but elsewhere {:?}", known.entry);
+            ensure!(
+                known.entry == *entry,
+                "committed {entry:?}, but another node committed {:?}",
+                known.entry
+            );
             return Ok(());
         }
         ensure!(pos == self.committed.len(), "{index} is committed before an entry that precedes it");

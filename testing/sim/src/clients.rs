@@ -1,4 +1,4 @@
-//! Simulated clients: their requests, the responses they get, and whether those can be true.
+//! Simulated clients: generates their requests and validates the responses.
 //!
 //! Every response names a revision, and the committed entries determine what the store held at each. A read
 //! must have seen exactly that, and a write must have had exactly that effect. A linearizable response must
@@ -20,23 +20,23 @@ use super::scenario::Scenario;
 use super::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 
-/// A request without a response so far.
+/// A request that is waiting for its response.
 #[derive(Clone, Debug)]
 struct OpenRequest {
     node: usize,
     request: ClientRequest,
     /// The newest revision that any client knew when the request was made.
     floor: Revision,
-    /// When it was made, on the history's clock.
+    /// When the request was sent, on the history's logical clock.
     moment: u64,
-    /// How often the rights had changed then, as far as any client knew.
+    /// The number of auth changes that clients had observed when the request was sent.
     changes: usize,
 }
 
-/// A request that has an id.
+/// A request with a request id (idempotency key).
 #[derive(Debug)]
 struct IdentifiedRequest {
-    /// The moment when it was first sent, and the newest revision that any client knew then.
+    /// When the request was first sent, and the newest revision that any client had seen then.
     first_asked: (u64, Revision),
     command: Command,
     outcome: Option<Outcome>,
@@ -49,12 +49,12 @@ pub(super) struct Clients {
     /// The number of keys.
     keys: u64,
     pub(super) history: History,
-    /// The newest revision read at each node in its present life.
+    /// The newest revision read from each node since its last start.
     read_at: BTreeMap<usize, Revision>,
     waiting: BTreeMap<ClientToken, OpenRequest>,
     /// The newest revision in a linearizable response.
     seen_revision: Revision,
-    /// How often the rights have changed, as far as any client knows.
+    /// The number of auth changes that clients have observed.
     seen_auth_changes: usize,
     /// The values of all writes reported to have had no effect.
     refused: BTreeSet<Bytes>,
@@ -62,9 +62,9 @@ pub(super) struct Clients {
     committed: BTreeSet<Bytes>,
     /// Revisions claimed by effective writes.
     claimed: BTreeSet<Revision>,
-    /// The requests that have an id, each with the moment when it was first sent and its outcome, once that is known.
+    /// The idempotent requests, by request id.
     marked: BTreeMap<String, IdentifiedRequest>,
-    /// Those that are to be sent again.
+    /// Idempotent commands queued for a retry.
     again: Vec<Command>,
     /// Responses received, errors included.
     pub(super) answers: u64,
@@ -109,7 +109,7 @@ impl Clients {
         self.waiting.values().any(|asked| !matches!(asked.request, ClientRequest::Write(_)))
     }
 
-    /// Whether a change of the members waits for a response.
+    /// Whether a membership change is waiting for a response.
     pub(super) fn a_change_waits(&self) -> bool {
         self.waiting.values().any(|asked| matches!(asked.request, ClientRequest::ChangeMembers(_)))
     }
@@ -119,7 +119,7 @@ impl Clients {
         self.waiting.contains_key(&token)
     }
 
-    /// A client asks a node.
+    /// Records that a client has sent a request to a node.
     pub(super) fn ask(&mut self, token: ClientToken, node: usize, request: ClientRequest) {
         let (mut moment, mut floor) = (self.history.now(), self.seen_revision);
         if let ClientRequest::Write(command) = &request {
@@ -133,7 +133,7 @@ impl Clients {
                 };
                 (moment, floor) = self.marked.entry(once.id.clone()).or_insert_with(first).first_asked;
             }
-            // The end of a lease deletes a key once, at any time, without a request.
+            // Lease expiry can delete the key once, at any time, without a client request.
             for key in attached(command) {
                 self.history.record_unknown(&key, moment, None);
             }
@@ -142,7 +142,7 @@ impl Clients {
         self.waiting.insert(token, OpenRequest { node, request, floor, moment, changes });
     }
 
-    /// The node is gone: its open requests will never be answered.
+    /// Records that a node went down: its pending requests will never be answered.
     pub(super) fn forget(&mut self, node: usize) {
         self.read_at.remove(&node);
         for (_, asked) in self.waiting.extract_if(.., |_, asked| asked.node == node) {
@@ -154,21 +154,21 @@ impl Clients {
         }
     }
 
-    /// Nobody sends anything again: the requests whose response was lost are never answered.
+    /// Stops retrying: idempotent requests without a response are recorded as having an unknown outcome.
     pub(super) fn give_up(&mut self) {
         for marked in self.marked.values().filter(|marked| marked.outcome.is_none()) {
             record_unknown(&mut self.history, self.keys, marked.first_asked.0, &marked.command);
         }
     }
 
-    /// Draws a request. Once rights are checked, all kinds of users write.
+    /// Generates a random request. With auth enabled, writes come from privileged, restricted and unknown users.
     pub(super) fn draw(&mut self, token: ClientToken, model: &Model, scenario: &Scenario) -> ClientRequest {
         if scenario.has_auth() && self.chance.percent(5) {
             return self.draw_auth_change(model, scenario);
         }
         match self.draw_any(token, model, scenario) {
             ClientRequest::Write(command) if model.auth().enabled && !is_authenticated(&command) => {
-                // Whoever sends a request again is the same user.
+                // A retry must come from the same user as the original request.
                 let users = if let Command::Idempotent(..) = command {
                     ["root"; 4]
                 } else {
@@ -180,7 +180,7 @@ impl Clients {
         }
     }
 
-    /// The next step to checked rights, or another change of them.
+    /// Generates the next step towards enabling auth or, once it is enabled, a random auth change.
     fn draw_auth_change(&mut self, model: &Model, scenario: &Scenario) -> ClientRequest {
         let auth = model.auth();
         let role = |keys, operator| Role { keys, operator, ..Role::default() };
@@ -214,7 +214,7 @@ impl Clients {
         ClientRequest::Write(if auth.enabled { authenticated(command, "root") } else { command })
     }
 
-    /// The token makes the values of all Sets different.
+    /// Generates a random read, write or retry. `token` makes each written value unique.
     fn draw_any(&mut self, token: ClientToken, model: &Model, scenario: &Scenario) -> ClientRequest {
         if !self.again.is_empty() && self.chance.percent(20) {
             let pos = self.chance.index(self.again.len());
@@ -238,7 +238,7 @@ impl Clients {
             62..88 => ClientRequest::Get { key, consistency },
             88..93 => ClientRequest::List { selection: Box::new(self.draw_selection(&key)), consistency },
             93..96 => ClientRequest::View { consistency },
-            // A stranger tries to end a lease on which somebody may rely.
+            // An unprivileged user tries to revoke a lease that another client may rely on.
             96 if model.auth().enabled => {
                 let lease = model.leases().keys().next().copied().unwrap_or(LeaseId::new(1));
                 ClientRequest::Write(authenticated(Command::Revoke { lease, granted: None }, "some"))
@@ -251,7 +251,7 @@ impl Clients {
         let start_after = if self.chance.percent(50) { key.clone() } else { Bytes::new() };
         Selection {
             range: KeyRange::after(&Bytes::from_static(b"k"), &start_after),
-            limit: u32::try_from(self.chance.between(1, 8)).expect("it is small"),
+            limit: u32::try_from(self.chance.between(1, 8)).expect("the limit is at most 8"),
             max_bytes: usize::MAX,
             keys_only: self.chance.percent(30),
             reverse: self.chance.percent(30),
@@ -260,7 +260,7 @@ impl Clients {
         }
     }
 
-    /// A transaction on this key and others.
+    /// Generates a random transaction on `key` and other keys.
     fn draw_txn(&mut self, token: ClientToken, key: Bytes, model: &Model) -> ClientRequest {
         let other = key_of(self.chance.below(self.keys));
         let operand = Operand::ModRevision(self.draw_condition(&key, model));
@@ -305,7 +305,7 @@ impl Clients {
         if_mod_revision: Option<Revision>,
         scenario: &Scenario,
     ) -> ClientRequest {
-        // Now and then an entry that needs a larger segment.
+        // Occasionally write a value that needs a larger segment.
         let longest =
             if self.chance.percent(1) { 3 * scenario.min_segment_bytes } else { scenario.value_bytes };
         let filling = "x".repeat(self.chance.index(usize::try_from(longest).unwrap_or(0) + 1));
@@ -319,11 +319,11 @@ impl Clients {
         Revision::new(self.chance.pick(&[0, now, now, now, wrong]))
     }
 
-    /// An entry was committed.
+    /// Checks a newly committed command: it must not have been rejected or committed before.
     pub(super) fn committed(&mut self, command: &Command) -> Result<(), Violation> {
         if let Command::Idempotent(once, _) = command.split_user().1 {
-            // One that comes again must have no effect: the model says what the store must hold.
-            let marked = self.marked.get_mut(&once.id).expect("a client has sent it");
+            // A retry may be committed again, but must have no effect. The model checks that.
+            let marked = self.marked.get_mut(&once.id).expect("a client sent this request id");
             if std::mem::replace(&mut marked.is_committed, true) {
                 return Ok(());
             }
@@ -336,7 +336,7 @@ impl Clients {
         Ok(())
     }
 
-    /// A client receives a response.
+    /// Checks a response that a client has received.
     pub(super) fn answered(
         &mut self,
         token: ClientToken,
@@ -345,7 +345,7 @@ impl Clients {
     ) -> Result<(), Violation> {
         let asked = self.waiting.remove(&token);
         let Some(asked) = asked else {
-            return Err(Violation::new(format!("{token:?} is answered but not open: {result:?}")));
+            return Err(Violation::new(format!("{token:?} was answered but is not pending: {result:?}")));
         };
         self.answers += 1;
         match result {
@@ -384,20 +384,20 @@ impl Clients {
             (ClientRequest::View { .. }, ResponseBody::Viewed(store)) => {
                 store.revision() == at && store.page(&everything()) == model.list(&everything(), at)
             }
-            // Whoever relies on the lease checks it.
+            // Lease responses are checked by the lease holders.
             (ClientRequest::Barrier, ResponseBody::Reached)
             | (ClientRequest::Lease { .. }, ResponseBody::Lease(_)) => true,
             (ClientRequest::HandOver { to }, ResponseBody::HandedOver { leader, .. }) => {
                 to.is_none_or(|to| to == *leader)
             }
-            // The configurations are compared elsewhere.
+            // Membership responses are checked in `checks::configurations`.
             (ClientRequest::ChangeMembers(_), ResponseBody::Members(_)) => true,
             _ => false,
         };
         ensure!(true_here, "{asked:?} was answered with a state that never existed: {answer:?}");
         let Some(changes) = model.age_of(answer.auth_state.as_deref()) else {
             return Err(Violation::new(format!(
-                "{asked:?} was answered with rights that never were: {answer:?}"
+                "{asked:?} was answered with an auth state that never existed: {answer:?}"
             )));
         };
         if let (ClientRequest::Write(command), ResponseBody::Applied(outcome)) =
@@ -410,7 +410,7 @@ impl Clients {
         let is_read = !matches!(asked.request, ClientRequest::Write(_));
         ensure!(
             !is_read || !is_linearizable(&asked.request) || changes >= asked.changes,
-            "{asked:?} was answered with rights that were changed before: {answer:?}"
+            "{asked:?} was answered with a stale auth state: {answer:?}"
         );
         self.remember(asked, &answer.body);
         if !matches!(asked.request, ClientRequest::Write(_)) {
@@ -425,7 +425,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Whether an earlier response to the same request has told this outcome.
+    /// Whether this response to an idempotent request adds no new outcome: it repeats an earlier one, or is a denial.
     fn is_replayed_outcome(&self, command: &Command, outcome: &Outcome) -> Result<bool, Violation> {
         let Command::Idempotent(once, _) = command.split_user().1 else { return Ok(false) };
         if is_denied(&outcome.effect) {
@@ -434,7 +434,7 @@ impl Clients {
         let Some(first) = &self.marked[&once.id].outcome else { return Ok(false) };
         ensure!(
             first == outcome,
-            "{command:?} came again, and had another outcome: {outcome:?}, not {first:?}"
+            "{command:?} was retried with a different outcome: {outcome:?}, not {first:?}"
         );
         Ok(true)
     }
@@ -444,7 +444,7 @@ impl Clients {
             && let command @ Command::Idempotent(once, _) = command.split_user().1
             && !is_denied(&outcome.effect)
         {
-            let marked = self.marked.get_mut(&once.id).expect("a client has sent it");
+            let marked = self.marked.get_mut(&once.id).expect("a client sent this request id");
             if marked.outcome.replace(outcome.clone()).is_some() {
                 return;
             }
@@ -499,11 +499,14 @@ impl Clients {
         }
     }
 
-    /// Each effective write has a revision of its own.
+    /// Checks that a write that changed the store has a new and unique revision.
     fn check_claim(&mut self, asked: &OpenRequest, effect: &Effect, at: Revision) -> Result<(), Violation> {
         if effect.is_change() {
-            ensure!(at > asked.floor, "{asked:?} claims revision {at}, known before it was asked");
-            ensure!(self.claimed.insert(at), "{asked:?} claims revision {at}, which is another write's");
+            ensure!(at > asked.floor, "{asked:?} claims revision {at}, which predates the request");
+            ensure!(
+                self.claimed.insert(at),
+                "{asked:?} claims revision {at}, which another write has claimed"
+            );
         }
         Ok(())
     }
@@ -512,7 +515,7 @@ impl Clients {
         let ClientRequest::Write(command) = &asked.request else {
             let unknown = matches!(error, RequestError::UnknownOutcome { .. })
                 && !matches!(asked.request, ClientRequest::ChangeMembers(_));
-            ensure!(!unknown, "{asked:?} is a read, but its outcome is called unknown");
+            ensure!(!unknown, "{asked:?} is a read, but failed with an unknown outcome");
             return Ok(());
         };
         if let command @ Command::Idempotent(..) = command.split_user().1 {
@@ -532,8 +535,8 @@ impl Clients {
     }
 }
 
-/// Whether a response does not say what the request did: it was refused because of its user, which it may not be when it
-/// comes again, or the response was too long to be remembered.
+/// Whether a response leaves the request's outcome open: auth rejected it (a retry may be allowed), or the original
+/// response was too long to be stored.
 fn is_denied(effect: &Effect) -> bool {
     matches!(effect, Effect::Refused(Refusal::Unauthenticated | Refusal::Forbidden | Refusal::TooOld { .. }))
 }
@@ -551,14 +554,14 @@ fn key_of(pos: u64) -> Bytes {
     Bytes::from(format!("k{pos}"))
 }
 
-/// A client never learns the outcome of this command.
+/// Records in the history that the outcome of this command is unknown.
 fn record_unknown(history: &mut History, keys: u64, moment: u64, command: &Command) {
     for (key, value) in writes(command, keys) {
         history.record_unknown(&key, moment, value);
     }
 }
 
-/// What a command may leave under each key. `keys`: how many there are.
+/// Returns the keys that a command may write, with their values (`None`: deleted). `keys` is the number of keys.
 fn writes(command: &Command, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
     match command {
         Command::Set { key, value, .. } => vec![(key.clone(), Some(value.clone()))],
@@ -574,7 +577,7 @@ fn writes(command: &Command, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
     }
 }
 
-/// The keys that a command attaches to leases. Only holders of leases do that, and they use no other operation.
+/// Returns the keys that a command attaches to leases. Only lease holders attach keys, always by a top-level Set.
 fn attached(command: &Command) -> Vec<Bytes> {
     let Command::Txn(txn) = command.split_user().1 else { return Vec::new() };
     let attached = txn.success.iter().filter_map(|operation| match operation {
@@ -597,14 +600,14 @@ fn writes_of(txn: &Txn, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
     txn.success.iter().chain(&txn.failure).flat_map(of_operation).collect()
 }
 
-/// All keys with their values.
+/// A selection of all keys with their values.
 fn everything() -> Selection {
     Selection { limit: u32::MAX, max_bytes: usize::MAX, ..Selection::default() }
 }
 
 fn is_linearizable(request: &ClientRequest) -> bool {
     match request {
-        // The response may be that of the first time.
+        // A retry may return the stored response of the first attempt.
         ClientRequest::Write(command) => !matches!(command.split_user().1, Command::Idempotent(..)),
         ClientRequest::Barrier | ClientRequest::WasDone(_) => true,
         ClientRequest::Lease { .. }

@@ -1,11 +1,11 @@
-//! A simulated node's disk: the production log on a disk in memory, with an exact record of what it was told.
+//! A simulated node's disk: the production log on an in-memory disk, with an exact record of all writes.
 //!
-//! The record ([`Ledger`]) knows what must have survived, whatever the log believes. Promises are checked
-//! against it. After each start, the recovered log must be a prefix of the stream of records written, and no
-//! shorter than what was flushed.
+//! The record ([`Ledger`]) determines independently of the log which data must survive a crash. Acknowledgements are
+//! checked against it. After each start, the recovered log must be a prefix of the records written, and include all
+//! flushed records.
 //!
-//! A node hands in its writes, and the log appends them later, as the log thread does. Until then no file
-//! holds them and no reader sees them.
+//! A node submits writes to a queue, and the log appends them later, as the log thread does. Queued writes are in no
+//! file and are invisible to readers.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -29,13 +29,13 @@ use snapshots::{Files, Opened};
 /// The directory of the log on each disk.
 const DIR: &str = "/sim";
 
-/// What a node tells its log.
+/// A command from a node to its log.
 #[derive(Clone, Debug)]
 pub(super) enum Order {
     Write(LogWrite),
     /// Entries up to this one are committed.
     Commit(LogIndex),
-    /// Entries up to this one are in a database file.
+    /// Entries up to this index are covered by a snapshot and can be dropped.
     Compact(LogIndex),
 }
 
@@ -48,17 +48,17 @@ pub(super) struct Disk {
     /// `None` while the node is down.
     log: Option<Log<MemOs>>,
     ledger: Ledger,
-    /// Orders that the log has not taken up yet.
+    /// Queued orders that the log has not executed yet.
     waiting: VecDeque<Order>,
     files: Files,
-    /// What the log will hold once it has carried them out.
+    /// The log's contents once all queued orders are executed.
     handed_in: Image,
     persisted: WriteSeq,
-    /// The process was killed, but the page cache survived: everything written must come back.
+    /// The process was killed, but the page cache survived, so recovery must find every write.
     cache_survived: bool,
     /// The last write went into a new segment.
     has_rolled: bool,
-    /// The last entry that was there when all were dropped.
+    /// The log's last index when `drop_entries` emptied it; zero if it never did.
     dropped: LogIndex,
 }
 
@@ -86,17 +86,17 @@ impl Disk {
         }
     }
 
-    /// What is certainly durable.
+    /// Returns the log state that is guaranteed to be durable.
     pub(super) fn durable(&self) -> &Image {
         self.ledger.durable()
     }
 
-    /// What the log has appended, durable or not: what its readers see.
+    /// Returns the log state that readers see: all appended writes, durable or not.
     pub(super) fn written(&self) -> &Image {
         self.ledger.written()
     }
 
-    /// What the node has handed in, appended or not.
+    /// Returns the log state including the writes that are still queued.
     pub(super) fn handed_in(&self) -> &Image {
         &self.handed_in
     }
@@ -114,13 +114,13 @@ impl Disk {
         self.waiting.pop_front()
     }
 
-    /// Tells the log what is committed.
+    /// Passes the commit index to the log.
     pub(super) fn commit(&mut self, committed: LogIndex) {
         self.ledger.commit(committed);
         self.log_mut().commit(committed);
     }
 
-    /// Drops entries that a database file covers. The next flush removes segments.
+    /// Drops entries that a snapshot covers. The next flush removes their segments.
     pub(super) fn compact(&mut self, through: LogIndex) {
         self.commit(through);
         self.log_mut().compact(through);
@@ -134,16 +134,18 @@ impl Disk {
         self.log.as_mut().expect("the node is up")
     }
 
-    /// Loads the newest database file, recovers the log, and checks the result against what was written.
+    /// Loads the newest snapshot, recovers the log, and checks the result against the ledger.
     pub(super) fn open(&mut self) -> Result<(StartState, RecoveredLog, LogReport), Violation> {
         let opened = self.open_all(&self.os);
         let (snapshot, Opened { log, recovered }, refused) =
-            opened.map_err(|error| Violation::new(format!("the disk does not open: {error}")))?;
+            opened.map_err(|error| Violation::new(format!("recovery failed: {error}")))?;
         self.verify_snapshot(&snapshot, &refused)?;
         self.ledger.covered(snapshot.last());
         let found = self.ledger.verify(&log, &recovered)?;
         if self.cache_survived && !self.ledger.is_all_kept_by(&found) {
-            return Err(Violation::new("the log of a killed process has lost part of what was written"));
+            return Err(Violation::new(
+                "the log of a killed process has lost writes that were in the page cache",
+            ));
         }
         self.cache_survived = false;
         self.handed_in = found.clone();
@@ -160,7 +162,7 @@ impl Disk {
         self.ledger.append(write);
         let flushes = self.os.counts().flushes;
         let appended = self.log_mut().append_write(write);
-        // An append flushes only a segment that has ended.
+        // An append flushes only when it rolls to a new segment.
         self.has_rolled = self.os.counts().flushes > flushes;
         if matches!(appended, Err(LogError::NoSpace { .. } | LogError::OutOfOrder(_))) {
             self.ledger.withdraw();
@@ -186,12 +188,12 @@ impl Disk {
         }
     }
 
-    /// An entry of this many bytes waits for credit. The next flush prepares a segment for it.
+    /// Requests credit for an entry of this size. The next flush prepares a segment for it.
     pub(super) fn want_credit(&mut self, bytes: u64) {
         self.log_mut().want_credit(bytes);
     }
 
-    /// Writes a sync marker that proves the tail, as the log does for a node that is idle or stops.
+    /// Writes a sync marker that proves the tail durable, as the log does when a node is idle or shuts down.
     pub(super) fn write_sync_marker(&mut self) -> LogReport {
         match self.log_mut().write_sync_marker() {
             Ok(()) => self.flush(),
@@ -201,7 +203,7 @@ impl Disk {
 
     fn prepare(&mut self) {
         if let Some(mut removal) = self.log_mut().take_removal() {
-            // A disk that has stopped removes nothing more, and the node is about to fall.
+            // Removal fails only on a stopped disk, and then the node is about to crash.
             let _ = removal.run();
             self.log_mut().removed();
         }
@@ -221,13 +223,13 @@ impl Disk {
     /// Cuts the power in the middle of a recovery, after `changes` changes of the disk.
     pub(super) fn interrupt_recovery(&mut self, changes: u64, seed: u64) {
         self.os.stop_after(changes);
-        // Whether it completed or not, nobody has seen the result.
+        // The result is discarded: the node crashes before using it, even if recovery completed.
         drop(self.open_all(&self.os));
         self.power_cut(seed);
     }
 
-    /// Flips a bit in a copy of the disk right after a start, when a sync marker proves everything. Opening
-    /// the copy must either report the damage or recover everything.
+    /// Flips a bit in a copy of the disk right after a start, when a sync marker proves all records durable. Opening
+    /// the copy must either report the corruption or recover everything.
     pub(super) fn check_bit_flip(&self, seed: u64) -> Result<(), Violation> {
         let mut chance = Chance::new(seed, 7);
         let dir = Path::new(DIR);
@@ -257,7 +259,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Every operation that changes the disk fails after `operations` more.
+    /// Stops the disk after `operations` more changes: all later operations fail.
     pub(super) fn stop_after(&self, operations: u64) {
         self.os.stop_after(operations);
     }
@@ -303,13 +305,13 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether a leader may rightly believe that this entry is durable here: it is, or it was before all were dropped. A
-    /// response from then may still be on its way.
+    /// Whether a leader may count this entry as durable on this disk: it is durable, or was before `drop_entries`. An
+    /// acknowledgement sent before the drop may still be in flight.
     pub(super) fn may_be_credited_with(&self, id: EntryId) -> bool {
         self.durable().has(id) || id.index <= self.dropped
     }
 
-    /// Whether its node was the only first member.
+    /// Whether this disk's node was the only initial member.
     pub(super) fn has_bootstrapped_alone(&self) -> bool {
         self.members.len() == 1 && self.members[0].id == self.identity.node
     }

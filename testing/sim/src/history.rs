@@ -26,7 +26,7 @@ const MAX_STEPS: usize = 20_000;
 /// The value of a key.
 type Value = Option<Bytes>;
 
-/// What a client did to a key, as far as it knows.
+/// An operation on one key, as the client observed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     /// A read returned this value.
@@ -37,7 +37,7 @@ pub(super) enum Action {
     Maybe { to: Value },
 }
 
-/// What a write did to each key, by its response. The operations of a transaction ask for what was there before.
+/// Returns a write's action on each key, derived from its response. Transaction operations must set `prev_kv`.
 pub(super) fn actions(command: &Command, effect: &Effect) -> Vec<(Bytes, Action)> {
     let swap = |key: &Bytes, prev: Option<&VersionedValue>, to| {
         vec![(key.clone(), Action::Swap { from: prev.map(|prev| prev.value.clone()), to })]
@@ -51,7 +51,7 @@ pub(super) fn actions(command: &Command, effect: &Effect) -> Vec<(Bytes, Action)
         }
         (Command::Delete { key, .. }, Effect::Deleted { prev }) => swap(key, prev.as_ref(), None),
         (Command::Txn(txn), Effect::Txn(effect)) => txn_actions(txn, effect),
-        // Its condition did not hold. A response to something else is found elsewhere.
+        // The write's condition failed. (A response of the wrong type is caught in `clients`.)
         _ => Vec::new(),
     }
 }
@@ -91,7 +91,7 @@ impl Action {
     }
 }
 
-/// A deed and its time, from `asked` to `responded`, on one clock for all clients.
+/// An action with its request and response times, on a logical clock shared by all clients.
 #[derive(Clone, Debug)]
 struct Operation {
     asked: u64,
@@ -108,13 +108,13 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Returns a new moment, later than every earlier one.
+    /// Advances the logical clock and returns the new time.
     pub(super) fn now(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
 
-    /// A client received a response now.
+    /// Records an action whose response arrives now.
     pub(super) fn record(&mut self, key: &Bytes, asked: u64, action: Action) {
         let responded = self.now();
         self.record_at(responded, key, asked, action);
@@ -125,7 +125,7 @@ impl History {
         self.keys.entry(key.clone()).or_default().push(Operation { asked, responded, action });
     }
 
-    /// A client never learns the outcome of its write.
+    /// Records a write whose outcome the client never learns.
     pub(super) fn record_unknown(&mut self, key: &Bytes, asked: u64, to: Value) {
         let operation = Operation { asked, responded: u64::MAX, action: Action::Maybe { to } };
         self.keys.entry(key.clone()).or_default().push(operation);
@@ -148,7 +148,7 @@ impl History {
     }
 }
 
-/// A search for an order.
+/// A search for a linearization of one key's history.
 ///
 /// Two rules keep it short. A read that matches the key's value can be taken at once, because it changes
 /// nothing. A write without a response can be placed right before an operation that saw its value; if none
@@ -162,7 +162,7 @@ struct Search {
     unknowns: usize,
 }
 
-/// An operation with a response. Values are numbers here; 0 is no value.
+/// An operation with a response. Values are interned as numbers; 0 means that the key is absent.
 #[derive(Clone, Copy)]
 struct Known {
     asked: u64,

@@ -1,7 +1,7 @@
-//! Simulated holders of leases: who relies on a lease, and until when.
+//! Simulated lease holders: tracks which client relies on which lease, and until when.
 //!
-//! A holder relies on its lease for its time to live after it sent the last request that was answered, as its own clock
-//! measures that. The clocks run at different speeds. A leader must never end a lease before.
+//! A holder relies on its lease for one TTL after sending its last successful grant or keep-alive, measured on its own
+//! clock. Clocks run at different speeds. A leader must never expire a lease earlier.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,13 @@ use super::scenario::{ELECTION_US, Scenario};
 use super::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 
-/// How many there are.
+/// The number of lease holders.
 const HOLDERS: u64 = 3;
 
-/// Each uses this many ids in turn, so that an id comes again soon.
+/// The number of lease ids per holder. It is small so that ids are reused soon.
 const IDS: u64 = 2;
 
-/// The longest time to live. Leases end soon after the faults.
+/// The maximum lease TTL. It is short so that leases expire soon after the faults stop.
 pub(super) const MAX_TTL_MS: u64 = 6 * ELECTION_US / 1000;
 
 #[derive(Debug)]
@@ -33,17 +33,17 @@ pub(super) struct Holders {
 
 #[derive(Debug)]
 struct Holder {
-    /// For how many microseconds of the simulation its clock takes to show a millisecond.
+    /// Simulated microseconds per millisecond of this holder's clock.
     ms_us: u64,
     lease: LeaseId,
     ttl_ms: u64,
-    /// It relies on its lease until then. 0: it has none.
+    /// The time until which the holder relies on its lease; 0 if it has none.
     until_us: u64,
-    /// Goes up with each lease: responses to earlier requests do not count.
+    /// Incremented for each new lease, so that responses about earlier leases are ignored.
     epoch: u64,
 }
 
-/// A request for a lease's time that was not answered yet.
+/// A pending grant or keep-alive request.
 #[derive(Debug)]
 struct Asked {
     who: usize,
@@ -66,13 +66,13 @@ impl Holders {
         Self { chance, keys: scenario.keys, all, asked: BTreeMap::new() }
     }
 
-    /// By how much a leader must assume that clocks differ.
+    /// The maximum relative clock drift, in percent, that a leader must allow for.
     pub(super) fn clock_drift_percent(scenario: &Scenario) -> u64 {
         let drift = scenario.clock_drift_percent.min(50);
         (200 * drift).div_ceil(100 - drift).max(1)
     }
 
-    /// What one of them asks now, if anything.
+    /// Generates the next request of a random holder, if it sends one now.
     pub(super) fn draw(&mut self, token: ClientToken, now_us: u64) -> Option<ClientRequest> {
         if self.chance.percent(60) {
             return None;
@@ -80,7 +80,7 @@ impl Holders {
         let who = self.chance.index(self.all.len());
         let holder = &mut self.all[who];
         if now_us >= holder.until_us {
-            // Its lease may still be there: then the id is not free yet.
+            // The holder's old lease may still exist, in which case its id is not free yet.
             if !self.chance.percent(30) {
                 return None;
             }
@@ -107,13 +107,13 @@ impl Holders {
             0..8 => fenced(set(Attachment::To(lease))),
             8..16 => fenced(set(Attachment::None)),
             16..20 => {
-                // From here on it relies on nothing.
+                // The holder stops relying on the lease as soon as it sends the revocation.
                 holder.until_us = 0;
                 Some(ClientRequest::Write(Command::Revoke { lease, granted: None }))
             }
             20..25 => Some(ClientRequest::Lease { lease, keeps_alive: false }),
             25..30 => {
-                // It dies. Nobody ends its lease but the leader.
+                // The holder crashes, so the leader must expire its lease.
                 holder.until_us = 0;
                 None
             }
@@ -124,7 +124,7 @@ impl Holders {
         }
     }
 
-    /// A response has arrived.
+    /// Updates a holder's deadline from the response to its grant or keep-alive.
     pub(super) fn answered(&mut self, token: ClientToken, result: &Result<ClientResponse, RequestError>) {
         let Some(Asked { who, epoch, sent_us }) = self.asked.remove(&token) else { return };
         let holder = &mut self.all[who];
@@ -135,7 +135,7 @@ impl Holders {
                 holder.ttl_ms
             }
             ResponseBody::Lease(Some(time)) if holder.until_us > 0 => time.left_ms,
-            // It has ended, or the id was not free.
+            // The lease has expired, or its id was still in use.
             _ => {
                 holder.until_us = 0;
                 return;
@@ -144,12 +144,12 @@ impl Holders {
         holder.until_us = holder.until_us.max(sent_us + ttl_ms * holder.ms_us);
     }
 
-    /// A leader has ended a lease because its time was over.
+    /// Checks that no holder still relies on a lease that a leader has expired.
     pub(super) fn ended(&self, lease: LeaseId, now_us: u64) -> Result<(), Violation> {
         for (who, holder) in self.all.iter().enumerate() {
             ensure!(
                 holder.lease != lease || holder.until_us <= now_us,
-                "lease {lease} was ended, but holder {who} relies on it until {}",
+                "lease {lease} expired, but holder {who} relies on it until {}",
                 holder.until_us
             );
         }

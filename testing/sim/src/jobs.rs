@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Works on 0, 1, 2, … in `jobs` threads and passes the results to `take` in that order, until `take` has
-/// enough. Results past that are dropped.
+/// Runs `work` on 0, 1, 2, … in `jobs` threads and passes the results to `take` in that order, until `take` breaks.
+/// Later results are dropped.
 pub(super) fn in_order<T: Send>(
     jobs: usize,
     work: impl Fn(u64) -> T + Sync,
@@ -19,7 +19,7 @@ pub(super) fn in_order<T: Send>(
         while !enough.load(Ordering::Relaxed) {
             let pos = next.fetch_add(1, Ordering::Relaxed);
             let outcome = work(pos);
-            let mut taking = taking.lock().expect("nobody panics while taking");
+            let mut taking = taking.lock().expect("no thread panics while holding the results");
             let (take, early, wanted) = &mut *taking;
             early.insert(pos, outcome);
             while let Some(outcome) = early.remove(wanted) {

@@ -1,7 +1,7 @@
-//! Records what was written to a log and how much of it is certainly durable. Judges everything that recovery returns.
+//! Records what was written to a log and how much of it is guaranteed durable, and checks recovery against that record.
 //!
 //! A recovered log must hold everything durable, then a prefix of the records written since, and nothing else. A term
-//! without its vote, an entry that nobody wrote, or a replaced entry is a violation.
+//! without its vote, an entry that was never written, or an overwritten entry is a violation.
 
 use std::collections::VecDeque;
 
@@ -42,7 +42,7 @@ impl Image {
         self.entries.get(usize::try_from(pos).ok()?)
     }
 
-    /// The same term and vote, and no entries.
+    /// Returns an image with this term and vote, but no entries.
     pub(super) fn without_entries(&self) -> Self {
         Self { hard_state: self.hard_state, ..Self::default() }
     }
@@ -52,9 +52,8 @@ impl Image {
         id == self.log_start || self.entry(id.index).is_some_and(|entry| entry.id == id)
     }
 
-    /// Whether `found` is this log after a recovery. Compaction may have dropped its first entries. `found` may also
-    /// begin one entry earlier: an older database file can know the term before its lowest entry, which is gone from
-    /// the log.
+    /// Whether `found` is a valid recovery of this log. Compaction may have dropped its first entries. `found` may also
+    /// start one entry earlier, because an older snapshot can supply the term that precedes the log's lowest entry.
     pub(super) fn is_kept_by(&self, found: &Self) -> bool {
         let start = std::cmp::max_by_key(self.log_start, found.log_start, |start| start.index);
         self.hard_state == found.hard_state
@@ -69,7 +68,7 @@ impl Image {
         before.and_then(|before| self.entries.get(before..)).unwrap_or_default()
     }
 
-    /// This log after a start that finds a database file up to `snapshot`. The start finishes an interrupted install.
+    /// Returns this log as recovery leaves it given `snapshot`: recovery completes an interrupted snapshot install.
     fn fitted(mut self, snapshot: EntryId) -> Self {
         if snapshot == EntryId::ORIGIN || self.holds(snapshot) {
             return self;
@@ -80,7 +79,7 @@ impl Image {
         Self { hard_state: self.hard_state, log_start: snapshot, entries: Vec::new() }
     }
 
-    /// Whether the log holds this entry, or begins after it: then a database file covers it.
+    /// Whether the log holds this entry or has compacted it into a snapshot.
     pub(super) fn has(&self, id: EntryId) -> bool {
         id.index < self.log_start.index || self.holds(id)
     }
@@ -139,34 +138,34 @@ impl Image {
     }
 }
 
-/// What was written to one log.
+/// The writes made to one log, and which of them are durable.
 ///
 /// # Invariants
-/// - `written` is `durable` and all of `unflushed`.
+/// - `written` equals `durable` with all of `unflushed` applied.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
     durable: Image,
     written: Image,
     unflushed: VecDeque<LogWrite>,
-    /// A durable database file covers the entries up to this one.
+    /// The last entry covered by the newest durable snapshot.
     snapshot: EntryId,
-    /// Newer database files that may or may not have their names.
+    /// Newer snapshots whose rename may or may not be durable.
     unsure: Vec<EntryId>,
-    /// The database file before that one, if the log reaches back to it.
+    /// The snapshot before the newest one, if the log still has all entries after it.
     older: Option<EntryId>,
-    /// The highest commit index that the log was told.
+    /// The highest commit index passed to the log.
     committed: LogIndex,
     /// `committed` as it was before the last write.
     committed_before: LogIndex,
 }
 
 impl Ledger {
-    /// What is certainly durable.
+    /// Returns the log state that is guaranteed to be durable.
     pub(super) fn durable(&self) -> &Image {
         &self.durable
     }
 
-    /// What was written, durable or not.
+    /// Returns the log state with all writes applied, durable or not.
     pub(super) fn written(&self) -> &Image {
         &self.written
     }
@@ -184,7 +183,7 @@ impl Ledger {
         self.unflushed.push_back(write.clone());
     }
 
-    /// A database file up to this entry has its name, durably.
+    /// Records that the snapshot up to this entry has been durably renamed into place.
     pub(super) fn covered(&mut self, snapshot: EntryId) {
         if snapshot != self.snapshot {
             self.older = (self.snapshot != EntryId::ORIGIN).then_some(self.snapshot);
@@ -193,18 +192,18 @@ impl Ledger {
         self.committed = self.committed.max(snapshot.index);
     }
 
-    /// From now on a database file may have its name. Until [`Self::covered`], it may or may not survive a crash.
+    /// Records that a snapshot may be renamed into place. Until [`Self::covered`], it may or may not survive a crash.
     pub(super) fn naming(&mut self, snapshot: EntryId) {
         self.unsure.push(snapshot);
     }
 
-    /// The same as [`Self::covered`], but the log need not reach back to any older file.
+    /// Records a durable snapshot that was installed or restored, so no older snapshot can serve as a fallback.
     pub(super) fn installed(&mut self, snapshot: EntryId) {
         self.covered(snapshot);
         self.older = None;
     }
 
-    /// A start has found this database file to be the newest, and a log that begins after `log_start`.
+    /// Records that recovery found this snapshot to be the newest, and a log that starts after `log_start`.
     pub(super) fn record_recovery(&mut self, snapshot: EntryId, log_start: LogIndex) {
         if snapshot != self.snapshot {
             self.installed(snapshot);
@@ -213,33 +212,33 @@ impl Ledger {
         self.unsure.clear();
     }
 
-    /// Whether a start may find this database file to be the newest.
+    /// Whether recovery may legitimately find this snapshot to be the newest.
     pub(super) fn may_find(&self, snapshot: EntryId) -> bool {
         let is_newer = snapshot.index > self.snapshot.index;
         snapshot == self.snapshot || is_newer && self.unsure.contains(&snapshot)
     }
 
-    /// The database file before the newest one, if the log reaches back to it.
+    /// Returns the snapshot before the newest one, if the log still has all entries after it.
     pub(super) fn older_snapshot(&self) -> Option<EntryId> {
         self.older
     }
 
-    /// The log is told that entries up to this one are committed.
+    /// Records a commit index passed to the log.
     pub(super) fn commit(&mut self, committed: LogIndex) {
         self.committed = self.committed.max(committed);
     }
 
-    /// The last entry that the database file covers; the origin without one.
+    /// Returns the last entry covered by the newest durable snapshot, or the origin if there is none.
     pub(super) fn snapshot(&self) -> EntryId {
         self.snapshot
     }
 
-    /// The highest commit index that the log was told.
+    /// Returns the highest commit index passed to the log.
     pub(super) fn committed(&self) -> LogIndex {
         self.committed
     }
 
-    /// The log refused the last write and has written none of it.
+    /// Withdraws the last write, which the log rejected without writing any of it.
     pub(super) fn withdraw(&mut self) {
         self.unflushed.pop_back();
         self.committed = self.committed_before;
@@ -249,21 +248,21 @@ impl Ledger {
         }
     }
 
-    /// The log reports everything up to this write as durable.
+    /// Records that the log has reported all writes up to `persisted` as durable.
     pub(super) fn flushed(&mut self, persisted: WriteSeq) {
         while let Some(written) = self.unflushed.pop_front_if(|written| written.seq <= persisted) {
             self.durable.take_write(&written);
         }
     }
 
-    /// A recovery has returned this image, which is now all that the log holds.
+    /// Resets the ledger to the image that recovery returned.
     pub(super) fn recovered(&mut self, image: Image) {
         self.written = image.clone();
         self.durable = image;
         self.unflushed.clear();
     }
 
-    /// A recovery has returned this commit index, which is now the highest that the log knows.
+    /// Resets the commit index to the one that recovery returned.
     pub(super) fn recommitted(&mut self, committed: LogIndex) {
         self.committed = committed;
     }
@@ -273,12 +272,12 @@ impl Ledger {
         self.written.clone().fitted(self.snapshot).is_kept_by(found)
     }
 
-    /// Returns what a recovery found, or a violation if these writes cannot have left that.
+    /// Returns the recovered log, or a violation if no crash during the recorded writes could have left it.
     pub(super) fn verify<O: Os>(&self, log: &Log<O>, recovered: &RecoveredLog) -> Result<Image, Violation> {
         self.verify_with_snapshot(self.snapshot, log, recovered)
     }
 
-    /// Like [`Self::verify`], for a start that found this database file.
+    /// Checks a recovered log like [`Self::verify`], given the snapshot that recovery found.
     pub(super) fn verify_with_snapshot<O: Os>(
         &self,
         snapshot: EntryId,
@@ -290,7 +289,7 @@ impl Ledger {
         let reported = self.committed.max(snapshot.index).min(last);
         if !(found.log_start.index..=reported).contains(&recovered.committed) {
             return Err(Violation::new(format!(
-                "recovered {} as committed; the log was told {}",
+                "recovered {} as committed, but the highest commit index given was {}",
                 recovered.committed, self.committed
             )));
         }

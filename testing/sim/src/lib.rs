@@ -1,22 +1,22 @@
-//! A simulated cluster: production nodes with their production log, recovery and state machine, on simulated
-//! disks and a simulated network. One thread, one seed, no clock.
+//! Deterministic simulation of a cluster: production nodes with their production log, recovery and state machine, on
+//! simulated disks and a simulated network. A run uses one thread, one seed and virtual time.
 //!
-//! [`run`] plays one seed. Clients send requests while faults strike, and the run checks the invariants after
-//! every event. Then the faults stop, and the cluster must get back to work: a leader, equal logs and states,
-//! a write that succeeds, nothing in flight, every request answered exactly once.
+//! [`run`] simulates one seed. Clients send requests while faults are injected, and the invariants are checked after
+//! every event. Then the faults stop, and the cluster must recover: it has a leader, equal logs and states, a
+//! successful write, nothing in flight, and every request answered exactly once.
 //!
-//! Where to read on:
+//! Modules:
 //! - `scenario`: how a seed determines a run
-//! - `world`: the order of events, and how a node's effects are carried out
-//! - `network`, `disk`, `clients`, `watchers`, `holders`: the simulated surroundings
-//! - `checks`, `model`, `history`: what must hold
-//! - `campaign`, `command`: many seeds, and the program that plays them
+//! - `world`: the event loop, and the execution of a node's effects
+//! - `network`, `disk`, `clients`, `watchers`, `holders`: the simulated environment
+//! - `checks`, `model`, `history`: invariants, the reference model and the linearizability checker
+//! - `campaign`, `command`: runs of many seeds, and the command line
 //!
-//! Two modules test the log alone, and harder: [`images`] makes every disk that a power cut may leave, and
-//! [`bits`] flips every bit of a log. `ledger` judges what recovery returns in all of these.
+//! Two modules test the log alone, more thoroughly: [`images`] recovers the disk states that a power cut could leave,
+//! and [`bits`] flips every bit of a log. In all three tests, `ledger` checks what recovery returns.
 //!
-//! A seed replays to the same trace on every machine, with the same [`Trace::hash`]. Caveats: a node's actor
-//! and API do not run here; the disk of a running node never damages flushed data.
+//! A seed replays to the same trace on every machine, with the same [`Trace::hash`]. Caveats: a node's actor and API do
+//! not run here, and the disk of a running node never corrupts flushed data.
 
 #![forbid(unsafe_code)]
 
@@ -45,7 +45,7 @@ use std::panic::AssertUnwindSafe;
 pub use scenario::{Fault, Scenario};
 pub use trace::Trace;
 
-/// Something that must never happen.
+/// A violated invariant, with its description.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation(String);
 
@@ -71,7 +71,7 @@ macro_rules! ensure {
 }
 use ensure;
 
-/// The result of a run.
+/// Statistics of a successful run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// Committed entries.
@@ -82,9 +82,9 @@ pub struct Summary {
     pub answers: u64,
     /// Acknowledged writes.
     pub acknowledged: u64,
-    /// Faults that struck.
+    /// Faults injected.
     pub faults: u64,
-    /// How often each of [`Fault::ALL`] struck.
+    /// How often each of [`Fault::ALL`] was injected.
     pub faults_by_kind: [u64; Fault::ALL.len()],
     /// How often each of [`Mark::ALL`](lograft_types::marks::Mark::ALL) was reached.
     pub marks: Vec<u64>,
@@ -96,31 +96,31 @@ pub struct Summary {
     pub falls: u64,
     /// Logs recovered, including recoveries that a crash interrupted.
     pub recoveries: u64,
-    /// Keys for which the search for an order gave up.
+    /// Keys whose linearizability search gave up at its step limit.
     pub unsearched: u64,
     /// Bits flipped in disks at rest.
     pub flips: u64,
 }
 
-/// Plays a scenario. The trace says what happened, even if a node panics.
+/// Runs a scenario. `trace` records the events, even if a node panics.
 ///
 /// # Errors
-/// The first violation.
+/// Returns the first invariant violation.
 pub fn run(scenario: &Scenario, trace: &mut Trace) -> Result<Summary, Violation> {
-    // Discards what an earlier run on this thread has counted.
+    // Reset the coverage marks left by an earlier run on this thread.
     lograft_types::marks::take();
     world::World::new(scenario.clone(), trace)?.play()
 }
 
-/// Plays a scenario like [`run`], and treats a node's panic as a failure.
+/// Runs a scenario like [`run`], but treats a node's panic as a failure.
 ///
 /// # Errors
-/// What failed, as text.
+/// Returns the text of the first violation or panic.
 pub fn attempt(scenario: &Scenario, trace: &mut Trace) -> Result<Summary, String> {
     attempt_to(|| run(scenario, trace))
 }
 
-/// Treats a panic as a failure.
+/// Runs `action`, and turns a violation or a panic into an error message.
 fn attempt_to<T>(action: impl FnOnce() -> Result<T, Violation>) -> Result<T, String> {
     match std::panic::catch_unwind(AssertUnwindSafe(action)) {
         Ok(result) => result.map_err(|violation| violation.to_string()),

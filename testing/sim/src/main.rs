@@ -1,4 +1,4 @@
-//! The program `lograft-sim`: everything is in [`lograft_sim::command`].
+//! The `lograft-sim` binary. The implementation is in [`lograft_sim::command`].
 
 use std::process::ExitCode;
 

@@ -1,8 +1,8 @@
-//! A plain model of the store, which keeps every version of every key. It says what the store must return.
+//! A simple reference model of the store that keeps every version of every key, and defines the expected responses.
 //!
-//! The committed entries are the one true order of writes. Each effective one takes the next revision, so a
-//! revision identifies what is stored, and a response that names a revision can be checked against it. Leases and the
-//! memory of requests change without a revision: the response to a write must be that of a committed entry.
+//! The committed entries define the order of writes. Each write that changes a key takes the next revision, so a
+//! response can be checked against the state at its revision. Leases and stored request ids change without a revision,
+//! so the response to a write must match the outcome of some committed entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,21 +18,21 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 #[derive(Debug)]
 pub(super) struct Model {
     revision: Revision,
-    /// For each key, what each of its changes left; `None` if it was deleted.
+    /// The versions of each key, in revision order; `None` is a deletion.
     versions: BTreeMap<Bytes, Vec<(Revision, Option<VersionedValue>)>>,
     /// Every command and its effect, by the revision in its outcome.
     effects: BTreeMap<Revision, Vec<(Command, Effect)>>,
     /// The leases, each with the entry that granted it.
     leases: BTreeMap<LeaseId, LogIndex>,
-    /// The users to whom leases belong.
+    /// The user that owns each lease, for leases granted with auth enabled.
     owners: BTreeMap<LeaseId, String>,
-    /// The requests that had an id.
+    /// The command and stored outcome of each idempotent request, by request id.
     requests: BTreeMap<String, (Command, Outcome)>,
-    /// The leases that leaders have ended since somebody asked.
+    /// The leases that leaders have expired since the last call of `take_ended`.
     ended: Vec<LeaseId>,
-    /// Who may do what: at first, and after each change.
+    /// The history of the auth state: the initial state, then one per change.
     auth: Vec<Access>,
-    /// Where each change stands there first.
+    /// For each auth command (by its debug text), the position in `auth` after it was first applied.
     changed_by: BTreeMap<String, usize>,
 }
 
@@ -73,7 +73,7 @@ impl Model {
         keys.filter_map(|key| Some((key.clone(), self.get(key, at)?.clone()))).collect()
     }
 
-    /// Every change in a range after one revision and up to another: the revision, the key, and what it left.
+    /// Returns the changes to a key range in revisions `(after, through]`, as revision, key and new value.
     pub(super) fn changes(
         &self,
         range: &KeyRange,
@@ -102,18 +102,18 @@ impl Model {
         &self.leases
     }
 
-    /// The leases that leaders have ended since the last call.
+    /// Takes the leases that leaders have expired since the last call.
     pub(super) fn take_ended(&mut self) -> Vec<LeaseId> {
         std::mem::take(&mut self.ended)
     }
 
-    /// Who may do what now.
+    /// Returns the current auth state.
     pub(super) fn auth(&self) -> &Access {
-        self.auth.last().expect("there are some from the beginning")
+        self.auth.last().expect("the history starts with the initial auth state")
     }
 
-    /// How often the rights had changed at most when they were these; `None`: they never were. `guard`: `None` if they were
-    /// not checked.
+    /// Returns the last position of this auth state in the auth history, or `None` if it never occurred. A `guard` of
+    /// `None` matches any state with auth disabled.
     pub(super) fn age_of(&self, guard: Option<&Access>) -> Option<usize> {
         self.auth.iter().rposition(|known| match guard {
             Some(guard) => known == guard,
@@ -121,12 +121,12 @@ impl Model {
         })
     }
 
-    /// How often the rights had changed when this command had changed them for the first time.
+    /// Returns the position in the auth history after this auth command was first applied.
     pub(super) fn first_age_of(&self, command: &Command) -> usize {
         self.changed_by.get(&format!("{command:?}")).copied().unwrap_or(0)
     }
 
-    /// Whether a user may not do this now.
+    /// Returns the refusal if the command's user is not authorized to run it now.
     fn forbids(&self, command: &Command) -> Option<Refusal> {
         let (user, command) = command.split_user();
         let command = if let Command::Idempotent(_, command) = command { command } else { command };
@@ -153,14 +153,14 @@ impl Model {
         let may_all = roles.iter().any(|role| role.operator);
         let is_allowed = match command {
             Command::Set { key, .. } | Command::Delete { key, .. } => may(key, false, true),
-            // They list and delete more than one key.
+            // Simulated transactions list and delete key ranges, which only the operator role covers.
             Command::Txn(_) => may_all,
             Command::Access(_) => may_all,
             Command::Grant { .. } => {
                 let writes = roles.iter().flat_map(|role| &role.keys).any(|permission| permission.write);
                 may_all || writes
             }
-            // To everybody else, it is as if there were no such lease.
+            // To other users, the lease appears not to exist.
             Command::Revoke { lease, .. }
                 if !may_all && self.owners.get(lease).is_some_and(|it| it != name) =>
             {
@@ -190,7 +190,7 @@ impl Model {
         let (signer, inner) = command.split_user();
         let user = signer.map(UserRef::user);
         let outcome = match inner {
-            // Only one user of the simulated clients sends these, so it does not matter here that ids have owners.
+            // Request ids are scoped per user, but only one simulated user sends them, so the model ignores the scope.
             Command::Idempotent(once, inner) => match self.requests.get(&once.id) {
                 Some((first, outcome)) if *first == **inner => outcome.clone(),
                 Some(_) => panic!("simulated clients use an id for one request"),
@@ -240,7 +240,7 @@ impl Model {
         Outcome { revision: self.revision, effect }
     }
 
-    /// Simulated clients make only changes that are possible.
+    /// Applies an auth change. Simulated clients send only valid ones.
     fn change_auth(&mut self, change: &AccessChange) {
         let mut auth = self.auth().clone();
         match change.clone() {
@@ -251,7 +251,9 @@ impl Model {
             AccessChange::RemoveRole { .. }
             | AccessChange::RemoveUser { .. }
             | AccessChange::AddToken { .. }
-            | AccessChange::RemoveToken { .. } => panic!("no client does that: {change:?}"),
+            | AccessChange::RemoveToken { .. } => {
+                panic!("simulated clients never send this auth change: {change:?}")
+            }
         }
         self.auth.push(auth);
     }
@@ -267,9 +269,9 @@ impl Model {
 struct Trial<'m> {
     model: &'m Model,
     at: Revision,
-    /// The revision of its changes.
+    /// The revision that the command's changes get.
     next: Revision,
-    /// What it has left under the keys that it changed.
+    /// The new value of each key that the command changed; `None` if deleted.
     left: BTreeMap<Bytes, Option<VersionedValue>>,
 }
 
@@ -282,7 +284,7 @@ impl<'m> Trial<'m> {
         self.left.get(key).cloned().unwrap_or_else(|| self.model.get(key, self.at).cloned())
     }
 
-    /// The keys of the whole history and those of this command, with what is stored now.
+    /// Returns all keys that currently exist, including this command's changes, with their values.
     fn all(&self) -> impl Iterator<Item = KeyValue> {
         let keys: BTreeSet<&Bytes> = self.model.versions.keys().chain(self.left.keys()).collect();
         keys.into_iter().filter_map(|key| Some(KeyValue { key: key.clone(), stored: self.get(key)? }))
@@ -330,7 +332,7 @@ impl<'m> Trial<'m> {
                 None => Effect::Txn(self.run_txn(txn)),
             },
             Command::CompactTombstones { .. } | Command::Checkpoint(_) | Command::Access(_) => Effect::Noted,
-            Command::Bump { .. } => unreachable!("no cluster is restored here"),
+            Command::Bump { .. } => unreachable!("the simulator never restores a cluster"),
             Command::Grant { lease, .. } if self.model.leases.contains_key(lease) => {
                 Effect::Refused(Refusal::LeaseExists(*lease))
             }
@@ -344,7 +346,9 @@ impl<'m> Trial<'m> {
                 gone.iter().for_each(|item| drop(self.delete(&item.key)));
                 Effect::Revoked { lease: *lease, deleted: gone.len() as u64 }
             }
-            Command::Authenticated(..) | Command::Idempotent(..) => unreachable!("it was unwrapped"),
+            Command::Authenticated(..) | Command::Idempotent(..) => {
+                unreachable!("`apply` unwraps these commands")
+            }
         }
     }
 
@@ -377,11 +381,11 @@ impl<'m> Trial<'m> {
         TxnEffect { succeeded, effects: effects.collect() }
     }
 
-    /// Simulated clients compare only revisions.
+    /// Evaluates a comparison. Simulated clients compare only mod revisions.
     fn holds(&self, compare: &Compare) -> bool {
         let (CompareTarget::Key(key), Operand::ModRevision(wanted)) = (&compare.keys, &compare.operand)
         else {
-            panic!("no client compares like this: {compare:?}")
+            panic!("simulated clients never send this comparison: {compare:?}")
         };
         let found = mod_revision(self.get(key).as_ref());
         match compare.result {
@@ -392,7 +396,7 @@ impl<'m> Trial<'m> {
         }
     }
 
-    /// No simulated client keeps a lease that a key has.
+    /// Sets a key and returns its previous value.
     fn set(&mut self, key: &Bytes, value: &Bytes, lease: Attachment) -> Option<VersionedValue> {
         let prev = self.get(key);
         let versioned = VersionedValue {

@@ -1,7 +1,7 @@
-//! The network between simulated nodes: it loses, delays, duplicates, reorders and cuts.
+//! The simulated network: it drops, delays, duplicates and reorders packets, and partitions machines.
 //!
-//! It decides when and how often a packet arrives; the world delivers it. A link connects two machines, numbered as in
-//! the world. Packets on one link stay in order unless overtaking is allowed.
+//! The network decides when and how often a packet arrives; the world delivers it. A link connects two machines,
+//! numbered as in the world. Packets on one link stay in order unless the scenario allows reordering.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,13 @@ use lograft_types::NodeId;
 use super::scenario::{ELECTION_US, Scenario};
 use lograft_fuzzing::chance::Chance;
 
-/// How long a message is held up: long enough to elect another leader.
+/// The range of delays for a held-up message: long enough to elect another leader.
 pub(super) const HELD_US: (u64, u64) = (2 * ELECTION_US, 8 * ELECTION_US);
 
 /// A message in flight. It is addressed to a node, so it reaches the machine that holds the node when it arrives.
 #[derive(Clone, Debug)]
 pub(super) struct Packet {
-    /// The machine that sent it.
+    /// The sending machine.
     pub(super) from: usize,
     pub(super) to: NodeId,
     pub(super) body: Body,
@@ -32,17 +32,17 @@ pub(super) enum Body {
     ForwardResponse { requester: Requester, result: Result<ForwardResponse, RequestError> },
 }
 
-/// The node that forwarded something, and in which life.
+/// Identifies a forwarded request: the forwarding node, its process generation, and the request's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Requester {
     pub(super) node: NodeId,
-    /// The life of the machine that holds the node.
+    /// The generation of the forwarding node's process.
     pub(super) generation: u64,
     pub(super) id: ForwardId,
 }
 
 impl Packet {
-    /// The asker whose forwarded request is lost if this packet is.
+    /// Returns the forwarded request that this packet carries or answers, if any.
     pub(super) fn requester(&self) -> Option<Requester> {
         match &self.body {
             Body::Forward { requester, .. } | Body::ForwardResponse { requester, .. } => Some(*requester),
@@ -63,7 +63,7 @@ pub(super) struct Network {
     held_until_us: BTreeMap<usize, u64>,
     /// The last arrival on each link.
     last_us: BTreeMap<(usize, usize), u64>,
-    /// Faults are over.
+    /// Whether fault injection has ended.
     healed: bool,
 }
 
@@ -89,17 +89,17 @@ impl Network {
         self.cut.insert((from, to));
     }
 
-    /// The link accepts nothing new. What is in flight still arrives, however late.
+    /// Closes a link to new packets. Packets in flight still arrive, however late.
     pub(super) fn close(&mut self, from: usize, to: usize) {
         self.closed.insert((from, to));
     }
 
-    /// Slows down everything sent to or from this machine until then.
+    /// Slows down all packets to or from this machine until `until_us`.
     pub(super) fn slow_down(&mut self, at: usize, until_us: u64) {
         self.slow_until_us.insert(at, until_us);
     }
 
-    /// Holds up everything sent to or from this machine until then, for as long as several elections.
+    /// Delays by several election timeouts all packets sent to or from this machine before `until_us`.
     pub(super) fn hold_up(&mut self, at: usize, until_us: u64) {
         self.held_until_us.insert(at, until_us);
     }
@@ -115,7 +115,7 @@ impl Network {
         self.healed = true;
     }
 
-    /// When the packet arrives at the machine `to`: never, once, or twice.
+    /// Returns the packet's arrival times at machine `to`: none if it is lost, two if it is duplicated.
     pub(super) fn arrivals(
         &mut self,
         packet: &Packet,

@@ -1,9 +1,8 @@
-//! The command that replays a failure. It is printed with the failure.
+//! Builds the command line that is printed with a failure to reproduce it.
 
 use std::path::Path;
 
-/// The command line that runs this program with `arguments`. A test is another program, so there it is a
-/// `cargo run` that builds this one.
+/// Returns the command line that runs `lograft-sim` with `arguments`. From a test binary, it is a `cargo run` command.
 pub(super) fn command(arguments: &str) -> String {
     let called = std::env::args().next().unwrap_or_default();
     match Path::new(&called).file_name().and_then(|name| name.to_str()) {

@@ -1,12 +1,12 @@
-//! How a seed determines a run: the sizes, and which faults occur.
+//! Derives a run's parameters from its seed: the sizes, and which faults occur.
 //!
-//! Half of the seeds are *uniform*: three nodes, and every fault now and then. Three seeds in sixteen are a *swarm*:
-//! each run draws its own sizes, a few kinds of faults, and how often they strike. Uniform runs miss whole classes of
-//! bugs, because each fault gets in the way of every other. One seed in eight is an *ambush*: every node that wins an
-//! election crashes or is cut off at once, again and again. So entries of many terms are in few logs each (Raft figure
-//! 8), and messages of one term arrive in another. One seed in sixteen is a *return*: leaders are deposed and elected
-//! again while messages of their earlier terms are under way. One in eight is a *change*: members come and go all the
-//! time, and little else goes wrong.
+//! - *Uniform* (half of the seeds): three nodes, and every kind of fault now and then. Uniform runs miss whole classes
+//!   of bugs, because the faults mask each other.
+//! - *Swarm* (3 in 16): each run draws its own sizes, a few kinds of faults, and their frequencies.
+//! - *Ambush* (1 in 8): most election winners crash or are partitioned at once. Entries of many terms then exist in few
+//!   logs each (Raft figure 8), and messages of one term arrive in another.
+//! - *Returns* (1 in 16): leaders are deposed and re-elected while messages of their earlier terms are in flight.
+//! - *Changes* (1 in 8): constant membership changes, with few other faults.
 
 use lograft_fuzzing::chance::Chance;
 
@@ -30,7 +30,7 @@ pub enum Fault {
     Kill,
     /// The process is asked to stop: it answers all open requests, flushes, and writes a sync marker.
     Stop,
-    /// The nodes are split into groups that do not hear each other.
+    /// The nodes are split into two groups that cannot reach each other.
     Partition,
     /// One direction of one link is cut.
     OneWayCut,
@@ -38,7 +38,7 @@ pub enum Fault {
     Heal,
     /// Links break and both ends notice; what is in flight may be lost.
     LinkReset,
-    /// A process does nothing for a while and may get a burst of ticks when it wakes.
+    /// A process is paused for a while and may get a burst of ticks when it resumes.
     Pause,
     /// All messages to and from a node are slow for a while.
     SlowPeer,
@@ -46,36 +46,36 @@ pub enum Fault {
     SlowDisk,
     /// A flush takes as long as many elections.
     DiskStall,
-    /// A flush fails, and the process ends.
+    /// A flush fails, and the process exits.
     FlushFailure,
     /// A disk has little or no space for a while: one of the next allocations fails.
     FullDisk,
     /// Power is cut between two disk operations.
     DiskStop,
-    /// The leader does nothing for a while and receives nothing but clients' requests.
+    /// The leader is paused for a while and receives only client requests.
     LeaderFreeze,
-    /// A leader is deposed and elected again, while messages to and from it in its first term are still under way.
+    /// A leader is deposed and re-elected while messages to and from it in its earlier term are still in flight.
     LeaderReturns,
     /// The leader is cut off, and its disk fills up with entries that its successor replaces.
     FullLeader,
-    /// For a while, a node learns late of the flushes that have ended.
+    /// For a while, flush completions are reported to a node late.
     LateReports,
-    /// Somebody asks for leadership to be handed over, or a node says that it is about to stop.
+    /// A client requests a leadership transfer, or a node begins a graceful shutdown.
     HandOver,
-    /// Somebody asks for one or two spare machines to join.
+    /// An operator adds one or two spare machines as members.
     AddMember,
-    /// Somebody asks for the removal of a voter, a learner, the leader, or two members at once.
+    /// An operator removes a voter, a learner, the leader, or two members at once.
     RemoveMember,
-    /// A member is promoted by hand, reached elsewhere, or replaced by a spare machine.
+    /// An operator promotes a learner, changes a member's peer URL, or replaces a member with a spare machine.
     ChangeMember,
     /// A member's disk is replaced by an empty one. Its name is given to a new member later.
     WipeDisk,
-    /// A data directory that has lost everything speaks under the id that it had.
+    /// A node with a wiped data directory requests votes under its old member id.
     Masquerade,
 }
 
 impl Fault {
-    /// All of them.
+    /// All kinds of faults.
     pub const ALL: [Self; 25] = [
         Self::PowerCut,
         Self::LeaderPowerCut,
@@ -105,33 +105,33 @@ impl Fault {
     ];
 }
 
-/// Everything about a run except its random choices.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Where all randomness comes from.
+    /// The seed of all random choices.
     pub seed: u64,
-    /// The number of first members.
+    /// The number of initial members.
     pub nodes: usize,
-    /// The machines on which no first member runs. They are off until they join.
+    /// The number of machines without an initial member. They are off until they join.
     pub spare_machines: usize,
-    /// How long a learner must have had the log before it gets a vote. This is less than the time between the writes at
-    /// the end: if next to nothing may be in flight, a learner lags after each.
+    /// How long a learner must be caught up before it is promoted. Must be less than the interval between writes while
+    /// the cluster settles: with tiny in-flight limits, a learner lags after each write.
     pub promote_after_ms: u64,
-    /// How old deletions become before they are forgotten.
+    /// How long tombstones are kept before they are compacted.
     pub tombstone_retention_ms: u64,
-    /// How many bytes a node has for the latest changes, for those who watch.
+    /// The size of each node's window of recent changes, which serves watches.
     pub window_bytes: usize,
-    /// The size that a response to those who watch may reach.
+    /// The maximum size of a watch response.
     pub batch_bytes: usize,
-    /// The most responses that a node makes for each of them before the first one is taken.
+    /// The maximum number of watch responses that a node queues ahead of the client.
     pub batches_ahead: usize,
-    /// How long faults and clients last.
+    /// How long faults are injected and clients send requests.
     pub duration_us: u64,
     /// The faults that occur; one listed twice occurs twice as often.
     pub faults: Vec<Fault>,
     /// The longest time from one fault to the next.
     pub fault_gap_us: u64,
-    /// How long a node is down after a crash.
+    /// The longest time that a node is down after a crash.
     pub downtime_us: u64,
     /// The share of elections after which the winner is cut off or loses power at once.
     pub ambush_percent: u64,
@@ -143,39 +143,39 @@ pub struct Scenario {
     pub reorder_percent: u64,
     /// The share of messages that take as long as several elections.
     pub straggler_percent: u64,
-    /// The share of appends that carry the leader's whole commit index, as the paper's do, instead of one
-    /// limited to what they cover. A follower must not commit what it has not compared (Raft §5.3).
+    /// The share of appends that carry the leader's full commit index, as in the Raft paper, instead of one capped at
+    /// their last entry. A follower must not commit entries that it has not matched (Raft §5.3).
     pub whole_commit_percent: u64,
-    /// The share of appends that begin with entries that the leader need not send, as those of other implementations
-    /// may. A follower must not promise more than it has, even if it learns only the term.
+    /// The share of appends that start with redundant earlier entries, as other implementations may send. A follower
+    /// must not acknowledge more than is durable, even if only the term is new to it.
     pub repeat_percent: u64,
     /// How much faster or slower than the others a node's clock may run.
     pub clock_drift_percent: u64,
     /// The largest offset between the ticks of two nodes; 0: all clocks tick at the same moments.
     pub clock_spread_us: u64,
-    /// The share of ticks that wake no node: it learns of them in the next turn.
+    /// The share of ticks that do not wake the node and are delivered with its next turn.
     pub late_tick_percent: u64,
     /// The share of turns after which a node is busy, for up to an election timeout.
     pub long_turn_percent: u64,
-    /// The share of starts before which a bit of the disk flips.
+    /// The share of starts at which recovery is also tested on a copy of the disk with one bit flipped.
     pub bit_flip_percent: u64,
     /// The longest delay of an ordinary message.
     pub message_us: u64,
     /// The longest delay until a node takes its turn.
     pub turn_us: u64,
-    /// The longest ordinary delay until the log appends what its node has handed in.
+    /// The longest ordinary delay until the log appends a submitted write.
     pub append_us: u64,
-    /// The share of appends that the log begins much later: as late as two elections.
+    /// The share of log appends that are delayed by up to two election timeouts.
     pub long_append_percent: u64,
     /// The longest duration of a flush.
     pub flush_us: u64,
-    /// The longest delay until a node learns that a flush has ended.
+    /// The longest delay until a flush completion is reported to the node.
     pub report_us: u64,
     /// The longest time between requests of clients.
     pub request_gap_us: u64,
-    /// The most requests at once.
+    /// The maximum number of client requests sent at once.
     pub request_burst: u64,
-    /// How long a client waits at most.
+    /// The longest timeout of an ordinary client request.
     pub request_timeout_ms: u64,
     /// The number of keys.
     pub keys: u64,
@@ -191,17 +191,17 @@ pub struct Scenario {
     pub max_inflight_bytes: usize,
     /// Bytes of entries kept in memory.
     pub entry_cache_bytes: usize,
-    /// A database file is written after this many entries at the earliest.
+    /// The minimum number of entries between snapshots.
     pub snapshot_count: u64,
-    /// Nor is one written before this many bytes of log.
+    /// The minimum bytes of log between snapshots.
     pub min_snapshot_bytes: u64,
-    /// After this many bytes of log, one is written whatever the number of entries.
+    /// The log growth in bytes that triggers a snapshot regardless of the number of entries.
     pub max_log_growth_bytes: u64,
-    /// The longest time between two steps of writing or sending a database file.
+    /// The longest time between two steps of writing or sending a snapshot.
     pub file_step_us: u64,
-    /// The most bytes of a file that are sent at once.
+    /// The maximum size of a snapshot chunk.
     pub chunk_bytes: u64,
-    /// The share of steps of a transfer at which it breaks off.
+    /// The share of snapshot transfer steps at which the transfer fails.
     pub transfer_loss_percent: u64,
     /// The size of the first segment.
     pub min_segment_bytes: u64,
@@ -210,8 +210,8 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// The scenario of a seed: even seeds are uniform. Of the odd ones, one in four is an ambush, one in four a change,
-    /// one in eight a return, and the others are a swarm.
+    /// Returns the scenario of a seed. Even seeds are `uniform`. Of the odd ones, one in four is `ambush`, one in four
+    /// `changes`, one in eight `returns`, and the rest `swarm`.
     pub fn from_seed(seed: u64) -> Self {
         match seed % 16 {
             even if even % 2 == 0 => Self::uniform(seed),
@@ -222,7 +222,7 @@ impl Scenario {
         }
     }
 
-    /// Whether somebody lets rights be checked.
+    /// Whether clients enable auth during the run.
     pub fn has_auth(&self) -> bool {
         self.seed % 5 == 2
     }
@@ -232,7 +232,7 @@ impl Scenario {
         self.nodes + self.spare_machines
     }
 
-    /// Three nodes, and all faults.
+    /// A scenario with three nodes and all kinds of faults.
     pub fn uniform(seed: u64) -> Self {
         Self {
             seed,
@@ -286,7 +286,7 @@ impl Scenario {
         }
     }
 
-    /// Leaders do not last long.
+    /// A scenario in which most leaders crash or are partitioned right after their election.
     pub fn ambush(seed: u64) -> Self {
         let mut chance = Chance::new(seed, 8);
         let faults: &[&[Fault]] = &[
@@ -313,7 +313,7 @@ impl Scenario {
         }
     }
 
-    /// Leaders come back, and entries of earlier leaders are sent again by later ones.
+    /// A scenario in which deposed leaders are re-elected, and later leaders resend the entries of earlier ones.
     pub fn returns(seed: u64) -> Self {
         let mut chance = Chance::new(seed, 9);
         let faults: &[&[Fault]] = &[
@@ -343,7 +343,7 @@ impl Scenario {
         }
     }
 
-    /// Members come and go.
+    /// A scenario with frequent membership changes.
     pub fn changes(seed: u64) -> Self {
         let mut chance = Chance::new(seed, 10);
         let changes = [Fault::AddMember, Fault::RemoveMember, Fault::ChangeMember, Fault::AddMember];
@@ -373,7 +373,7 @@ impl Scenario {
         }
     }
 
-    /// Its own sizes and faults.
+    /// A scenario whose sizes and fault mix are drawn from the seed (swarm testing).
     pub fn swarm(seed: u64) -> Self {
         let mut chance = Chance::new(seed, 1);
         let uniform = Self::uniform(seed);

@@ -1,4 +1,4 @@
-//! What happened in a run: a hash of all of it and, on demand, the last lines to read.
+//! The trace of a run: a hash of all events and, optionally, readable lines.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ const LINE_CHARS: usize = 400;
 
 /// The trace of a run.
 ///
-/// Lines are formatted only in a readable trace: a failed run is played again with one.
+/// Lines are formatted only in a readable trace, so a failed run is replayed with one.
 #[derive(Debug)]
 pub struct Trace {
     hash: u64,

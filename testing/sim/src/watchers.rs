@@ -1,9 +1,9 @@
-//! Simulated clients that watch keys, and keep a copy of them.
+//! Simulated watch clients, each of which maintains a copy of a key range.
 //!
-//! Each listens now and then, to a node that may be slow, behind, or die. Then it goes on at another one, from the position
-//! of the last response that it has taken, as text: like every client. Responses that it has not taken are lost. It must
-//! hear every change once and in order, or a difference, and never what is older than what it has heard. Whenever it knows
-//! everything as of one revision, its copy must equal the store at that revision.
+//! Each client reads now and then from a node that may be slow, lag or crash. It resumes on another node from the
+//! position of the last response that it received, in text form like a real client; queued responses are lost. It must
+//! receive every change once and in order, or a diff, and never a change older than one already received. Whenever its
+//! position is a complete revision, its copy must equal the store at that revision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +17,7 @@ use super::world::Machine;
 use super::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 
-/// How many there are. They listen in turn, the later ones more seldom.
+/// The number of watch clients. Those with higher numbers read less often.
 const WATCHERS: usize = 4;
 
 #[derive(Debug)]
@@ -32,20 +32,20 @@ pub(super) struct Watchers {
 struct Client {
     range: KeyRange,
     copy: BTreeMap<Bytes, VersionedValue>,
-    /// Of the last response.
+    /// The resume position from the last response.
     position: String,
-    /// The newest change that it has heard of, for each key.
+    /// The revision of the newest change received for each key.
     seen: BTreeMap<Bytes, Revision>,
     served: Option<Served>,
 }
 
-/// A watch at a node.
+/// The server side of a watch.
 #[derive(Debug)]
 struct Served {
-    /// The machine, and which life of its node.
+    /// The serving machine and its process generation.
     at: (usize, u64),
     watcher: Watcher,
-    /// The responses that the client has not taken.
+    /// Responses that the client has not received yet.
     waiting: VecDeque<ChangeBatch>,
 }
 
@@ -54,7 +54,7 @@ impl Watchers {
         let mut chance = Chance::new(scenario.seed, 12);
         let client = |_| {
             let prefix = Bytes::from(chance.pick(&["", "k", "k1"]));
-            // Who has seen the empty store needs no start.
+            // Position 1 is the empty store, so a watch from there needs no initial snapshot.
             let position = chance.pick(&["0", "1"]).to_owned();
             Client {
                 range: KeyRange::prefix(&prefix),
@@ -68,7 +68,7 @@ impl Watchers {
         Self { chance, batch_bytes: scenario.batch_bytes, batches_ahead: scenario.batches_ahead, all }
     }
 
-    /// One of them listens, perhaps.
+    /// Lets a random client receive its next response, with some probability.
     pub(super) fn listen(&mut self, machines: &[Machine], model: &Model) -> Result<(), Violation> {
         let who = self.chance.index(WATCHERS);
         if self.chance.percent(40 * who as u64 / (WATCHERS as u64 - 1) + 55) {
@@ -81,7 +81,7 @@ impl Watchers {
         self.all[who].receive(at, machines, max_bytes, ahead, model).map(drop)
     }
 
-    /// Each of them listens to one of these settled nodes, until there is nothing more to hear.
+    /// Lets each client read from a node of the settled cluster until it has caught up, then checks its copy.
     pub(super) fn drain_all(
         &mut self,
         machines: &[Machine],
@@ -93,7 +93,7 @@ impl Watchers {
             while client.receive(at, machines, 1_000, 0, model)? {}
             ensure!(
                 machines[at].node.is_none() || client.copy == model.range(&client.range, model.revision()),
-                "someone who watches {:?} at n{} has another copy than the store",
+                "the copy of the watcher of {:?} at n{} differs from the store",
                 client.range,
                 at + 1
             );
@@ -103,14 +103,14 @@ impl Watchers {
 }
 
 impl Client {
-    /// The machine whose node serves it, if that still lives.
+    /// Returns the machine that serves this client's watch, if that process is still running.
     fn served_by(&self, machines: &[Machine]) -> Option<usize> {
         let (at, generation) = self.served.as_ref()?.at;
         (machines[at].generation == generation && machines[at].node.is_some()).then_some(at)
     }
 
-    /// Takes the next response at this machine, whose node then has up to `ahead` more in store. Returns whether there was
-    /// any.
+    /// Receives the next response from machine `at`, which queues up to `ahead` more. Returns whether there was a
+    /// response.
     fn receive(
         &mut self,
         at: usize,
@@ -124,18 +124,18 @@ impl Client {
             return Ok(false);
         };
         if self.served_by(machines) != Some(at) {
-            let position = Position::parse(&self.position).expect("it is that of a response");
+            let position = Position::parse(&self.position).expect("the position came from a response");
             let watcher = Watcher::new(self.range.clone(), position);
             self.served = Some(Served { at: (at, machine.generation), watcher, waiting: VecDeque::new() });
         }
-        let served = self.served.as_mut().expect("it is served");
+        let served = self.served.as_mut().expect("the watch was set up above");
         while served.waiting.len() <= ahead && served.respond(machine, store, max_bytes, model)? {}
         let Some(batch) = served.waiting.pop_front() else { return Ok(false) };
         self.take(batch, model)?;
         Ok(true)
     }
 
-    /// Takes a response.
+    /// Applies a watch response to the client's copy, and checks it.
     fn take(&mut self, batch: ChangeBatch, model: &Model) -> Result<(), Violation> {
         if batch.starts_over {
             self.copy.clear();
@@ -143,7 +143,7 @@ impl Client {
         for change in batch.changes {
             let seen = self.seen.insert(change.key.clone(), change.revision).unwrap_or_default();
             let is_new = seen < change.revision || batch.is_diff && seen == change.revision;
-            ensure!(is_new, "{change:?} was told to someone who had heard of revision {seen}");
+            ensure!(is_new, "{change:?} was sent to a watcher that had already seen revision {seen}");
             match change.stored.as_deref() {
                 Some(stored) => drop(self.copy.insert(change.key.clone(), stored.clone())),
                 None => drop(self.copy.remove(&change.key)),
@@ -152,7 +152,7 @@ impl Client {
         self.position = batch.position.to_string();
         ensure!(
             !batch.position.is_whole() || self.copy == model.range(&self.range, batch.position.complete),
-            "someone who watches {:?} has heard everything up to {}, but their copy is wrong",
+            "the watcher of {:?} is complete up to {}, but its copy differs from the store",
             self.range,
             self.position
         );
@@ -161,7 +161,7 @@ impl Client {
 }
 
 impl Served {
-    /// The node makes the next response. Returns whether there is anything to tell.
+    /// Produces, checks and queues the next watch response. Returns whether there was one.
     fn respond(
         &mut self,
         machine: &Machine,
@@ -182,7 +182,8 @@ impl Served {
         Ok(true)
     }
 
-    /// Checks news against the committed entries. `before`: what was told until then; `present`: the revision of the node.
+    /// Checks a watch response against the committed entries. `before` is the watch's previous position, and `present`
+    /// the node's revision.
     fn check(
         &self,
         batch: &ChangeBatch,
@@ -191,15 +192,18 @@ impl Served {
         model: &Model,
     ) -> Result<(), Violation> {
         let Position { complete, newest } = batch.position;
-        ensure!(newest <= present.max(before.newest), "progress was told too early: {batch:?} at {present}");
+        ensure!(
+            newest <= present.max(before.newest),
+            "watch progress reported too early: {batch:?} at {present}"
+        );
         let goes_on = newest >= before.newest && (batch.starts_over || complete >= before.complete);
-        ensure!(goes_on, "progress went back from {before}: {batch:?}");
+        ensure!(goes_on, "watch position regressed from {before}: {batch:?}");
         if batch.is_diff {
             let wrong = batch
                 .changes
                 .iter()
                 .find(|change| change.stored.as_deref() != model.get(&change.key, present));
-            ensure!(wrong.is_none(), "a difference tells what is not there at {present}: {wrong:?}");
+            ensure!(wrong.is_none(), "a diff does not match the store at {present}: {wrong:?}");
             return Ok(());
         }
         let is_ordered = batch.changes.is_sorted_by_key(|change| change.revision);
@@ -212,7 +216,7 @@ impl Served {
         let expected = model.changes(self.watcher.range(), before.complete, complete);
         ensure!(
             is_ordered && reported == expected,
-            "after {before}, {reported:?} was told instead of {expected:?}"
+            "after {before}, {reported:?} was sent instead of {expected:?}"
         );
         Ok(())
     }

@@ -1,8 +1,7 @@
-//! The order of events: an agenda of what happens when, and what each event does.
+//! The simulator's event loop: an agenda of timed events, and their handlers.
 //!
-//! An event for a node goes into its mailbox; a little later the node takes a turn with all of them, as the
-//! actor does. The agenda is ordered by time and then by when the event was planned, so a seed has exactly
-//! one history.
+//! An event for a node goes into its mailbox; a little later the node processes the whole mailbox in one turn, as the
+//! actor does. The agenda is ordered by time and then by scheduling order, so a seed has exactly one history.
 
 mod agenda;
 mod deliver;
@@ -44,7 +43,7 @@ pub(crate) use machines::Machine;
 use machines::machine_in;
 use members::Change;
 
-/// The timeout of a patient client: longer than any run.
+/// A request timeout that is longer than any run.
 const LONG_TIMEOUT_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
@@ -59,36 +58,36 @@ pub(super) struct World<'t> {
     watchers: Watchers,
     holders: Holders,
     checks: Checks,
-    /// Decides when things happen.
+    /// The random source for delays.
     timing: Chance,
-    /// Decides what goes wrong.
+    /// The random source for faults.
     mischief: Chance,
     exchanges: BTreeMap<ReplyTo, Exchange>,
-    /// Requests for votes: the node that was asked, the candidate and the term.
+    /// Delivered vote requests, as voter, candidate and term.
     votes_asked: BTreeSet<(NodeId, NodeId, Term)>,
     /// The last votes and pre-votes that were granted.
     grants: VecDeque<(Envelope, RequestVoteResponse)>,
     /// Forwarded requests at the node that received them.
     forwarded: BTreeMap<ForwardToken, (usize, Requester)>,
-    /// The forwarded requests that ask for a change of the members.
+    /// The forwarded requests that are membership changes.
     forwarded_changes: BTreeSet<ForwardToken>,
     /// Forwarded requests at the node that sent them.
     awaited: BTreeSet<Requester>,
-    /// Notices of a commit without a response yet: their senders, receivers and request ids.
+    /// Unanswered commit notices, as sender, receiver and request id.
     notices: BTreeSet<(NodeId, NodeId, u64)>,
-    /// Database files on their way.
+    /// Snapshot transfers in progress.
     transfers: BTreeMap<u64, Flight>,
-    /// Clients that want a database file.
+    /// Pending client requests for a snapshot, with the machine asked.
     snapshot_requests: BTreeMap<ClientToken, usize>,
-    /// Operators that wait for a change of the members.
+    /// Pending membership change requests.
     changes: BTreeMap<ClientToken, Change>,
-    /// New data directories whose pins were asked for: their machines and incarnations.
+    /// Pending requests to pin a new data directory, with its machine and incarnation.
     pins: BTreeMap<ClientToken, (usize, u64)>,
     /// Replaced disks, with the nodes that they held. Checks still count what these nodes had acknowledged.
     buried: Vec<(NodeId, Disk)>,
-    /// The newest configuration with two sets of voters that a leader had.
+    /// The index of the newest joint configuration that a leader has held.
     last_divided: LogIndex,
-    /// An honest member may have refused something.
+    /// Whether a node may have legitimately rejected a peer's message.
     refusals_are_due: bool,
     next_number: u64,
     faults_are_on: bool,
@@ -172,7 +171,7 @@ impl<'t> World<'t> {
         Ok(world)
     }
 
-    /// Plays the whole scenario.
+    /// Runs the whole scenario.
     pub(super) fn play(mut self) -> Result<Summary, Violation> {
         while self.now_us < self.scenario.duration_us {
             self.step()?;
@@ -211,9 +210,9 @@ impl<'t> World<'t> {
         self.trace.note(self.now_us, line);
     }
 
-    /// Plays the next event.
+    /// Processes the next event on the agenda.
     fn step(&mut self) -> Result<(), Violation> {
-        let ((at_us, number), sim_event) = self.agenda.pop_first().expect("time never ends");
+        let ((at_us, number), sim_event) = self.agenda.pop_first().expect("the agenda is never empty");
         self.now_us = at_us;
         self.trace.next_step();
         self.trace.mix(&[at_us, number]);
@@ -254,14 +253,14 @@ impl<'t> World<'t> {
             SimEvent::SnapshotStep { at, generation } if self.is_alive(at, generation) => {
                 self.step_snapshot(at)?
             }
-            SimEvent::LoadDatabase { at, generation, id } if self.is_alive(at, generation) => {
+            SimEvent::LoadSnapshot { at, generation, id } if self.is_alive(at, generation) => {
                 self.load_snapshot(at, id)?
             }
             SimEvent::Prune { at, generation, kept } if self.is_alive(at, generation) => {
                 self.prune_files(at, &kept)?
             }
             SimEvent::TransferStep(number) => self.step_transfer(number)?,
-            // The event belonged to a life that is over.
+            // The event was scheduled for a process that has since exited.
             SimEvent::Tick { .. }
             | SimEvent::Turn { .. }
             | SimEvent::Append { .. }
@@ -272,7 +271,7 @@ impl<'t> World<'t> {
             | SimEvent::PowerCut { .. }
             | SimEvent::Stop { .. }
             | SimEvent::SnapshotStep { .. }
-            | SimEvent::LoadDatabase { .. }
+            | SimEvent::LoadSnapshot { .. }
             | SimEvent::Prune { .. }
             | SimEvent::TickBurst { .. }
             | SimEvent::Handshake { .. }
@@ -282,7 +281,7 @@ impl<'t> World<'t> {
                 let reason = "the link broke".to_owned();
                 self.forward_done(requester, Err(ForwardFailure::Lost { reason }));
             }
-            // Links that are cut after the faults are over belong to the final disturbance.
+            // After fault injection ends, cut links belong to the final disturbance and must not heal here.
             SimEvent::LinksHeal if self.faults_are_on => self.links_heal(),
             SimEvent::AskToJoin { at, incarnation } => self.ask_to_join(at, incarnation),
             SimEvent::Join { at, incarnation, membership } => self.join(at, incarnation, &membership)?,
@@ -304,11 +303,11 @@ impl<'t> World<'t> {
 
     fn tick(&mut self, at: usize) {
         let generation = self.machines[at].generation;
-        // No two clocks run alike and none runs evenly, unless the scenario keeps them all in step.
+        // Clocks differ in speed and jitter, unless the scenario keeps them synchronized.
         let uneven_us = self.timing.below(self.scenario.clock_spread_us.min(200));
         let in_us = self.machines[at].tick_us + uneven_us;
         self.plan(in_us, SimEvent::Tick { at, generation });
-        // The next turn learns of it, whatever that turn is for. A busy node learns of many ticks at once.
+        // The tick is delivered with the next turn, so a busy node receives many ticks at once.
         self.machines[at].ticks += 1;
         let is_late = self.faults_are_on && self.timing.percent(self.scenario.late_tick_percent);
         if !is_late {
@@ -320,7 +319,7 @@ impl<'t> World<'t> {
         }
     }
 
-    /// The clock of a node that does not lead runs ahead, so that it campaigns. A leader would end leases early.
+    /// Advances a non-leader's clock so that it campaigns. Leaders are skipped: they would expire leases early.
     fn tick_often(&mut self, at: usize, ticks: u64) {
         if self.machines[at].node.as_ref().is_some_and(|node| !node.raft().is_leader()) {
             (0..ticks).for_each(|_| self.post(at, Event::Ticks(1)));
@@ -365,8 +364,8 @@ impl<'t> World<'t> {
             events.extend(from_clients);
         }
         self.events += events.len() as u64;
-        self.trace.note(self.now_us, || format!("n{} takes {}", at + 1, show_events(&events)));
-        let node = machine.node.as_mut().expect("only a living node takes a turn");
+        self.trace.note(self.now_us, || format!("n{} handles {}", at + 1, show_events(&events)));
+        let node = machine.node.as_mut().expect("only a running node takes a turn");
         let term_before = node.raft().term();
         let mut effects = node.turn(events);
         match effects.halt.take() {
@@ -389,7 +388,7 @@ impl<'t> World<'t> {
             None => {}
         }
         if self.faults_are_on && self.timing.percent(self.scenario.long_turn_percent) {
-            // Its effects leave at once. What arrives until the next turn waits, as during a turn that takes long.
+            // Simulate a slow turn: the effects are applied now, but the next turn is delayed.
             let busy_us = self.timing.below(ELECTION_US);
             let machine = &mut self.machines[at];
             machine.paused_until_us = machine.paused_until_us.max(self.now_us + busy_us);
@@ -401,7 +400,7 @@ impl<'t> World<'t> {
         carried.map_err(|violation| Violation::new(format!("n{}: {violation}", at + 1)))
     }
 
-    /// A flush ends: everything appended so far is durable.
+    /// Completes a flush: everything appended so far becomes durable.
     fn flush(&mut self, at: usize) -> Result<(), Violation> {
         let proves_tail = self.timing.percent(15);
         let machine = &mut self.machines[at];
@@ -423,7 +422,7 @@ impl<'t> World<'t> {
                 at + 1
             )
         });
-        // Nothing is appended to a failed log: the node learns of the failure now.
+        // Nothing may be appended to a failed log, so report the failure to the node immediately.
         if failed {
             self.post(at, Event::Log(report));
             self.machines[at].paused_until_us = 0;
@@ -436,7 +435,7 @@ impl<'t> World<'t> {
         Ok(())
     }
 
-    /// The log thread reports to the node, which may have handed in more meanwhile. Reports stay in order.
+    /// Schedules a flush report to the node, which may submit more writes meanwhile. Reports stay in order.
     fn report_later(&mut self, at: usize, report: LogReport) {
         let longest_us = if self.faults_are_on { self.scenario.report_us } else { 0 };
         let is_late = self.faults_are_on && self.now_us < self.machines[at].reports_late_until_us;
@@ -449,7 +448,7 @@ impl<'t> World<'t> {
         self.plan(in_us, SimEvent::Report { at, generation, report, last });
     }
 
-    /// Clients send requests.
+    /// Sends a burst of client requests and schedules the next.
     fn ask(&mut self) -> Result<(), Violation> {
         if !self.faults_are_on {
             return Ok(());
@@ -458,7 +457,7 @@ impl<'t> World<'t> {
         for _ in 0..burst {
             let at = self.clients.chance().index(self.machines.len());
             let token = ClientToken(self.number());
-            // Some clients are patient: nothing but an answer ends their wait.
+            // Some requests effectively have no timeout, so the node must answer them.
             let has_long_timeout = self.clients.chance().percent(20);
             let timeout_ms = self.clients.chance().between(10, self.scenario.request_timeout_ms);
             let timeout_ms = if has_long_timeout { LONG_TIMEOUT_MS } else { timeout_ms };
@@ -482,7 +481,7 @@ impl<'t> World<'t> {
         self.watchers.listen(&self.machines, &self.checks.model)
     }
 
-    /// A client asks a node.
+    /// Sends a client request to a node.
     fn send_client_request(
         &mut self,
         at: usize,
@@ -490,7 +489,7 @@ impl<'t> World<'t> {
         request: ClientRequest,
         timeout_ms: u64,
     ) {
-        // Whoever was not drawn may do everything.
+        // With auth enabled, writes that have no user yet are sent as root.
         let request = match request {
             ClientRequest::Write(command)
                 if self.checks.model.auth().enabled && !clients::is_authenticated(&command) =>
@@ -504,8 +503,8 @@ impl<'t> World<'t> {
         self.post(at, Event::Client { token, request, timeout_ms });
     }
 
-    /// Whether nodes know who speaks to them. If not, two leaders in one term do not stop a node, and only the checks find
-    /// them.
+    /// Whether peer authentication is on. Without it, a node does not halt on seeing two leaders in one term, and only
+    /// the invariant checks detect that.
     fn peers_are_authenticated(&self) -> bool {
         !self.scenario.seed.is_multiple_of(3)
     }
@@ -529,7 +528,7 @@ impl<'t> World<'t> {
             client_urls: Vec::new(),
             is_restored: false,
             started_us: 0,
-            // Whoever starts a node knows where the machines are.
+            // The operator configures each node with the current addresses of all machines.
             listed_peers: self
                 .machines
                 .iter()
@@ -567,7 +566,9 @@ fn show_events(events: &[Event]) -> String {
         Event::Ticks(count) => format!("{count} ticks"),
         Event::Log(report) => format!("persisted {}", report.persisted),
         Event::PeerRequest { envelope, request, .. } => format!("n{} asks {request:?}", envelope.from.get()),
-        Event::PeerResponse { envelope, response } => format!("n{} says {response:?}", envelope.from.get()),
+        Event::PeerResponse { envelope, response } => {
+            format!("n{} responds {response:?}", envelope.from.get())
+        }
         Event::Client { token, .. } => format!("client {}", token.0),
         other => format!("{other:?}"),
     });

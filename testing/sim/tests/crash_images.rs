@@ -1,13 +1,13 @@
 //! Tests the log against the disks that power cuts may leave at any moment, and against a flip of each bit.
 //!
-//! These tests do for a few seconds what `lograft-sim crashes` and `lograft-sim flips` do for minutes. A
-//! failure says how to replay it; the seeds mean the same here and there.
+//! These tests are short versions of `lograft-sim crashes` and `lograft-sim flips`, with the same seeds. A failure
+//! prints the command that reproduces it.
 
 use lograft_sim::{bits, images};
 use lograft_types::marks::Mark;
 
 const JOBS: usize = 2;
-/// What `cargo test` tries.
+/// The number of recoveries under `cargo test`.
 const EVERYDAY_RECOVERIES: u64 = 50_000;
 const EVERYDAY_KIB: u64 = 4;
 
@@ -18,7 +18,7 @@ fn pitfall_60_71_73_what_was_promised_survives_every_power_cut_and_those_in_reco
         panic!("{failure}");
     }
     println!("{counts:?}");
-    // A run in which little happens proves little.
+    // Check that the run exercised enough cases to be meaningful.
     assert!(counts.images > 1_000 && counts.kills > 50 && counts.second_crashes > 2_000, "{counts:?}");
     assert!(counts.torn > 500, "power cuts tore too few writes: {counts:?}");
     for mark in [
@@ -55,6 +55,6 @@ fn pitfall_68_any_bit_flip_is_detected_or_loses_nothing_known_to_be_durable() {
             flips.detected > EVERYDAY_KIB * 1024 * 8,
             "some bits of records were not detected: {flips:?}"
         );
-        assert!(flips.cut > 100, "too few cuts for a last write that nothing proves: {flips:?}");
+        assert!(flips.cut > 100, "too few truncations of the unproved last write: {flips:?}");
     }
 }

@@ -1,16 +1,16 @@
-//! Whole clusters under a few hundred seeds: production nodes on disks that lose unflushed data and a network
-//! that loses, delays, duplicates, reorders and cuts.
+//! Simulates whole clusters for a few hundred seeds: production nodes on disks that lose unflushed data, and on a
+//! network that drops, delays, duplicates and reorders messages and partitions nodes.
 //!
-//! A failing seed prints how to replay it: `LOGRAFT_SIM_SEED=7 cargo test -p lograft-sim --test simulation
-//! one_seed`. The program `lograft-sim` plays more of them, and shortens failures.
+//! A failing seed prints how to replay it: `LOGRAFT_SIM_SEED=7 cargo test -p lograft-sim --test simulation one_seed`.
+//! The `lograft-sim` binary runs more seeds, and shrinks failures.
 
 use lograft_sim::{Scenario, Summary, Trace, attempt, run};
 use lograft_types::marks::Mark;
 
-/// What `cargo test` plays.
+/// The number of seeds under `cargo test`.
 const EVERYDAY_SEEDS: u64 = 800;
 
-/// Plays a seed. If it fails, plays it again with a readable trace.
+/// Runs a seed. If it fails, replays it with a readable trace.
 fn play(seed: u64) -> Summary {
     let scenario = Scenario::from_seed(seed);
     match attempt(&scenario, &mut Trace::hashed()) {
@@ -23,7 +23,7 @@ fn play(seed: u64) -> Summary {
             }
             println!("{scenario:?}");
             panic!(
-                "seed {seed}, step {}: {}\nplay it again: LOGRAFT_SIM_SEED={seed} cargo test -p lograft-sim --test simulation one_seed",
+                "seed {seed}, step {}: {}\nto reproduce: LOGRAFT_SIM_SEED={seed} cargo test -p lograft-sim --test simulation one_seed",
                 trace.step(),
                 outcome.err().unwrap_or_else(|| "it succeeded when replayed".to_owned()),
             );
@@ -35,7 +35,7 @@ fn play_all(seeds: impl Iterator<Item = u64>) -> Vec<Summary> {
     seeds.map(play).collect()
 }
 
-/// A run in which little happens proves little.
+/// Asserts that the runs had enough writes, elections and faults to be meaningful.
 fn assert_lively(summaries: &[Summary]) {
     let sum = |of: fn(&Summary) -> u64| summaries.iter().map(of).sum::<u64>() / summaries.len() as u64;
     println!(
@@ -49,10 +49,10 @@ fn assert_lively(summaries: &[Summary]) {
     );
     assert!(sum(|run| run.acknowledged) >= 50, "too few writes are acknowledged under faults");
     assert!(sum(|run| run.terms_led) >= 3, "leaders change too rarely");
-    assert!(sum(|run| run.faults) >= 5, "too few faults strike");
+    assert!(sum(|run| run.faults) >= 5, "too few faults are injected");
 }
 
-/// If the rare branches are not taken, the faults miss their purpose.
+/// Asserts that the runs reached all coverage marks (rare branches), except at most `may_miss`.
 fn assert_marks(summaries: &[Summary], may_miss: usize) {
     let count = |mark: &Mark| summaries.iter().map(|run| run.marks[*mark as usize]).sum::<u64>();
     let missed: Vec<_> = Mark::ALL.iter().filter(|mark| count(mark) == 0).collect();
@@ -63,7 +63,7 @@ fn assert_marks(summaries: &[Summary], may_miss: usize) {
 fn a_cluster_stays_safe_and_recovers_from_all_faults_together() {
     let runs = play_all((0..EVERYDAY_SEEDS).step_by(2));
     assert_lively(&runs);
-    // The few marks that need bad luck or small sizes are left to long runs: four come less than ten times in 800 runs.
+    // Marks that need rare timing or small sizes are left to long runs: four occur fewer than ten times in 800 runs.
     assert_marks(&runs, 4);
 }
 
@@ -71,7 +71,7 @@ fn a_cluster_stays_safe_and_recovers_from_all_faults_together() {
 fn clusters_of_all_sizes_stay_safe_and_recover_each_from_its_own_faults() {
     let runs = play_all((1..EVERYDAY_SEEDS).step_by(2));
     assert_lively(&runs);
-    // Some need a mistake of an operator at the right moment, and come once in some hundred runs.
+    // Some marks need an operator error at the right moment, and occur once in a few hundred runs.
     assert_marks(&runs, 4);
 }
 
@@ -98,7 +98,7 @@ fn a_seed_replays_to_the_same_trace() {
     assert_ne!(first.hash(), other.hash(), "different runs have different hashes");
 }
 
-/// Plays the seed, or the range of seeds, in `LOGRAFT_SIM_SEED` ("7", "1000..2000"); by default one seed.
+/// Runs the seed, or the range of seeds, in `LOGRAFT_SIM_SEED` ("7", "1000..2000"); by default one seed.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the environment chooses the seed")]
 fn one_seed() {

@@ -1,4 +1,4 @@
-//! Power cuts under a working cluster: of one node, two or all, and again during recovery.
+//! Power cuts under load: of one, two or all nodes, and again during recovery.
 
 use std::time::Duration;
 
@@ -8,17 +8,16 @@ use tokio::time::sleep;
 use super::disks::FileSystem;
 use super::machines::{Machines, SMALL_SEGMENTS, Tally};
 
-/// Operations before the power cut, so that it strikes a cluster at work.
+/// The number of operations to wait for before a power cut, so that the cluster is under load.
 const BEFORE: u64 = 300;
-/// The delay of the power cut after that, in milliseconds.
+/// The additional random delay before the power cut, in milliseconds.
 const MOMENT_MS: (u64, u64) = (0, 400);
-/// How long the power stays off, in milliseconds: from less than an election, which begins after 1000 to
-/// 1500, to more.
+/// How long the power stays off, in milliseconds. The range spans the election timeout of 1000 to 1500 ms.
 const AWAY_MS: (u64, u64) = (0, 2000);
 /// The delay of a second cut after power is back, in milliseconds: a node is reading its log, or has just
 /// rejoined.
 const AGAIN_MS: (u64, u64) = (0, 60);
-/// The delay of the cut of the next node, in milliseconds.
+/// The delay between the power cuts of successive nodes, in milliseconds.
 const NEXT_MS: (u64, u64) = (0, 300);
 
 /// The nodes that lose power.
@@ -29,10 +28,10 @@ enum Cut {
     LeaderAndFollower,
     Followers,
     All,
-    /// All, and once more during recovery.
+    /// All nodes lose power, and again during recovery.
     AllTwice,
     FollowerTwice,
-    /// One shortly after the other; the first is back only after the last has lost power.
+    /// The nodes lose power in quick succession. Power is restored only after the last cut.
     OneAfterAnother,
 }
 
@@ -62,7 +61,7 @@ impl Cuts {
     }
 }
 
-/// Cuts the power of at least `wanted` file systems, in round after round.
+/// Runs rounds until at least `wanted` file systems have lost power.
 pub(crate) async fn cut(wanted: usize, seed: u64) -> (Cuts, Tally) {
     use FileSystem::{Ext4, Xfs};
     let (mut cuts, mut tally) = (Cuts::default(), Tally::default());
@@ -70,7 +69,7 @@ pub(crate) async fn cut(wanted: usize, seed: u64) -> (Cuts, Tally) {
         if cuts.all() >= wanted {
             break;
         }
-        // New disks now and then, so that logs stay short and both file systems get the majority at times.
+        // Periodically start over with new disks, so that logs stay short and ext4 and XFS alternate as the majority.
         let kinds = [[Ext4, Xfs, Ext4], [Xfs, Ext4, Xfs]][number % 2];
         let mut machines = Machines::start(&kinds, SMALL_SEGMENTS, seed.wrapping_add(number as u64)).await;
         let mut chance = Chance::new(seed, number as u64);
@@ -140,7 +139,7 @@ fn strike(machines: &mut Machines, victims: &[usize], cuts: &mut Cuts) {
     }
 }
 
-/// Lets time pass, for a duration that is part of the plan.
+/// Sleeps for a seeded random time within the range. Returns the time in milliseconds.
 async fn pass(chance: &mut Chance, (low, high): (u64, u64)) -> u64 {
     let length_ms = chance.between(low, high);
     sleep(Duration::from_millis(length_ms)).await;

@@ -4,10 +4,10 @@
 //! and what was only in memory is gone once the file system is unmounted. Mounting it again replays the
 //! journal, as after a real power cut. `xfs_io` issues the call, for ext4 as well.
 //!
-//! Caveats: the device itself loses nothing, because it is a file on a machine that keeps running. Everything
-//! that the file system had handed to it stays, flushed or not, and no sector is torn. What a disk's own
-//! cache can lose is left to the simulator. The tests need root, loop devices, xfsprogs and e2fsprogs;
-//! without them [`LoopDisk::make`] fails with a message.
+//! Caveats: the device itself loses nothing, because it is a file on a machine that keeps running. Every block that the
+//! file system submitted survives, flushed or not, and no sector is torn. The simulator covers the loss of a disk's
+//! write cache. The tests need root, loop devices, xfsprogs and e2fsprogs; without them [`LoopDisk::make`] fails with a
+//! message.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -16,17 +16,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The minimum of `mkfs.xfs`. The image is sparse: it takes only what was written.
+/// The smallest size that `mkfs.xfs` accepts. The image is sparse, so only written blocks use space.
 pub(crate) const DISK_BYTES: u64 = 300 << 20;
-/// How much space [`LoopDisk::fill`] asks for at first, and the size at which it stops.
+/// The first allocation size of [`LoopDisk::fill`], which halves it down to [`BALLAST_LAST_BYTES`].
 const BALLAST_CHUNK_BYTES: u64 = 64 << 20;
 const BALLAST_LAST_BYTES: u64 = 4 << 10;
 const BALLAST: &str = "ballast";
-/// Nothing here takes this long. After this time a test fails instead of hanging.
+/// How long to retry unmounting a busy file system before the test fails.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The prefix of directories with disks. The ID of the process that made them follows, so that
-/// [`remove_leftovers`] can tell whether it is still alive.
+/// The name prefix of directories with disk images. The creator's process ID follows, so that [`remove_leftovers`] can
+/// check whether that process is still alive.
 const DIRECTORY_PREFIX: &str = "lograft-power-";
 
 /// The file systems that Lograft is tested on.
@@ -39,7 +39,7 @@ pub(crate) enum FileSystem {
 /// A mounted file system on a loop device. Dropping it unmounts it, frozen or not, and removes it unless a
 /// test panics.
 ///
-/// Processes that use it must end first: a busy file system cannot be unmounted.
+/// Processes that use the file system must exit first: it cannot be unmounted while busy.
 #[derive(Debug)]
 pub(crate) struct LoopDisk {
     pub(crate) kind: FileSystem,
@@ -52,7 +52,7 @@ pub(crate) struct LoopDisk {
 pub(crate) struct Directory(Option<tempfile::TempDir>);
 
 impl Directory {
-    /// Makes one, after removing what earlier processes left when they crashed.
+    /// Creates the directory, after removing the leftovers of crashed test runs.
     pub(crate) fn make() -> Self {
         remove_leftovers();
         let prefix = format!("{DIRECTORY_PREFIX}{}-", std::process::id());
@@ -60,7 +60,7 @@ impl Directory {
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.0.as_ref().expect("the directory exists while this does").path()
+        self.0.as_ref().expect("the directory exists until drop").path()
     }
 }
 
@@ -78,7 +78,7 @@ impl LoopDisk {
     /// Makes a file system and mounts it at this directory, which is created too. The image is next to it.
     ///
     /// # Panics
-    /// Without root, loop devices or the tools.
+    /// Panics without root, loop devices or the `mkfs` tools.
     pub(crate) fn make(kind: FileSystem, mount_point: &Path) -> Self {
         assert!(
             rustix::process::geteuid().is_root() && Path::new("/dev/loop-control").exists(),
@@ -87,7 +87,7 @@ impl LoopDisk {
         fs::create_dir_all(mount_point).expect("a mount point");
         let disk =
             Self { kind, image: mount_point.with_extension("img"), mount_point: mount_point.to_owned() };
-        let image = File::create_new(&disk.image).expect("an image of its own");
+        let image = File::create_new(&disk.image).expect("a new image file");
         image.set_len(DISK_BYTES).expect("a sparse file");
         // No blocks are reserved for root: the node runs as root here, and a full disk must be full for it.
         let options: &[&str] = match kind {
@@ -108,7 +108,7 @@ impl LoopDisk {
     /// Unmounts the disk after a power cut and mounts it again: the journal is replayed, and nothing in
     /// memory has survived.
     ///
-    /// The processes that used it must be dead.
+    /// The processes that used the disk must have exited.
     pub(crate) fn remount(&self) {
         self.unmount();
         self.mount();
@@ -119,17 +119,17 @@ impl LoopDisk {
         run(&["fsfreeze", "--freeze"], &self.mount_point);
     }
 
-    /// Ends [`Self::freeze`].
+    /// Unblocks writes after [`Self::freeze`].
     pub(crate) fn thaw(&self) {
         run(&["fsfreeze", "--unfreeze"], &self.mount_point);
     }
 
-    /// Takes all free space permanently: a power cut does not free it.
+    /// Allocates all free space to a ballast file, durably: a power cut does not free it.
     pub(crate) fn fill(&self) {
         let path = self.mount_point.join(BALLAST);
         let ballast = File::options().create(true).append(true).open(&path).expect("a ballast file");
         let mut chunk_bytes = BALLAST_CHUNK_BYTES;
-        let mut end = ballast.metadata().expect("its length").len();
+        let mut end = ballast.metadata().expect("the ballast's length").len();
         while chunk_bytes >= BALLAST_LAST_BYTES {
             match rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), end, chunk_bytes) {
                 Ok(()) => end += chunk_bytes,
@@ -137,18 +137,20 @@ impl LoopDisk {
                 Err(error) => panic!("{}: cannot write the ballast: {error}", path.display()),
             }
         }
-        // Sync both the space and the name, or a power cut would free the disk.
+        // Sync the file and its directory entry, or a power cut would free the space.
         ballast.sync_all().expect("the ballast is synced");
-        File::open(&self.mount_point).and_then(|directory| directory.sync_all()).expect("its name is synced");
+        File::open(&self.mount_point)
+            .and_then(|directory| directory.sync_all())
+            .expect("the directory is synced");
     }
 
-    /// Thaws the disk if it is frozen, so that processes waiting for it can end.
+    /// Thaws the disk if it is frozen, so that processes blocked on it can exit.
     pub(crate) fn let_go(&self) {
-        // This fails if nothing is frozen.
+        // The command fails if the disk is not frozen, which is fine.
         let _ = command(&["fsfreeze", "--unfreeze"], &self.mount_point).output();
     }
 
-    /// Frees what [`Self::fill`] took.
+    /// Deletes the ballast file that [`Self::fill`] created.
     pub(crate) fn free(&self) {
         fs::remove_file(self.mount_point.join(BALLAST)).expect("the ballast of an earlier fill");
     }
@@ -167,7 +169,7 @@ impl LoopDisk {
             if answer.status.success() {
                 return;
             }
-            // The kernel releases a dead process's files a moment after its end.
+            // The kernel closes a process's files shortly after it exits, so retry while the mount is busy.
             let reason = String::from_utf8_lossy(&answer.stderr).into_owned();
             assert!(reason.contains("busy") && begun.elapsed() < COMMAND_TIMEOUT, "{reason}");
             std::thread::sleep(Duration::from_millis(10));
@@ -184,14 +186,14 @@ impl Drop for LoopDisk {
     }
 }
 
-/// Thaws what may be frozen and unmounts it, even if busy. Does nothing if nothing is mounted.
+/// Thaws and unmounts a file system, even if it is busy. Does nothing if nothing is mounted.
 fn detach(mount_point: &Path) {
     let _ = command(&["fsfreeze", "--unfreeze"], mount_point).output();
     let _ = command(&["umount", "--lazy"], mount_point).output();
 }
 
-/// Removes what killed processes of this test left: their nodes, mounts and images. What a failed test kept
-/// is no longer mounted, and stays.
+/// Removes the nodes, mounts and images left by killed test runs. Images kept by a failed test are not mounted, so they
+/// stay.
 fn remove_leftovers() {
     let mounts = fs::read_to_string("/proc/self/mounts").expect("the mount table");
     let mount_points = mounts.lines().filter_map(|line| line.split(' ').nth(1)).map(Path::new);
@@ -213,12 +215,12 @@ fn remove_leftovers() {
         detach(mount_point);
         let _ = fs::remove_file(mount_point.with_extension("img"));
         let _ = fs::remove_dir(mount_point);
-        // Removing succeeds once the last disk is gone.
+        // Removing the directory succeeds once its last disk is removed.
         let _ = fs::remove_dir(directory);
     }
 }
 
-/// Kills the processes whose command line names this directory: nodes of a test that is gone.
+/// Kills the processes whose command line contains this directory: the orphaned nodes of a killed test run.
 fn end_processes_in(directory: &Path) {
     let directory = directory.to_str().expect("a path that is text");
     for entry in fs::read_dir("/proc").expect("the process table").flatten() {

@@ -1,5 +1,5 @@
-//! Disks that freeze for seconds: their nodes stay responsive, and the cluster keeps its leader, unless the
-//! leader's disk is frozen and another's is not: then leadership moves there.
+//! Disks that freeze for seconds. Their nodes stay responsive, and the leader changes only if its disk is frozen and
+//! another node's is not.
 
 use std::time::Duration;
 
@@ -14,12 +14,11 @@ use super::machines::{
 };
 use crate::support::{Node, TIMEOUT, pause};
 
-/// Several election timeouts, which begin at one second; less than the five seconds that a request waits at
-/// most.
+/// How long a disk stays frozen: several election timeouts of 1 s, but less than the request timeout of 5 s.
 const FREEZE: Duration = Duration::from_secs(4);
-/// The longest a response may take that needs no disk: far less than a freeze.
+/// The deadline for a response that needs no disk I/O. It is far shorter than a freeze.
 const PROMPT: Duration = Duration::from_secs(1);
-/// How long a node waits for its own flush until it has got out of the way of writes: one and a half election timeouts.
+/// How long a stalled flush may delay writes before the node works around it: 1.5 election timeouts.
 const STALL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Writes that have to succeed while disks are frozen.
@@ -37,7 +36,7 @@ enum Frozen {
     Leader,
     Followers,
     All,
-    /// The leader, while large values are written that soon use up the segments prepared before.
+    /// The leader's disk freezes, while large values soon exhaust its preallocated segments.
     LeaderWithoutCredit,
 }
 
@@ -51,7 +50,7 @@ impl Frozen {
     }
 }
 
-/// Freezes disks this many times.
+/// Runs this many rounds of disk freezes.
 pub(crate) async fn freeze(freezes: usize, seed: u64) -> Tally {
     use FileSystem::{Ext4, Xfs};
     let mut tally = Tally::default();
@@ -70,12 +69,15 @@ pub(crate) async fn freeze(freezes: usize, seed: u64) -> Tally {
     tally
 }
 
-/// Fills the first segments, of 1 and 2 MiB: those in use are then as large as they get.
+/// Fills the first two segments, of 1 and 2 MiB, so that the active segments have the maximum size.
 async fn fill_first_segments(machines: &Machines) {
     let (leader, _) = machines.roles().await;
     let value = "v".repeat(LARGEST_VALUE_BYTES);
     for _ in 0..(4 << 20) / LARGEST_VALUE_BYTES {
-        machines.bench.cluster.nodes[leader].set(FILLER, &value).await.expect("all is well");
+        machines.bench.cluster.nodes[leader]
+            .set(FILLER, &value)
+            .await
+            .expect("a healthy cluster accepts writes");
     }
 }
 
@@ -85,8 +87,9 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
     machines.bench.cluster.converge().await;
     let work = machines.work();
     let terms = machines.terms().await;
-    let warnings =
-        |machines: &Machines| machines.bench.cluster.nodes[leader].logged("nobody has taken over").len();
+    let warnings = |machines: &Machines| {
+        machines.bench.cluster.nodes[leader].logged("no other member has taken over").len()
+    };
     let warned_before = warnings(machines);
     let victims = match kind {
         Frozen::Follower => vec![others[0]],
@@ -122,14 +125,14 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
     assert_eq!(now_leader != leader, kind.moves_leadership(), "{kind:?}: {now_leader} leads");
     let now_terms = machines.terms().await;
     if kind.moves_leadership() {
-        assert_eq!(warnings(machines), warned_before, "a warning while it only waited to hand over");
+        assert_eq!(warnings(machines), warned_before, "unexpected warning during a leadership transfer");
     } else {
-        assert_eq!(now_terms, terms, "an election, although heartbeats need no disk");
+        assert_eq!(now_terms, terms, "unexpected election: heartbeats need no disk");
     }
     victims.iter().for_each(|victim| machines.disks[*victim].thaw());
 
     if let Some(waiting) = waiting {
-        // It may have timed out; then it must say so.
+        // The pending write may have timed out, in which case it must fail as UNAVAILABLE.
         if let Err(status) = timeout(TIMEOUT, waiting).await.expect("an answer").expect("no panic") {
             assert_eq!(status.code(), Code::Unavailable, "{status}");
         }
@@ -143,8 +146,8 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
     tally
 }
 
-/// While the disks are frozen, every node responds at once to what needs no disk, and knows its leader.
-/// These writes succeed.
+/// Checks, for the duration of the freeze, that every node knows a leader and promptly serves requests that need no
+/// disk I/O, and that `writes` succeed.
 async fn watch(machines: &Machines, frozen: &[usize], writes: &[Writes]) {
     let nodes = &machines.bench.cluster.nodes;
     let leader = machines.bench.cluster.leader().await;
@@ -153,11 +156,11 @@ async fn watch(machines: &Machines, frozen: &[usize], writes: &[Writes]) {
         for (index, node) in nodes.iter().enumerate() {
             let at_once = |what: &str| format!("{}: {what} must not wait for a disk", node.name);
             let read = timeout(PROMPT, node.get_serializable(KEPT)).await;
-            let found = read.unwrap_or_else(|_| panic!("{}", at_once("a read from the map")));
+            let found = read.unwrap_or_else(|_| panic!("{}", at_once("a serializable read")));
             assert_eq!(found.expect("a read"), Some("1".to_owned()));
             timeout(PROMPT, knows_a_leader(node)).await.unwrap_or_else(|_| panic!("{}", at_once("a status")));
-            // A follower that has no credit for what the others commit cannot serve a linearizable read from
-            // its map now.
+            // A frozen follower may lack the log credit to accept newly committed entries, so it cannot serve a
+            // linearizable read.
             if !frozen.contains(&index) || (index == leader && frozen.len() == nodes.len()) {
                 let read = timeout(PROMPT, node.get(KEPT)).await;
                 let found = read.unwrap_or_else(|_| panic!("{}", at_once("a read index")));
@@ -167,7 +170,7 @@ async fn watch(machines: &Machines, frozen: &[usize], writes: &[Writes]) {
         for writes in writes {
             let value = "v".repeat(writes.value_bytes);
             let written = timeout(writes.within, write_again(&nodes[writes.through], &value)).await;
-            written.unwrap_or_else(|_| panic!("a majority flushes, but these take too long: {writes:?}"));
+            written.unwrap_or_else(|_| panic!("writes timed out although a quorum can flush: {writes:?}"));
         }
     }
 }
@@ -179,7 +182,7 @@ async fn knows_a_leader(node: &Node) {
     }
 }
 
-/// Writes, and retries if the write was refused for now, as happens while leadership moves.
+/// Writes, and retries while the write is rejected as not applied, as happens during a leadership transfer.
 async fn write_again(node: &Node, value: &str) {
     while let Err(status) = node.set(FILLER, value).await {
         assert_eq!(status.code(), Code::Unavailable, "{status}");

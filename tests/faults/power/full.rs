@@ -1,4 +1,4 @@
-//! Full disks: writes are refused clearly, everything else keeps working, and the cluster recovers.
+//! Full disks: writes are rejected with a clear error, everything else keeps working, and the cluster recovers.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use super::disks::FileSystem;
 use super::machines::{FILLER, LARGEST_VALUE_BYTES, Machines, OUTCOME, PROBE_KEY, SMALL_SEGMENTS, Tally};
 use crate::support::{Node, TIMEOUT, pause};
 
-/// How often each node is checked while disks are full. Each time, writes must succeed where they can.
+/// The number of checks while disks are full. Each reads through one node, and writes if a quorum has space.
 const CHECKS: usize = 20;
 
-/// The longest a response may take that needs no other node.
+/// The deadline for a response that needs no other node.
 const PROMPT: Duration = Duration::from_secs(1);
 
-/// Large values set at once. Half as many fill a segment.
+/// The number of large values written concurrently. Half as many fill a segment.
 const AT_ONCE: usize = 8;
 
 /// The nodes whose disks are full.
@@ -27,14 +27,14 @@ enum Full {
     Follower,
     Followers,
     All,
-    /// All, and then all of them lose power, so that they start on full disks.
+    /// All disks fill up and then lose power, so that the nodes restart on full disks.
     AllCut,
 }
 
 impl Full {
     const ROUND: [Self; 5] = [Self::Leader, Self::Follower, Self::All, Self::Followers, Self::AllCut];
 
-    /// How often leadership may move: each follower may get it once, before it knows that its disk is full too.
+    /// The maximum number of leader changes: each follower may take over once before it finds its own disk full.
     fn hand_overs(self) -> u64 {
         match self {
             Self::Leader => 1,
@@ -44,17 +44,17 @@ impl Full {
     }
 }
 
-/// Large values under one key, numbered to tell them apart.
+/// Writes large, sequentially numbered values to one key.
 #[derive(Debug, Default)]
 struct Filler {
     asked: usize,
-    /// An older value must not be found: a later one was acknowledged.
+    /// The lowest value number that a linearizable read may return: the first of the last acknowledged batch.
     oldest: usize,
     acknowledged: usize,
 }
 
 impl Filler {
-    /// Sets several at once, in any order. If the followers have no credit, each waits until its timeout.
+    /// Writes `count` values concurrently. If the followers have no log credit, each write waits until it times out.
     async fn set(&mut self, node: &Node, count: usize) -> Vec<Result<v1::SetResponse, Status>> {
         let first = self.asked + 1;
         self.asked += count;
@@ -70,18 +70,18 @@ impl Filler {
         answers
     }
 
-    /// A read through this node returns a value at least as new as the last ones acknowledged.
+    /// Asserts that a read through this node is at least as new as the last acknowledged batch.
     async fn expect_in(&self, node: &Node) {
         let value = node.get(FILLER).await.unwrap_or_else(|error| panic!("{}: {error}", node.name));
         self.expect(node, self.oldest, value);
     }
 
-    /// The node's own map is read at once. It may be stale.
+    /// Asserts that a serializable read through this node returns promptly. Its value may be stale.
     async fn expect_behind_in(&self, node: &Node) {
         let read = timeout(PROMPT, node.get_serializable(FILLER))
             .await
             .expect("a serializable read waits for no other node");
-        self.expect(node, 0, read.expect("a read from the map"));
+        self.expect(node, 0, read.expect("a serializable read"));
     }
 
     fn expect(&self, node: &Node, least: usize, value: Option<String>) {
@@ -131,20 +131,20 @@ async fn round(machines: &mut Machines, kind: Full) -> Tally {
     for index in 0..CHECKS {
         let node = &machines.bench.cluster.nodes[index % 3];
         if index % 3 != leader && victims.contains(&(index % 3)) {
-            // It has no credit for what the others have committed since, so it cannot serve a linearizable
-            // read from its own map now.
+            // A follower with a full disk cannot append newly committed entries, so it cannot serve a linearizable
+            // read.
             filler.expect_behind_in(node).await;
         } else {
             filler.expect_in(node).await;
         }
         if victims.len() == 1 {
             for answer in filler.set(&machines.bench.cluster.nodes[leader], 1).await {
-                answer.expect("two of three have space");
+                answer.expect("a quorum has free space");
             }
         }
     }
     for (before, now) in terms.iter().zip(machines.terms().await) {
-        assert!(now - before <= kind.hand_overs(), "an election, although heartbeats need no disk");
+        assert!(now - before <= kind.hand_overs(), "unexpected election: heartbeats need no disk");
     }
     if kind == Full::AllCut {
         machines.cut_power(&victims);
@@ -163,7 +163,7 @@ async fn round(machines: &mut Machines, kind: Full) -> Tally {
         filler.expect_in(node).await;
     }
     println!(
-        "full: {kind:?} {victims:?}: {} of {} large values taken, {} operations, {} acknowledged, {} unknown, {} ms",
+        "full: {kind:?} {victims:?}: {} of {} large values stored, {} operations, {} acknowledged, {} unknown, {} ms",
         filler.acknowledged,
         filler.asked,
         tally.operations,
@@ -174,8 +174,8 @@ async fn round(machines: &mut Machines, kind: Full) -> Tally {
     tally
 }
 
-/// Writes through a node until each victim reports a full disk, and its cluster does what can be done about
-/// that: another leads whose disk has space, or writes are refused if there is none.
+/// Writes through a node until each victim reports a full disk and the cluster has reacted: a node with free space
+/// leads, or writes are rejected if there is no such node.
 async fn fill_up(machines: &Machines, filler: &mut Filler, through: usize, victims: &[usize]) {
     let begun = Instant::now();
     loop {
@@ -193,7 +193,7 @@ async fn fill_up(machines: &Machines, filler: &mut Filler, through: usize, victi
                     assert_eq!(outcome, "not-applied");
                     refused = true;
                 }
-                // The leader may have had space for it, but no follower.
+                // The value may have fit on the leader but on no follower.
                 Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status}"),
             }
         }
@@ -207,11 +207,11 @@ async fn fill_up(machines: &Machines, filler: &mut Filler, through: usize, victi
     }
 }
 
-/// Waits until no node reports a full disk: each checks for space now and then.
+/// Waits until no node reports a full disk. Nodes check for free space periodically.
 async fn free_space(machines: &Machines) {
     let begun = Instant::now();
     while machines.statuses().await.iter().any(|status| status.disk_full) {
-        assert!(begun.elapsed() < TIMEOUT, "there is space, but a node does not notice");
+        assert!(begun.elapsed() < TIMEOUT, "a node still reports a full disk after space was freed");
         pause().await;
     }
 }

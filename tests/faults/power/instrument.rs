@@ -1,5 +1,5 @@
-//! The test equipment itself: a power cut that loses nothing, a full disk with space, or a frozen one that
-//! takes writes would prove nothing about a node.
+//! Tests of the fault injection itself: a power cut must lose unflushed data, a full disk must reject writes, and a
+//! frozen disk must block them. Otherwise the other tests prove nothing.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -37,7 +37,7 @@ fn instrument_a_cut_loses_what_was_not_flushed_and_keeps_what_was() {
         fs::write(at.join("new"), "never synced").expect("written, not flushed");
 
         disk.cut_power();
-        assert!(file.write_all_at(&[b'c'; PAGE], 0).is_err(), "{kind:?} takes writes without power");
+        assert!(file.write_all_at(&[b'c'; PAGE], 0).is_err(), "{kind:?} accepts writes without power");
         assert!(file.sync_data().is_err(), "{kind:?} flushes without power");
         drop(file);
         disk.remount();
@@ -76,15 +76,15 @@ fn instrument_a_frozen_disk_lets_writers_wait_until_it_thaws() {
         let disk = LoopDisk::make(kind, &at);
         let mut file = File::create_new(at.join("file")).expect("a file");
         disk.freeze();
-        let (reported, hear) = mpsc::channel();
+        let (reported, done) = mpsc::channel();
         let writer = std::thread::spawn(move || {
             file.write_all(b"at last").expect("the write waits and does not fail");
             reported.send(()).expect("the receiver exists");
         });
-        let early = hear.recv_timeout(Duration::from_millis(300));
+        let early = done.recv_timeout(Duration::from_millis(300));
         disk.thaw();
-        assert!(early.is_err(), "{kind:?} takes writes while it is frozen");
-        hear.recv_timeout(Duration::from_secs(30)).expect("the write succeeds after the thaw");
-        writer.join().expect("the writer ended well");
+        assert!(early.is_err(), "{kind:?} accepts writes while it is frozen");
+        done.recv_timeout(Duration::from_secs(30)).expect("the write succeeds after the thaw");
+        writer.join().expect("the writer does not panic");
     }
 }

@@ -1,4 +1,4 @@
-//! Three nodes at work, each on its own file system, and clients whose histories are judged.
+//! Three nodes under load, each on its own file system, with clients whose histories are checked.
 
 use lograft::proto::v1;
 
@@ -9,11 +9,11 @@ use crate::history::Operation;
 use crate::snapshots::Files;
 use crate::workload::{Plan, Workload};
 
-/// Small segments, the smallest that hold the largest value: the log rolls often, and a full disk has an effect soon.
+/// The smallest segments that hold the largest value, so the log rolls over often and soon hits a full disk.
 pub(crate) const SMALL_SEGMENTS: &str = "--max-segment-bytes=256KiB";
-/// Segments that hold what clients write in several seconds. The first two are smaller: fill them first.
+/// Segments that hold several seconds of client writes. A log's first two segments are smaller, so fill those first.
 pub(crate) const LARGE_SEGMENTS: &str = "--max-segment-bytes=4MiB";
-/// For all nodes: the largest value fits the segments.
+/// The value size limit of all nodes, chosen so that a value fits in a segment.
 const LARGEST_VALUE: &str = "--max-value-bytes=64KiB";
 /// The largest value these nodes accept.
 pub(crate) const LARGEST_VALUE_BYTES: usize = 64 << 10;
@@ -21,22 +21,22 @@ pub(crate) const LARGEST_VALUE_BYTES: usize = 64 << 10;
 /// The metadata key for the outcome of a refused write.
 pub(crate) const OUTCOME: &str = "lograft-outcome";
 
-/// A key with large values, which use up the logs' credit.
+/// A key for large values, which use up the space preallocated for the log.
 pub(crate) const FILLER: &str = "own/filler";
 /// A key that is set once.
 pub(crate) const KEPT: &str = "own/kept";
-/// A key that is set again and again.
+/// A key that is written repeatedly, to probe whether writes succeed.
 pub(crate) const PROBE_KEY: &str = "own/pulse";
 /// The keys that the rounds themselves write.
 const OWN_KEYS: [&str; 3] = [FILLER, KEPT, PROBE_KEY];
 
 const CLIENTS: usize = 16;
-/// Operations that each node must take before a round ends, to show that it serves again.
+/// The number of operations that each node must serve before a round ends, to show that it has recovered.
 const AFTER: u64 = 50;
 
-/// Nodes and their disks, at the same positions.
+/// A cluster and its disks: node `i` uses `disks[i]`.
 pub(crate) struct Machines {
-    // In this order: the processes end, their disks are unmounted, the directory is removed.
+    // Field order matters: kill the processes, then unmount their disks, then remove the directory.
     pub(crate) bench: Bench,
     pub(crate) disks: Vec<LoopDisk>,
     _directory: Directory,
@@ -66,7 +66,7 @@ impl Tally {
 }
 
 impl Machines {
-    /// Makes a disk for each node and starts them; returns when they serve.
+    /// Creates a disk for each node, starts the nodes, and waits until they serve requests.
     pub(crate) async fn start(kinds: &[FileSystem], segments: &str, seed: u64) -> Self {
         let directory = Directory::make();
         // A data directory is a file system's root.
@@ -74,7 +74,7 @@ impl Machines {
             (1..=kinds.len()).map(|node| directory.path().join(format!("n{node}"))).collect();
         let disks = kinds.iter().zip(&data_dirs).map(|(kind, data_dir)| LoopDisk::make(*kind, data_dir));
         let disks = disks.collect();
-        // The nodes' own logs are on the machine's disk, where they survive.
+        // The nodes' log output goes to the host's disk, where it survives power cuts.
         let logs = tempfile::Builder::new().prefix("lograft-power-logs-").tempdir().expect("a directory");
         let bench = Bench::start_in(logs, data_dirs, &[segments, LARGEST_VALUE]).await;
         Self { bench, disks, _directory: directory, seed, workloads: 0 }
@@ -90,8 +90,7 @@ impl Machines {
         (name, workload)
     }
 
-    /// Waits until every node serves the workload, ends it, waits until all agree, and judges what the
-    /// clients received.
+    /// Waits until every node serves the workload, stops it, waits for the nodes to converge, and checks the history.
     pub(crate) async fn settle(&mut self, (name, workload): (String, Workload)) -> Tally {
         workload.is_taken_by_all(AFTER).await;
         let operations = workload.stop().await;
@@ -110,16 +109,17 @@ impl Machines {
         tally
     }
 
-    /// Judges everything clients received since these machines were made, and reads it back again.
+    /// Reads all keys back, and checks the history of all rounds on these machines.
     pub(crate) async fn conclude(mut self) -> Tally {
-        // These writes are in no history, so the checker would see values that no client wrote.
+        // Delete the keys that the test wrote directly: they are in no history, so the checker would report their
+        // values.
         for key in OWN_KEYS {
             let mut client = self.bench.cluster.nodes[0].kv().await.expect("a connection");
             let request = v1::DeleteRequest { key: key.to_owned(), ..Default::default() };
             client.delete(request).await.expect("the delete succeeds");
         }
         let verdict = self.bench.conclude().await;
-        self.verify("all of it", &verdict);
+        self.verify("the whole run", &verdict);
         Tally { histories: verdict.histories, files: self.bench.files(), ..Tally::default() }
     }
 
@@ -133,7 +133,7 @@ impl Machines {
             eprintln!("{:?}: {}", violation.kind, violation.text);
         }
         panic!(
-            "LOGRAFT_POWER_SEED={}, {what}: {} lost, {} not linearizable, {} complaints in all; the first about the key {}",
+            "LOGRAFT_POWER_SEED={}, {what}: {} lost, {} not linearizable, {} violations in total; the first on key {}",
             self.seed,
             verdict.count(Kind::Lost),
             verdict.count(Kind::NotLinearizable),
@@ -142,7 +142,7 @@ impl Machines {
         );
     }
 
-    /// Cuts the power of these machines at one moment: the disks stop and the processes end.
+    /// Cuts the power of these machines simultaneously: shuts down their disks, then kills their processes.
     pub(crate) fn cut_power(&mut self, victims: &[usize]) {
         std::thread::scope(|scope| {
             for victim in victims {
@@ -150,8 +150,8 @@ impl Machines {
                 scope.spawn(|| disk.cut_power());
             }
         });
-        // What a node does between the two is part of the test: its disk does not keep it, so it must not
-        // acknowledge it.
+        // The nodes briefly outlive their disks, on purpose: writes in that window are not durable, so they must not be
+        // acknowledged.
         victims.iter().for_each(|victim| self.bench.cluster.nodes[*victim].kill());
     }
 
@@ -163,7 +163,7 @@ impl Machines {
         }
     }
 
-    /// The leader, and the others.
+    /// Returns the index of the leader, and the indexes of the followers.
     pub(crate) async fn roles(&self) -> (usize, Vec<usize>) {
         let leader = self.bench.cluster.leader().await;
         (leader, (0..self.disks.len()).filter(|index| *index != leader).collect())

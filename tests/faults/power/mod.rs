@@ -7,9 +7,8 @@
 //! LOGRAFT_POWER_SEED=7 cargo test --test faults power -- --ignored           another plan
 //! ```
 //!
-//! Each of three nodes has its own ext4 or XFS file system on a loop device. Clients work through all of it,
-//! and their histories are judged as in all rounds. The plan follows from the seed; how processes and disks
-//! react does not.
+//! Each of three nodes has its own ext4 or XFS file system on a loop device. Clients run throughout, and their
+//! histories are checked for linearizability. The seed determines the plan, but not how processes and disks react.
 
 mod cuts;
 mod disks;
@@ -32,7 +31,7 @@ async fn disks_that_fail_lose_no_acknowledged_write() {
     tally.add(&frozen::freeze(freezes, seed).await);
     println!(
         "summary: power cuts: {} cuts ({} ext4, {} xfs), {full_disks} full disks, {freezes} freezes, {} operations \
-         ({} acknowledged writes, {} unknown), {} histories, {} database files written, {} installed, 0 lost",
+         ({} acknowledged writes, {} unknown), {} histories, {} snapshots written, {} installed, 0 lost",
         cuts.all(),
         cuts.ext4,
         cuts.xfs,

@@ -1,4 +1,4 @@
-//! Everything that needs a right.
+//! The kinds of request that require a permission, and a caller that sends them.
 
 use lograft::client::v1::change_auth_request::Change;
 use lograft::client::v1::op::Op;
@@ -17,14 +17,14 @@ pub(super) enum Action {
     Set,
     Delete,
     DeleteRange,
-    /// A Set without an id over HTTP, which asks for the value before.
+    /// An HTTP Set without a request id that returns the previous value.
     Swap,
     Get,
     HttpGet,
     List,
     SortedList,
     ReadingTxn,
-    /// A transaction that reads the key, and writes the user's own.
+    /// A transaction that reads the target key and writes the user's own key.
     WritingTxn,
     Watch,
     KeepAlive,
@@ -57,7 +57,7 @@ impl Action {
         Self::Watch,
     ];
 
-    /// On the operator's lease, and on the cluster.
+    /// Actions that only the operator may perform: on the operator's lease, and on the cluster.
     pub(super) const OPERATOR_ONLY: [Self; 13] = [
         Self::KeepAlive,
         Self::Revoke,
@@ -74,12 +74,12 @@ impl Action {
         Self::Status,
     ];
 
-    /// Whether the right to write its key is not enough.
+    /// Whether the action returns values, so that write permission is not enough.
     pub(super) fn reads_values(self) -> bool {
         !matches!(self, Self::Set | Self::Delete | Self::DeleteRange)
     }
 
-    /// Whether a node does it by itself, whatever the others know.
+    /// Whether a node serves the action from its local state, which may be stale.
     pub(super) fn may_be_stale(self, serializable: bool) -> bool {
         let has_choice = matches!(
             self,
@@ -95,17 +95,17 @@ impl Action {
     }
 }
 
-/// Somebody with a token, or without.
+/// A client, with or without a token.
 pub(super) struct Caller {
     pub(super) name: &'static str,
     pub(super) client: Client,
-    /// For HTTP.
+    /// The endpoint for HTTP requests.
     pub(super) endpoint: String,
     pub(super) token: Option<String>,
 }
 
 impl Caller {
-    /// gRPC or HTTP.
+    /// Picks gRPC or HTTP at random.
     pub(super) fn transport(&self, chance: &mut Chance) -> Transport {
         match chance.percent(50) {
             true => Transport::Library(self.client.clone()),
@@ -113,7 +113,7 @@ impl Caller {
         }
     }
 
-    /// Tries something. Returns the revision at which it was served, if it was.
+    /// Attempts an action. Returns the revision at which it was served, or `None` if it was not served.
     pub(super) async fn perform(&self, action: Action, key: &str, serializable: bool) -> Option<u64> {
         let (client, id, key) = (&self.client, OPERATORS_LEASE, key.to_owned());
         let get = v1::GetRequest { serializable, ..get_request(&key) };
@@ -200,7 +200,7 @@ impl Caller {
         Some(revision_of(header))
     }
 
-    /// Returns the revision in this header.
+    /// Sends an HTTP request and returns the revision in the named response header.
     async fn over_http(&self, request: &str, header: &str) -> Option<u64> {
         self.send(request, None).await?.number(header)
     }

@@ -18,7 +18,7 @@ const UNREADABLE: [&str; 3] = ["inbox/", "secret/", "app"];
 /// Prefixes that the user may not write.
 const UNWRITABLE: [&str; 3] = ["docs/", "secret/", "app"];
 
-/// Sends one such request. Even a failed condition would reveal something. Only a node that has not reached
+/// Sends one forbidden request. Even a failed condition would leak information. Only a node that has not reached
 /// `guarded_from` may serve it, and only if the request accepts stale data.
 pub(super) async fn attempt(
     caller: &Caller,

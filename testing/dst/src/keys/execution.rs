@@ -1,4 +1,4 @@
-//! What each request does to a map of keys, implemented independently of the server.
+//! A reference implementation of each request on a map of keys, independent of the server's.
 #![expect(clippy::result_large_err, reason = "a refusal is an answer like any other")]
 
 use lograft::client::v1;
@@ -11,7 +11,7 @@ use super::model::Answer;
 use super::requests::{MISSING_LEASE, Operation, is_in_range, is_listed};
 use crate::Map;
 
-/// The answer to an operation on the keys of a revision, and the keys afterwards.
+/// Executes an operation on the keys at `revision`. Returns the expected answer and the resulting keys.
 pub(super) fn execute(operation: &Operation, before: &Map, revision: u64) -> (Answer, Map) {
     let mut execution = Execution { before, keys: before.clone(), next: revision + 1 };
     match check_conditions(operation, before).and_then(|()| execution.run(&operation.op)) {
@@ -36,10 +36,10 @@ fn check_conditions(operation: &Operation, keys: &Map) -> Result<(), Answer> {
 }
 
 struct Execution<'a> {
-    /// Comparisons at every depth see these keys.
+    /// The keys before the operation. Comparisons at every nesting depth read these.
     before: &'a Map,
     keys: Map,
-    /// The revision of the changes.
+    /// The revision that this operation's changes get.
     next: u64,
 }
 
@@ -74,7 +74,7 @@ impl Execution<'_> {
         })
     }
 
-    /// Returns what the key held before.
+    /// Executes a Set and returns the key's previous value.
     fn set(&mut self, set: &v1::SetRequest) -> Result<Option<v1::KeyValue>, Answer> {
         let prev = match self.keys.get(&set.key) {
             None if set.keep_value || set.keep_lease => return Err(Answer::NoKey),
@@ -124,7 +124,7 @@ impl Execution<'_> {
 
     fn holds(&self, compare: &v1::Compare) -> bool {
         let holds_for = |kv: &v1::KeyValue| {
-            let ordering = match compare.operand.as_ref().expect("it has an operand") {
+            let ordering = match compare.operand.as_ref().expect("the comparison has an operand") {
                 Operand::Value(_) if kv.version == 0 => return false,
                 Operand::Value(value) => kv.value.cmp(value),
                 Operand::Version(version) => kv.version.cmp(version),

@@ -1,4 +1,4 @@
-//! The history that follows from the answers to all requests.
+//! Reconstructs the history of the store from the responses to all requests, and checks each response against it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,12 +10,12 @@ use super::execution::execute;
 use super::requests::Operation;
 use crate::{Map, Violation, require};
 
-/// What a response says.
+/// The result of a request, independent of the API that carried it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answer {
     /// The revision in the header, and the rest of the response.
     Done(u64, OpResult),
-    /// The key has this mod_revision.
+    /// The condition failed; holds the key's actual `mod_revision`.
     ConditionFailed(u64),
     /// The lease of a fence or of a Set does not exist.
     NoLease,
@@ -54,12 +54,12 @@ fn is_change(result: &OpResult) -> bool {
     }
 }
 
-/// What clients knew before a request was first sent.
+/// What clients had observed before a request was first sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Known {
-    /// The answer has to reflect this revision.
+    /// The highest observed revision, which the response must reflect.
     pub(super) revision: u64,
-    /// So many calls were answered: none of them can reflect this one.
+    /// The number of calls already answered. None of them can reflect this request.
     pub(super) calls: usize,
 }
 
@@ -74,7 +74,7 @@ pub(super) struct Call {
 /// Every change that was made.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// What each key held from each revision on.
+    /// The versions of each key by revision; `None` marks a deletion.
     keys: BTreeMap<String, BTreeMap<u64, Option<KeyValue>>>,
     /// For each revision after the first, how many calls were answered before its write was sent.
     sent_after: Vec<usize>,
@@ -82,17 +82,17 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Plays the calls that have changed something, each of which must have taken the next revision.
+    /// Replays the calls that changed a key, and checks that their revisions are consecutive.
     pub(super) fn from_calls(calls: &[Call]) -> Result<Self, Violation> {
         let writes = calls.iter().filter_map(|call| Some((call.answer.changed_at()?, call)));
         let mut writes: Vec<_> = writes.collect();
         writes.sort_by_key(|(revision, _)| *revision);
         let mut history = Self { last: 1, ..Self::default() };
         for (revision, call) in writes {
-            require!(revision > history.last, "two writes were told revision {revision}: {call:?}");
+            require!(revision > history.last, "two writes returned revision {revision}: {call:?}");
             require!(
                 revision == history.last + 1,
-                "no write was told revision {}: one was applied twice, or in silence",
+                "no write returned revision {}: a write was applied twice or without a response",
                 history.last + 1
             );
             let before = history.shared_keys_at(history.last);
@@ -106,22 +106,25 @@ impl History {
         Ok(history)
     }
 
-    /// Checks that the answer of the call at this position was true between its request and its response.
+    /// Checks that the answer of the call at `position` was correct at some point between its request and its response.
     pub(super) fn verify(&self, position: usize, call: &Call) -> Result<(), Violation> {
         let expected = |at| execute(&call.operation, &self.shared_keys_at(at), at).0;
         let possible_writes = self.sent_after.iter().take_while(|answered| **answered <= position).count();
         let mut possible = call.known.revision..=1 + possible_writes as u64;
         let Answer::Done(revision, _) = &call.answer else {
-            require!(possible.any(|at| expected(at) == call.answer), "this was not so at its time: {call:?}");
+            require!(
+                possible.any(|at| expected(at) == call.answer),
+                "the answer matches no revision between request and response: {call:?}"
+            );
             return Ok(());
         };
         let at = revision - u64::from(call.answer.changed_at().is_some());
-        require!(possible.contains(&at), "an answer is of the past, or of a revision that is gone: {call:?}");
+        require!(possible.contains(&at), "the answer's revision is stale or not in the history: {call:?}");
         require!(expected(at) == call.answer, "{call:?} should be {:?}", expected(at));
         Ok(())
     }
 
-    /// The keys that an operation can find: every key outside `k/` is set only once.
+    /// The keys that operations can read at revision `at`. Keys outside `k/` are written only once and are left out.
     fn shared_keys_at(&self, at: u64) -> Map {
         self.keys_at(&("k/".to_owned().."k0".to_owned()), at)
     }
@@ -138,7 +141,7 @@ impl History {
             .collect()
     }
 
-    /// The changes of these keys after one revision and up to another one, in order.
+    /// The changes to `keys` in the revisions `after + 1..=through`, in order.
     pub(super) fn events(&self, keys: &Range<String>, after: u64, through: u64) -> Vec<Event> {
         let mut events = BTreeMap::new();
         for (key, changes) in self.keys.range(keys.clone()) {

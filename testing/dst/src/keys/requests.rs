@@ -9,7 +9,7 @@ use lograft_fuzzing::chance::Chance;
 pub(crate) const KEYS: u64 = 15;
 /// A lease that is never granted.
 pub(crate) const MISSING_LEASE: u64 = 8;
-/// The most transactions inside one another.
+/// Maximum nesting depth of transactions.
 const MAX_DEPTH: u64 = 4;
 
 /// A request, independent of the API that carries it.
@@ -38,7 +38,7 @@ impl Operation {
         leaves(&self.op).iter().any(|op| !matches!(op, Op::Get(_) | Op::List(_)))
     }
 
-    /// Whether it has at least one operation, and all are serializable reads.
+    /// Whether the request has at least one operation and consists only of serializable reads.
     pub(crate) fn may_be_stale(&self) -> bool {
         let is_serializable = |op: &&Op| {
             matches!(op, Op::Get(get) if get.serializable)
@@ -48,7 +48,7 @@ impl Operation {
         !leaves.is_empty() && leaves.iter().all(is_serializable)
     }
 
-    /// Whether it can fail because a lease or a key does not exist.
+    /// Whether the request can fail because a lease or a key does not exist.
     pub(crate) fn may_be_refused(&self) -> bool {
         let is_at_risk =
             |set: &v1::SetRequest| set.keep_value || set.keep_lease || set.lease == MISSING_LEASE;
@@ -56,7 +56,7 @@ impl Operation {
             || leaves(&self.op).iter().any(|op| matches!(op, Op::Set(set) if is_at_risk(set)))
     }
 
-    /// Its `if_lease`.
+    /// The request's `if_lease` fence, if any.
     pub(crate) fn fence(&self) -> Option<u64> {
         match &self.op {
             Op::Set(set) => set.if_lease,
@@ -85,7 +85,7 @@ fn leaves(op: &Op) -> Vec<&Op> {
     txn.success.iter().chain(&txn.failure).flat_map(|op| &op.op).flat_map(leaves).collect()
 }
 
-/// Whether a key is in the range of a request. An empty bound is none.
+/// Whether a key is in the range of a request. An empty bound means unbounded.
 pub(super) fn is_in_range(key: &str, prefix: &str, start: &str, end: &str) -> bool {
     key.starts_with(prefix) && key >= start && (end.is_empty() || key < end)
 }
@@ -101,9 +101,9 @@ pub(crate) fn branch(ops: impl IntoIterator<Item = Op>) -> Vec<v1::Op> {
     ops.into_iter().map(|op| v1::Op { op: Some(op) }).collect()
 }
 
-/// Draws valid requests for the keys `{prefix}00` to `{prefix}14`.
+/// Generates random valid requests for the keys `{prefix}00` to `{prefix}14`.
 ///
-/// The response to a write stays below the 3 KiB that the cluster remembers for a request id.
+/// The response to a write stays below the 3 KiB that the cluster caches per request id.
 pub(crate) struct Generator {
     pub(crate) chance: Chance,
     pub(crate) prefix: &'static str,
@@ -185,7 +185,7 @@ impl Generator {
         if operation.may_be_stale() { operation } else { operation.with_fence(self.maybe_lease()) }
     }
 
-    /// A Set, Delete or DeleteRange, and a bit for each key that it may change.
+    /// Generates a Set, Delete or DeleteRange, with a bitmask of the keys that it may change.
     pub(crate) fn change(&mut self) -> (Op, u32) {
         let (number, prev_kv) = (self.chance.below(KEYS), self.chance.percent(40));
         let key = self.key(number);

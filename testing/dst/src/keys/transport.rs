@@ -1,4 +1,4 @@
-//! The same operations through the client library, which speaks gRPC, and over HTTP.
+//! Sends operations either through the client library (gRPC) or over HTTP.
 
 use std::fmt;
 
@@ -16,14 +16,14 @@ use crate::revision_of;
 /// How requests reach the cluster.
 pub(crate) enum Transport {
     Library(Client),
-    /// To this endpoint, with this token.
+    /// HTTP, with the endpoint and an optional token.
     Http(String, Option<String>),
 }
 
 /// Why a request has no [`Answer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The client library reports [`Answer::NoLease`] and [`Answer::NoKey`] like this, too.
+    /// The request was not applied. The client library also reports [`Answer::NoLease`] and [`Answer::NoKey`] this way.
     NotApplied,
     Unknown,
     /// Authentication failed, or a permission is missing.
@@ -68,7 +68,7 @@ async fn by_library(client: &Client, operation: Operation, request_id: String) -
         }};
     }
     Ok(match operation.op {
-        // The transaction that `If-Match: *` stands for, so that both can be sent under one id.
+        // Build the transaction that `If-Match: *` expands to, so that gRPC and HTTP can share a request id.
         Op::Set(mut set) if operation.must_exist => {
             let (key, result, operand) =
                 (set.key.clone(), Relation::Greater.into(), Some(Operand::Version(0)));
@@ -95,12 +95,12 @@ async fn by_library(client: &Client, operation: Operation, request_id: String) -
     })
 }
 
-/// A JSON object with those of these fields of a message that are set.
+/// Builds a JSON object from the listed fields of a message, omitting default values.
 macro_rules! fields {
     ($message:expr, $($field:ident),+) => {{
         let mut object = json!({$(stringify!($field): $message.$field),+});
         let defaults = [Value::Null, json!(""), json!(0), json!(false)];
-        object.as_object_mut().expect("it is an object").retain(|_, value| !defaults.contains(value));
+        object.as_object_mut().expect("the JSON value is an object").retain(|_, value| !defaults.contains(value));
         object
     }};
 }
@@ -129,7 +129,7 @@ fn to_json(op: &Op) -> (&'static str, Value) {
         }
         Op::Txn(txn) => {
             let compare = txn.compare.iter().map(|compare| {
-                let (name, operand) = match compare.operand.as_ref().expect("it has an operand") {
+                let (name, operand) = match compare.operand.as_ref().expect("the comparison has an operand") {
                     Operand::Value(value) => ("value", json!(value)),
                     Operand::Version(version) => ("version", json!(version)),
                     Operand::CreateRevision(revision) => ("create_revision", json!(revision)),
@@ -149,7 +149,7 @@ fn to_json(op: &Op) -> (&'static str, Value) {
     }
 }
 
-/// The fields of an object as the parameters of a URL.
+/// Encodes the fields of a JSON object as URL query parameters.
 fn query(object: &Value) -> String {
     let parameters = object.as_object().into_iter().flatten().map(|(name, value)| match value.as_str() {
         Some(text) => format!("{name}={}", text.to_lowercase()),
@@ -158,7 +158,7 @@ fn query(object: &Value) -> String {
     parameters.collect::<Vec<_>>().join("&")
 }
 
-/// The first line of an HTTP request for this watch. Its position belongs in a header.
+/// The HTTP request line for a watch. The position is sent separately, in a header.
 pub(crate) fn watch_line(watch: &v1::WatchRequest) -> String {
     let mut object =
         fields!(watch, key, prefix, start, end, initial, prev_kv, no_set, no_delete, no_coalesce);
@@ -166,7 +166,7 @@ pub(crate) fn watch_line(watch: &v1::WatchRequest) -> String {
     format!("GET /v1/watch?{}", query(&object))
 }
 
-/// Sends an operation over HTTP. `None`: there was no response.
+/// Sends an operation over HTTP. Returns `None` if no response arrives.
 pub(crate) async fn send_http(
     endpoint: &str,
     token: Option<&str>,
@@ -224,7 +224,7 @@ async fn http_answer(operation: &Operation, mut response: http::Response) -> Res
     }
 }
 
-/// Reads the response to the operation of this name, without its header.
+/// Parses the JSON response to the named operation, ignoring its header.
 fn from_json(name: &str, document: &Value) -> OpResult {
     let (header, prev_kv) = (None, key_value(&document["prev_kv"]));
     let (deleted, more) = (document["deleted"].as_u64().unwrap_or(0), document["more"] == true);

@@ -1,4 +1,4 @@
-//! Watches of all kinds, whose clients are slow, go away, and come back to any node.
+//! Watch clients of all kinds, which read slowly, disconnect, and resume at any node.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,10 +22,10 @@ use crate::http::{self, key_value};
 use crate::simulation::Task;
 use crate::{Map, Verdict, Violation, locked, require, retry, revision_of, set_request, sleep_ms};
 
-/// The number of a key that all of them watch.
+/// The number of a key that every watcher's range includes.
 pub(super) const WATCHED: u64 = 5;
 
-/// What one client has asked for, and all that it was told.
+/// One client's watch request and all the responses that it received.
 #[derive(Debug)]
 pub(super) struct Transcript {
     name: String,
@@ -38,13 +38,13 @@ struct Watcher {
     transcript: Transcript,
     seen: Shared,
     chance: Chance,
-    /// It stops reading for seconds at a time.
+    /// Whether the client stops reading for seconds at a time.
     is_slow: bool,
 }
 
-/// Starts a watcher, which ends once it has been told everything. By its number, it leaves it to the library to go on at
-/// another node, does that itself, or reads Server-Sent Events. From number [`WATCHERS`] on, it replaces its watch by a
-/// new one again and again.
+/// Spawns a watcher that exits once it has received the final revision. Depending on its number, it lets the library
+/// resume at another node, resumes by itself, or reads Server-Sent Events. Numbers from [`WATCHERS`] up repeatedly
+/// replace their watch with a new one.
 pub(super) fn spawn(
     cluster: &mut Cluster,
     number: u64,
@@ -80,7 +80,7 @@ pub(super) fn spawn(
     })
 }
 
-/// Begins one watch after another from now on. Without faults, none may begin in the past.
+/// Repeatedly opens a watch at the current revision. Without faults, none may start at a stale revision.
 pub(super) async fn begin_now(client: Client, seen: Shared, verdict: Verdict) {
     while !locked(&seen).has_ended {
         let known = locked(&seen).newest;
@@ -89,7 +89,7 @@ pub(super) async fn begin_now(client: Client, seen: Shared, verdict: Verdict) {
             && first.complete_revision < known
         {
             verdict.violate(format!(
-                "a watch from now on begins at {}, and {known} was known before",
+                "a new watch starts at revision {}, but revision {known} was already observed",
                 first.position
             ));
         }
@@ -97,7 +97,7 @@ pub(super) async fn begin_now(client: Client, seen: Shared, verdict: Verdict) {
     }
 }
 
-/// A watch whose node is cut off for good goes on at another one, and one that comes to that node keeps what it knows.
+/// Checks that a watch on a partitioned node fails over, and that a watch that resumes on that node is not reset.
 pub(super) fn leave_a_lonely_node(cluster: &mut Cluster) -> Result<(), Violation> {
     let mut watch =
         cluster.client(&[0, 1]).watch(v1::WatchRequest { key: "news".to_owned(), ..Default::default() });
@@ -113,13 +113,13 @@ pub(super) fn leave_a_lonely_node(cluster: &mut Cluster) -> Result<(), Violation
         let restart = async { while !ahead.next().await.is_ok_and(|response| response.restart) {} };
         timeout(Duration::from_secs(3), restart).await.is_ok()
     })?;
-    require!(!starts_over, "a watch that comes to a node that lags is taken back to the state of that node");
+    require!(!starts_over, "a watch that resumed on a lagging node was reset to that node's older state");
     Ok(())
 }
 
-/// A watch that waits is told a change that its node gets only with a database file.
+/// Checks that an idle watch receives a change that reaches its node only through a snapshot.
 pub(super) fn wait_through_an_install(cluster: &mut Cluster) -> Result<(), Violation> {
-    let leader = cluster.until("somebody leads", Cluster::leader)?;
+    let leader = cluster.until("a leader is elected", Cluster::leader)?;
     let (node, writer) = ((leader + 1) % 3, cluster.client(&[leader]));
     let mut watch =
         cluster.client(&[node]).watch(v1::WatchRequest { key: "news".to_owned(), ..Default::default() });
@@ -128,7 +128,7 @@ pub(super) fn wait_through_an_install(cluster: &mut Cluster) -> Result<(), Viola
         watch
     })?;
     cluster.cut_off(node);
-    cluster.wait("the log goes on without the node", async move {
+    cluster.wait("the log advances without the node", async move {
         let filler = "x".repeat(2_000);
         for count in 0..40 {
             let key = if count == 20 { "news" } else { "filler" };
@@ -136,7 +136,7 @@ pub(super) fn wait_through_an_install(cluster: &mut Cluster) -> Result<(), Viola
         }
     })?;
     cluster.repair();
-    cluster.wait("a watch is told what its node has installed", async move {
+    cluster.wait("a watch receives the changes in an installed snapshot", async move {
         while !watch.next().await.is_ok_and(|response| !response.events.is_empty()) {}
     })
 }
@@ -153,7 +153,7 @@ impl Watcher {
             if has_ended {
                 return;
             }
-            // Now and then it is away for so long that deletions are forgotten.
+            // Occasionally stay disconnected until tombstones have expired.
             let is_long = self.chance.percent(8) && !locked(&self.seen).has_ended;
             sleep_ms(self.chance.below(if is_long { 3 * TOMBSTONE_AGE_MS } else { 200 })).await;
         }
@@ -171,7 +171,7 @@ impl Watcher {
         }
     }
 
-    /// Takes a response, and sometimes its time. Returns whether that was the end.
+    /// Records a response, sometimes pausing afterwards. Returns whether the final revision was reached.
     async fn receive(&mut self, response: v1::WatchResponse) -> bool {
         let v1::WatchResponse { events, coalesced, restart, position, .. } = &response;
         tracing::debug!(
@@ -179,7 +179,7 @@ impl Watcher {
             coalesced,
             restart,
             position,
-            "{} hears",
+            "{} received a response",
             self.transcript.name
         );
         let is_last = locked(&self.seen).last.is_some_and(|last| response.complete_revision >= last);
@@ -197,7 +197,7 @@ impl Watcher {
         is_last
     }
 
-    /// Listens for so many responses. Returns whether it has heard the end.
+    /// Receives up to `responses` responses through the client library. Returns whether the final revision was reached.
     async fn by_library(&mut self, client: &Client, responses: u64) -> bool {
         let mut watch = client.watch(self.resumed()).with_silence(Duration::from_secs(2));
         for _ in 0..responses {
@@ -214,7 +214,7 @@ impl Watcher {
         false
     }
 
-    /// The same as a browser does it; `None`: the stream broke off.
+    /// Like `by_library`, but reads Server-Sent Events as a browser does. Returns `None` if the stream breaks.
     async fn over_http(&mut self, endpoint: &str, responses: u64) -> Option<bool> {
         let request = self.resumed();
         let last = (!request.position.is_empty()).then(|| format!("last-event-id: {}", request.position));
@@ -236,10 +236,12 @@ impl Watcher {
     }
 }
 
-/// What a Server-Sent Event says. One without an id comes before `from_revision`.
+/// Parses a Server-Sent Event. An event without an id precedes `from_revision`.
 fn parse_sse_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1::WatchResponse {
-    let data: Value =
-        fields.get("data").map(|data| serde_json::from_str(data).expect("it is JSON")).unwrap_or_default();
+    let data: Value = fields
+        .get("data")
+        .map(|data| serde_json::from_str(data).expect("the event data is JSON"))
+        .unwrap_or_default();
     let position = fields.get("id").cloned().unwrap_or_default();
     let event = |event: &Value| v1::Event {
         r#type: if event["type"] == "SET" { Type::Set } else { Type::Delete }.into(),
@@ -268,8 +270,8 @@ impl Transcript {
         Self { name, request, keys, responses: Vec::new() }
     }
 
-    /// Checks that each change was told once and in order, or else a difference that says so, and that a copy is right whenever
-    /// its position says that it is of one revision.
+    /// Checks that each change was delivered once and in order, or within a response marked as a diff, and that the
+    /// client's copy is correct whenever its position names a single revision.
     pub(super) fn verify(&self, history: &History) -> Result<(), Violation> {
         let Self { name, request, keys, responses } = self;
         let mut known = match request.from_revision {
@@ -286,7 +288,7 @@ impl Transcript {
             if response.coalesced {
                 require!(
                     !request.no_coalesce || !reported.is_whole(),
-                    "{name} wants no difference: {response:?}"
+                    "{name} received a diff although it opted out: {response:?}"
                 );
                 require!(
                     response.events.iter().all(is_wanted),
@@ -296,34 +298,35 @@ impl Transcript {
                 let mut expected = history.events(keys, known, complete);
                 expected.retain(is_wanted);
                 expected.iter_mut().for_each(|event| drop(event.prev_kv.take_if(|_| !request.prev_kv)));
-                require!(complete >= known, "{name} is taken back from {known} to {position}");
+                require!(complete >= known, "{name} went backwards from {known} to {position}");
                 require!(
                     response.events == expected,
-                    "{name} is told {:?} from {known} to {position}, and not {expected:?}",
+                    "{name} received {:?} from {known} to {position}, expected {expected:?}",
                     response.events
                 );
             }
-            apply(response, &mut copy)
-                .map_err(|key| Violation(format!("{name} is told an older {key} at {position}")))?;
+            apply(response, &mut copy).map_err(|key| {
+                Violation(format!("{name} received an older version of {key} at {position}"))
+            })?;
             known = complete;
             let before = std::mem::replace(&mut reported, Position::parse(position).unwrap_or_default());
-            require!(reported.newest >= before.newest, "{name} is taken back from {before} to {position}");
+            require!(reported.newest >= before.newest, "{name} went backwards from {before} to {position}");
             if reported.is_whole() && !request.no_set && !request.no_delete {
                 let expected = history.keys_at(keys, complete);
-                require!(copy == expected, "{name} has {copy:?} at {position}, and not {expected:?}");
+                require!(copy == expected, "{name} has {copy:?} at {position}, expected {expected:?}");
             }
         }
         Ok(())
     }
 }
 
-/// A watch from now on begins where its first response says.
+/// The revision after which a watch without a start revision begins, according to its first response.
 fn begins_after(first: &v1::WatchResponse) -> u64 {
     let changed = first.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision - 1);
     changed.min().unwrap_or(first.complete_revision)
 }
 
-/// Brings a copy up to date. Fails with a key that would go back in time.
+/// Applies a response to the client's copy. Fails with the key if one would revert to an older revision.
 fn apply(response: &v1::WatchResponse, copy: &mut Map) -> Result<(), String> {
     if response.restart {
         copy.clear();

@@ -1,4 +1,4 @@
-//! Clients that write one key after another, and the proof that none of them is lost.
+//! Clients that write a sequence of unique keys, and the check that no acknowledged write is lost.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use lograft_fuzzing::chance::Chance;
 use crate::cluster::Cluster;
 use crate::{Map, Verdict, Violation, get_request, locked, read_all, require, set_request, sleep_ms};
 
-/// What clients were promised in one life of a cluster. Clones share it.
+/// The acknowledged writes of a cluster since its bootstrap or restore. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger(Arc<Mutex<Promises>>);
 
@@ -18,13 +18,13 @@ pub(crate) struct Ledger(Arc<Mutex<Promises>>);
 struct Promises {
     /// The keys whose writes were acknowledged. Each has its name as its value.
     keys: BTreeSet<String>,
-    /// The clusters that have acknowledged something.
+    /// The ids of the clusters that have acknowledged a write.
     clusters: BTreeSet<u64>,
     has_ended: bool,
 }
 
 impl Ledger {
-    /// Of a life that begins with these keys.
+    /// Creates the ledger of a cluster that starts with `keys`.
     pub(super) fn with(keys: BTreeSet<String>) -> Self {
         Self(Arc::new(Mutex::new(Promises { keys, ..Promises::default() })))
     }
@@ -45,7 +45,7 @@ impl Ledger {
         }
     }
 
-    /// Also reads back a register that only this client writes.
+    /// Writes unique keys in a loop, and reads back a register that only this client writes.
     async fn write(self, client: Client, verdict: Verdict, mut chance: Chance) {
         let name = format!("{:08x}", chance.seed() >> 32);
         let (register, mut newest) = (format!("register/{name}"), 0);
@@ -68,14 +68,14 @@ impl Ledger {
             {
                 let found = response.kv.map_or(0, |kv| kv.mod_revision);
                 if found < newest && !locked(&self.0).has_ended {
-                    verdict.violate(format!("{register} was written at revision {newest}, and a later read returned that of {found}"));
+                    verdict.violate(format!("{register} was written at revision {newest}, and a later read returned revision {found}"));
                 }
             }
             sleep_ms(chance.below(100)).await;
         }
     }
 
-    /// Ends the writes. All nodes must serve, and have what was acknowledged. Returns what the last one has.
+    /// Stops the writers and checks that every node serves all acknowledged writes. Returns the last node's keys.
     pub(crate) fn settle(&self, cluster: &mut Cluster) -> Result<Map, Violation> {
         locked(&self.0).has_ended = true;
         cluster.run_for(Duration::from_millis(500))?;
@@ -83,14 +83,14 @@ impl Ledger {
         for node in cluster.all() {
             let (name, acknowledged) = (cluster.nodes[node].name.clone(), self.acknowledged());
             let found = cluster.wait(&format!("{name} serves"), read_all(cluster.client(&[node]), "log/"))?;
-            // A write without a response may still come, but nothing goes.
+            // An unanswered write may still be applied later, but no key may disappear.
             let lost = acknowledged
                 .iter()
                 .chain(before.keys())
                 .find(|key| found.get(*key).is_none_or(|kv| kv.value != **key || kv.version != 1));
             require!(
                 lost.is_none(),
-                "{lost:?} was acknowledged or read, and {name} has {:?}",
+                "{lost:?} was acknowledged or read, but {name} has {:?}",
                 lost.and_then(|key| found.get(key))
             );
             before = found;

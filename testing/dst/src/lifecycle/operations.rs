@@ -1,4 +1,4 @@
-//! What operators do to a running cluster, rightly or by mistake.
+//! Operator procedures on a running cluster, including mistakes.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::faults::Fault;
 use crate::{Violation, require, retry, set_request};
 
 impl Lifecycle<'_> {
-    /// Replaces the program of one node after another, while faults strike. Only then may the feature level rise, and it must.
+    /// Performs a rolling upgrade under faults. The feature level must rise, but only after every node is upgraded.
     pub(super) fn upgrade(&mut self) -> Result<(), Violation> {
         self.recover()?;
         // This level exists only in tests.
@@ -29,11 +29,12 @@ impl Lifecycle<'_> {
         })
     }
 
-    /// A node starts with an older copy of its directory, and must stop. With the newer one, it goes on.
+    /// Starts a node on an older copy of its data directory, where it must exit. With the current directory, it
+    /// resumes.
     pub(super) fn put_back_a_copy(&mut self) -> Result<(), Violation> {
         self.recover()?;
         let node = self.chance.pick(&self.all());
-        // The leader has to stay, because it remembers what the node has acknowledged.
+        // The leader must stay up, because only it remembers what the node has acknowledged.
         if self.cluster.leader() == Some(node)
             || !self.cluster.faults.strikes(Fault::OldDirectory, &self.cluster.nodes[node].name)
         {
@@ -49,7 +50,7 @@ impl Lifecycle<'_> {
         let newer = self.cluster.simulation.replace_disk(&directory, copy);
         self.cluster.nodes[node].last_end = None;
         self.cluster.start(node);
-        self.cluster.until("an older copy stops", |cluster| {
+        self.cluster.until("the node with an older copy of its directory exits", |cluster| {
             matches!(cluster.nodes[node].last_end, Some(End::GoneForGood(_))).then_some(())
         })?;
         self.cluster.simulation.replace_disk(&directory, newer);
@@ -57,8 +58,8 @@ impl Lifecycle<'_> {
         Ok(())
     }
 
-    /// After a blackout, a majority starts without its disks, and the others later. None of those may serve until their disks are
-    /// back.
+    /// After a blackout, a majority starts with unmounted disks, and the other nodes start later. No node with an empty
+    /// directory may serve before its disk is mounted again.
     pub(super) fn start_without_mount(&mut self) -> Result<(), Violation> {
         self.recover()?;
         if !self.cluster.faults.strikes(Fault::LostDisk, "a majority") {
@@ -85,7 +86,7 @@ impl Lifecycle<'_> {
         Ok(())
     }
 
-    /// Members move in both ways of the handbook, or get an address where they are not, while faults strike.
+    /// Under faults, changes members' peer addresses by both documented procedures, or sets a wrong address.
     pub(super) fn change_addresses(&mut self) -> Result<(), Violation> {
         for _ in 0..self.chance.between(1, 3) {
             self.recover()?;
@@ -121,7 +122,7 @@ impl Lifecycle<'_> {
         self.cluster.nodes[node].peer_port += 1;
         let url = self.cluster.peer_url(node);
         if self.chance.percent(50) {
-            // Its flags may stay as they are.
+            // The node's flags need not change.
             self.update(node, url)?;
         } else {
             let flags = &mut self.cluster.nodes[node].flags;

@@ -1,4 +1,4 @@
-//! A backup is taken under load, the cluster goes on and is lost, and a new one begins with the backup.
+//! Takes a backup under load, keeps writing, destroys the cluster, and restores a new cluster from the backup.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::{Violation, get_request, read_all, require, retry, revision_of, set_r
 const BACKUP: &str = "/backup/taken.db";
 const LEASE: u64 = 7;
 
-/// What a state has beside its keys.
+/// The replicated state other than keys, which a restore must preserve.
 #[derive(Debug, PartialEq)]
 struct Metadata {
     roles: Vec<v1::Role>,
     leases: Vec<v1::LeaseInfo>,
     attached: Vec<v1::KeyValue>,
-    /// What a request is told that comes again.
+    /// The revision returned for a retry of an already applied request.
     remembered_revision: u64,
 }
 
@@ -69,13 +69,13 @@ async fn take_backup(client: &Client) -> Result<(Vec<u8>, u64), Error> {
             return Ok((file, revision_of(chunk.header)));
         }
     }
-    Err(Error::Failed("it broke off".into()))
+    Err(Error::Failed("the backup stream was interrupted".into()))
 }
 
-/// Checks that nothing fits the new life that a client remembers of the lost one, whose last response had this header.
+/// Checks that the restored cluster rejects client state from the lost cluster, whose last response header is `lost`.
 async fn check_stale_state_is_rejected(client: Client, lost: v1::Header) -> Result<(), Violation> {
     let present = retry(|| client.get(get_request("lost"))).await.header.unwrap_or_default().revision;
-    // The second one is of a life that was restored before, and has drawn higher revisions.
+    // The second revision stands for an earlier restore of the same backup that drew higher revisions.
     for revision in [lost.revision, present + (1 << 32)] {
         let mut watch = client.watch(v1::WatchRequest {
             key: "lost".to_owned(),
@@ -101,7 +101,7 @@ impl Lifecycle<'_> {
         let client = self.cluster.client(&nodes);
         let belongings =
             self.cluster.wait("the cluster gets a role and a lease", Metadata::make(client.clone()))?;
-        // The node may lag.
+        // The backup's source node may lag.
         let from = self.chance.pick(&nodes);
         if self.chance.percent(50)
             && self.cluster.faults.strikes(Fault::Partition, &self.cluster.nodes[from].name)
@@ -116,13 +116,13 @@ impl Lifecycle<'_> {
         self.cluster.simulation.disk(Path::new(BACKUP)).put(Path::new(BACKUP), backup);
         let before = self.ledger.settle(self.cluster)?;
         let writer = client.clone();
-        let lost = self.cluster.wait("the old life goes on", async move {
+        let lost = self.cluster.wait("the old cluster accepts more writes", async move {
             retry(|| writer.set(set_request("lost", ""))).await
         })?;
 
         let mut disks: Vec<_> = nodes.iter().map(|node| self.cluster.lose_disk(*node)).collect();
         self.cluster.list_members(&nodes);
-        // One node may run with its old disk for a while: nobody must follow it, and it nobody.
+        // One node may run on its old disk for a while. It must neither lead nor follow the restored nodes.
         let keeps_old_directory =
             self.chance.percent(30) && self.cluster.faults.strikes(Fault::OldDirectory, "n1");
         if keeps_old_directory {
@@ -145,20 +145,21 @@ impl Lifecycle<'_> {
         let found = self.cluster.wait("the restored cluster serves", read_all(client.clone(), "log/"))?;
         let missing = acknowledged.iter().find(|key| !found.contains_key(*key));
         require!(missing.is_none(), "{missing:?} was acknowledged before the backup, and is not in it");
-        // A write that was sent again until the new cluster was there has a revision of the new life.
+        // A write that was retried until the restored cluster was up has a revision of the restored cluster.
         let changed =
             found.values().find(|kv| kv.mod_revision <= revision && before.get(&kv.key) != Some(kv));
-        require!(changed.is_none(), "a restored key is not what it was: {changed:?}");
+        require!(changed.is_none(), "a restored key differs from the original: {changed:?}");
         let gone = before.values().find(|kv| kv.mod_revision <= revision && !found.contains_key(&kv.key));
         require!(gone.is_none(), "the backup is of revision {revision}, and lacks {gone:?}");
-        let restored = self.cluster.wait("the role and the lease are there", Metadata::read(client))?;
+        let restored = self.cluster.wait("the role and the lease are restored", Metadata::read(client))?;
         require!(restored == belongings, "{belongings:?} was restored as {restored:?}");
         self.ledger = Ledger::with(found.into_keys().collect());
         self.ledger.start_writers(self.cluster, WRITERS, self.chance);
         Ok(())
     }
 
-    /// Restores the backup on an empty disk, and starts the node soon. Power fails now and then, at any moment.
+    /// Restores the backup onto an empty disk and schedules the node's start. Sometimes cuts the power at a random
+    /// point.
     fn restore_on(&mut self, node: usize) -> Result<(), Violation> {
         let config = self.cluster.config(node);
         loop {
@@ -179,7 +180,7 @@ impl Lifecycle<'_> {
                     );
                 }
                 Err(error) => {
-                    require!(is_cut && error.to_string().contains(DISK_STOPPED), "a restore fails: {error}")
+                    require!(is_cut && error.to_string().contains(DISK_STOPPED), "restore failed: {error}")
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The properties of a simulated network, which each seed draws.
+//! The properties of a simulated network, generated from each seed.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const SLOW_BYTES_PER_SECOND: u64 = 625_000;
 pub struct Path {
     /// The minimum one-way delay.
     pub latency: Duration,
-    /// The maximum that a packet takes longer.
+    /// The maximum extra delay of a packet.
     pub jitter: Duration,
     /// The maximum jitter of one packet in a hundred.
     pub spike: Duration,
@@ -49,9 +49,9 @@ impl Path {
 /// A whole network.
 #[derive(Clone, Copy, Debug)]
 pub struct Profile {
-    /// Between any two nodes.
+    /// The path between any two nodes.
     pub nodes: Path,
-    /// Between a machine with clients and a node.
+    /// The path between a client machine and a node.
     pub clients: Path,
     /// How long a DNS lookup takes; `None`: nodes know each other by their addresses.
     pub dns_delay: Option<Duration>,
@@ -60,7 +60,7 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// A LAN without names.
+    /// A LAN without DNS.
     pub const PLAIN: Self =
         Self { nodes: Path::PLAIN, clients: Path::PLAIN, dns_delay: None, has_dead_addresses: false };
 
@@ -76,7 +76,7 @@ impl Profile {
         nodes.bytes_per_second = chance.pick(&[None, Some(slow), Some(4 * slow), Some(20 * slow)]);
         nodes.queue = Duration::from_millis(chance.pick(&[5, 20, 100]));
         let clients = if chance.percent(25) { nodes } else { Path::PLAIN };
-        // The longest is that of a resolver whose first name server is down.
+        // The longest delay models a resolver whose first name server is down.
         let dns_delay = Duration::from_millis(chance.pick(&[1, 1, 30, 400, 5_000]));
         let dns_delay = chance.percent(40).then_some(dns_delay);
         Self { nodes, clients, dns_delay, has_dead_addresses: chance.percent(20) }

@@ -1,10 +1,10 @@
 //! How the bytes of a connection cross the network: segments, a shared bottleneck, loss and retransmission.
 //!
-//! The connections between two machines take turns at their bottleneck, whose queue is bounded. That is the steady state of
-//! TCP's congestion control; slow start is not modeled, and acknowledgements are never lost.
+//! The connections between two machines take turns at their bottleneck, whose queue is bounded. This models the steady
+//! state of TCP congestion control; slow start is not modeled, and acknowledgements are never lost.
 //!
-//! A lost segment is retransmitted one round trip after a later one of its connection got through (SACK and RACK, RFC 8985).
-//! Otherwise it waits for the retransmission timeout, which doubles each time (RFC 6298).
+//! A lost segment is retransmitted one round trip after a later segment of its connection arrives (SACK and RACK, RFC
+//! 8985). Otherwise it waits for the retransmission timeout, which doubles each time (RFC 6298).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::State;
 use crate::simulation::STEP;
 
-/// The smallest piece into which a write is cut. A fast link carries pieces of one step's worth, which costs less CPU.
+/// The minimum segment size. A fast link uses segments of one step's worth of data, which costs less CPU.
 const SEGMENT_BYTES: u64 = 1_448;
 /// The retransmission timeout exceeds the round trip by this much, as on Linux.
 const MIN_RTO: Duration = Duration::from_millis(200);
@@ -26,14 +26,14 @@ const MAX_BACKOFF: u32 = 9;
 /// With this many segments lost, a sender's congestion window is full.
 const CONGESTION_WINDOW: usize = 10;
 
-/// From one machine to another.
+/// A source and a destination address.
 pub(super) type Route = (IpAddr, IpAddr);
 
 /// One direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FlowId {
     pub(super) connection: u64,
-    /// The receiving end: 0 has dialed, 1 has accepted.
+    /// The receiving end: 0 is the client, 1 the server.
     pub(super) to: usize,
 }
 
@@ -83,7 +83,7 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    /// The sender gives up everything that has not arrived.
+    /// Discards all data that has not arrived yet.
     pub(super) fn abort(&mut self) {
         self.unsent.clear();
         self.lost.clear();
@@ -114,15 +114,15 @@ impl Flow {
 pub(super) struct Bottleneck {
     /// The flows that may have something to send, in the order of their turns.
     waiting: VecDeque<FlowId>,
-    /// When its queue will be empty.
+    /// When the bottleneck's queue will be empty.
     idle_at: Duration,
-    /// All payload that it has carried.
+    /// Total payload bytes carried.
     pub(super) bytes: u64,
 }
 
 impl State {
     pub(super) fn flow(&mut self, id: FlowId) -> &mut Flow {
-        &mut self.connections.get_mut(&id.connection).expect("it is in use")[id.to].incoming
+        &mut self.connections.get_mut(&id.connection).expect("the connection exists")[id.to].incoming
     }
 
     fn route(&self, id: FlowId) -> Route {
@@ -162,10 +162,10 @@ impl State {
     pub(super) fn transmit(&mut self, route: Route) {
         let (path, now) = (self.path(route), self.now);
         let max_bytes = path.bytes_per_second.map_or(usize::MAX, |rate| {
-            usize::try_from(SEGMENT_BYTES.max(rate / 1_000)).expect("it is small")
+            usize::try_from(SEGMENT_BYTES.max(rate / 1_000)).expect("the segment size fits in usize")
         });
         loop {
-            let bottleneck = self.bottlenecks.get_mut(&route).expect("a flow has used it");
+            let bottleneck = self.bottlenecks.get_mut(&route).expect("the route has a bottleneck");
             if bottleneck.idle_at > now + path.queue.max(STEP) {
                 self.congested.insert(route);
                 return;

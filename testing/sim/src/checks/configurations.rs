@@ -1,18 +1,18 @@
-//! The configurations: which one is in force where, and how one may follow another.
+//! Invariants of membership configurations: which one is in force at each entry, and which transitions are legal.
 //!
-//! - A configuration entry holds a membership with the entry's index. The first one has the first members. After that,
-//!   joint and final ones alternate (Raft §6). The outgoing voters of a joint one are the voters before it, so the
-//!   majorities of successive configurations overlap. The final one equals the joint one without the members that go.
-//! - Members come, go and are pinned only on request. A pin names the data directory that the member runs in.
-//! - A response that reports a change as made holds a configuration that is final and committed. The change is in that
-//!   configuration, or in one between the request and it.
-//! - A node that is told of its removal is missing from the configuration that it is told of, which is final and
-//!   committed.
-//! - An elected leader has a vote in the latest configuration of its log, or in the latest one that it knows to be
+//! - A configuration entry holds a membership with the entry's index. The first one lists the initial members. After
+//!   that, joint and final configurations alternate (Raft §6). The outgoing voters of a joint configuration are the
+//!   previous voters, so successive majorities overlap. The final configuration is the joint one without the removed
+//!   members.
+//! - Members are added, removed and pinned only on request. A pin names the data directory that the member runs in.
+//! - A successful response to a membership change holds a committed final configuration. The change appears in that
+//!   configuration, or in an earlier one committed since the request.
+//! - A removal notice refers to a committed final configuration that does not contain the removed node.
+//! - An elected leader is a voter in the latest configuration of its log, or in the latest one that it knows to be
 //!   committed (thesis §4.2.2).
 //! - A commit needs a majority of each set of voters; only voters count. The leader counts under the latest
 //!   configuration of its log, committed or not, even for entries from before that configuration.
-//! - A database file has the membership that is in force at its last entry.
+//! - A snapshot holds the membership that is in force at its last entry.
 //!
 //! A configuration is in force from its entry on, in every log that holds the entry. The entries up to a point
 //! determine the configuration in force there, and Log Matching makes them the same in every log. So nothing has to be
@@ -30,7 +30,7 @@ use crate::{Violation, ensure};
 /// All configurations that some log has held, by the entries that hold them, and all requested changes.
 ///
 /// # Invariants
-/// There is one at the origin: the first one, with all first members.
+/// `known` holds the initial configuration at [`EntryId::ORIGIN`].
 #[derive(Debug)]
 pub(super) struct Configurations {
     known: BTreeMap<EntryId, Membership>,
@@ -38,7 +38,7 @@ pub(super) struct Configurations {
     removals: BTreeSet<String>,
     /// Names of members whose addition was requested.
     additions: BTreeSet<String>,
-    /// Names, and the incarnations that were to be pinned to them.
+    /// The requested pins, as member name and incarnation.
     pins: BTreeSet<(String, u64)>,
     /// The data directory that each node runs in.
     directories: BTreeMap<NodeId, u64>,
@@ -80,26 +80,26 @@ impl Configurations {
         }
     }
 
-    /// The part of a change that nobody has asked for, if any.
+    /// Describes a difference between `before` and `next` that no client requested, if any.
     fn unrequested_change(&self, before: &Membership, next: &Membership) -> Option<String> {
         for member in &before.members {
             let goes = is_voter_or_learner(before, member.id) && !is_voter_or_learner(next, member.id);
             let is_asked =
                 self.removals.contains(&member.name) || self.removals.contains(&member.id.to_string());
             if goes && !is_asked {
-                return Some(format!("{} goes, and nobody asked for that", member.name));
+                return Some(format!("{} is removed without a request", member.name));
             }
         }
         for member in &next.members {
             let known = before.member(member.id);
             if known.is_none() && !self.additions.contains(&member.name) {
-                return Some(format!("{} comes, and nobody asked for that", member.name));
+                return Some(format!("{} is added without a request", member.name));
             }
             let is_pinned = member.incarnation != known.map_or(0, |known| known.incarnation);
             let is_asked = before.index == LogIndex::ZERO
                 || self.pins.contains(&(member.name.clone(), member.incarnation));
             if is_pinned && !is_asked {
-                return Some(format!("{} is pinned to a directory, and nobody asked for that", member.name));
+                return Some(format!("{} is pinned to a data directory without a request", member.name));
             }
         }
         None
@@ -114,8 +114,8 @@ impl Configurations {
         })
     }
 
-    /// Learns an entry that is written for the first time. `latest` is the entry that holds the configuration in force
-    /// before it. Returns the entry that holds the one in force from then on.
+    /// Records an entry that is written for the first time. `latest` is the configuration entry in force before it.
+    /// Returns the configuration entry in force from this entry on.
     pub(super) fn learn(&mut self, entry: &Entry, latest: EntryId) -> Result<EntryId, Violation> {
         match entry.kind {
             EntryKind::Normal | EntryKind::NoOp => return Ok(latest),
@@ -150,12 +150,12 @@ fn may_follow(before: &Membership, next: &Membership) -> bool {
     }
 }
 
-/// Whether a node is a voter or a learner. A member that is about to go is neither.
+/// Whether a node is a voter or a learner. A member that is being removed is neither.
 fn is_voter_or_learner(configuration: &Membership, node: NodeId) -> bool {
     configuration.voters.contains(&node) || configuration.learners.contains(&node)
 }
 
-/// Whether this final configuration has what was asked for when `since` was the latest one.
+/// Whether this final configuration reflects `changes`, which were requested under the configuration at `since`.
 fn contains(configuration: &Membership, changes: &[MemberChange], since: LogIndex) -> bool {
     let comes = |name: &str| {
         changes.iter().any(|change| matches!(change, MemberChange::Add { name: new, .. } if new == name))
@@ -190,22 +190,22 @@ pub(crate) fn is_voter(configuration: &Membership, node: NodeId) -> bool {
     voter_sets(configuration).any(|set| set.contains(&node))
 }
 
-/// Whether these nodes are a majority of each set of voters. This does not use production code, because that is what it
-/// judges.
+/// Whether the nodes selected by `is_one` are a majority of each set of voters. Deliberately independent of the
+/// production code under test.
 pub(crate) fn is_majority(configuration: &Membership, is_one: impl Fn(NodeId) -> bool) -> bool {
     voter_sets(configuration).all(|set| 2 * set.iter().filter(|&&node| is_one(node)).count() > set.len())
 }
 
 impl Checks {
-    /// Checks the configuration of an entry that is committed now. A leader that was cut off may write pins that are not
-    /// true; they are never committed.
+    /// Checks the pins of a newly committed configuration. A partitioned leader may append stale pins, but must never
+    /// commit them.
     pub(super) fn pins_are_valid(&self, holder: EntryId) -> Result<(), Violation> {
         let untrue = self.configurations.invalid_pin(self.configuration(), self.configurations.at(holder));
-        ensure!(untrue.is_none(), "{holder}: a pin to a directory that is not the member's: {untrue:?}");
+        ensure!(untrue.is_none(), "{holder}: a member is pinned to the wrong data directory: {untrue:?}");
         Ok(())
     }
 
-    /// Records that somebody has asked for these changes.
+    /// Records that a client has requested these membership changes.
     pub(crate) fn change_asked(&mut self, changes: &[MemberChange]) {
         self.configurations.asked(changes);
     }
@@ -229,16 +229,16 @@ impl Checks {
     ) -> Result<(), Violation> {
         ensure!(
             self.final_at(answer.index) == Some(answer),
-            "{answer:?} is said to be the members, and is no committed final configuration"
+            "the returned membership is not a committed final configuration: {answer:?}"
         );
         let mut indexes = (since.get()..=answer.index.get()).map(LogIndex::new);
         let is_made = indexes
             .any(|index| self.final_at(index).is_some_and(|members| contains(members, changes, since)));
-        ensure!(is_made, "{changes:?} was said to be made since {since}, and is not in {answer:?}");
+        ensure!(is_made, "{changes:?} was reported as applied after {since}, but is missing from {answer:?}");
         Ok(())
     }
 
-    /// Checks what a node is told: that the entry at `index` removed it. The entry at `added_index` had added it.
+    /// Checks a removal notice: the entry at `index` must have removed `node`, which was added at `added_index`.
     pub(crate) fn removed(
         &self,
         node: NodeId,
@@ -246,10 +246,7 @@ impl Checks {
         index: LogIndex,
     ) -> Result<(), Violation> {
         let is_true = self.final_at(index).is_some_and(|members| members.member(node).is_none());
-        ensure!(
-            is_true && added_index <= index,
-            "{node} was said to be removed by {index}, which is not true"
-        );
+        ensure!(is_true && added_index <= index, "{node} was wrongly reported as removed by entry {index}");
         Ok(())
     }
 
@@ -261,13 +258,13 @@ impl Checks {
         let written = self.written.get(&id);
         written
             .map(|written| written.configuration)
-            .ok_or_else(|| Violation::new(format!("nobody wrote {id}")))
+            .ok_or_else(|| Violation::new(format!("no node wrote entry {id}")))
     }
 
-    /// The configuration that is in force after everything committed.
+    /// Returns the latest committed configuration.
     pub(crate) fn configuration(&self) -> &Membership {
         let last = self.committed.last().map_or(EntryId::ORIGIN, |committed| committed.entry.id);
-        self.configuration_at(last).expect("what is committed was written")
+        self.configuration_at(last).expect("every committed entry was written")
     }
 
     /// The configuration in force at this entry, which some log holds.
@@ -275,8 +272,8 @@ impl Checks {
         Ok(self.configurations.at(self.in_force_at(id)?))
     }
 
-    /// The entries that hold the configurations in force at the end of a log since it ended with index `since`, newest
-    /// first. It ends with `last` now.
+    /// Returns the configuration entries that were in force while a log grew from index `since` to `last`, newest
+    /// first.
     pub(super) fn in_force_since(&self, since: LogIndex, last: EntryId) -> Result<Vec<EntryId>, Violation> {
         let mut all = vec![self.in_force_at(last)?];
         while let Some(holder) = all.last().filter(|holder| holder.index > since)
@@ -288,7 +285,7 @@ impl Checks {
         Ok(all)
     }
 
-    /// Whether these nodes can commit under one of these configurations.
+    /// Whether the nodes selected by `has_it` form a quorum in one of these configurations.
     pub(super) fn may_commit(&self, holders: &[EntryId], has_it: impl Fn(NodeId) -> bool) -> bool {
         holders.iter().any(|&holder| is_majority(self.configurations.at(holder), &has_it))
     }

@@ -1,8 +1,8 @@
-//! What must hold for everything that leaves a node.
+//! Invariants of the requests and responses that a node sends to its peers.
 //!
-//! - Only a pre-vote may leave with a term, a vote or an acknowledgement that is not durable.
-//! - Nothing leaves in a term that was over before the turn began: a message that was waiting for the disk is
-//!   dropped or becomes a refusal.
+//! - Except for pre-votes, a message is sent only once its term, vote or acknowledged entries are durable.
+//! - No message is sent with a term that was stale before the turn began: a message that was waiting for the disk is
+//!   dropped or becomes a rejection.
 //! - A request carries no commit index past the entries it covers, and is no larger than the limits allow.
 
 use lograft_node::PeerMessage;
@@ -17,13 +17,13 @@ use crate::{Violation, ensure};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outgoing<'a> {
     pub(crate) from: NodeId,
-    /// The node's term before the turn in which it sent this.
+    /// The node's term before the turn in which it sent the message.
     pub(crate) term_before: Term,
     /// What is durable on the node's disk.
     pub(crate) durable: &'a Image,
 }
 
-/// What a peer's request named; the response is checked against it.
+/// The entry ids in a peer's AppendEntries request, against which the response is checked.
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
     pub(crate) prev: EntryId,
@@ -31,7 +31,7 @@ pub(crate) struct Named {
 }
 
 impl Checks {
-    /// A request leaves a node: its term must be durable there, and so must the vote for itself.
+    /// Checks an outbound request: the sender's term must be durable, and so must a candidate's vote for itself.
     pub(crate) fn check_message(
         &self,
         message: &PeerMessage,
@@ -45,29 +45,29 @@ impl Checks {
                 let own = HardState { term: vote.term, vote: Some(from) };
                 ensure!(
                     durable == own || durable.term > vote.term,
-                    "{vote:?} leaves {from} but only {durable:?} is durable"
+                    "{vote:?} sent by {from}, but only {durable:?} is durable"
                 );
-                ensure!(vote.term >= term_before, "{vote:?} leaves {from}, but its term is over");
+                ensure!(vote.term >= term_before, "{vote:?} sent by {from} with a stale term");
             }
             PeerMessage::TimeoutNow(request) => {
                 ensure!(
                     durable.term >= request.term && request.term >= term_before,
-                    "{request:?} leaves {from}, which is in term {term_before}, with {durable:?} durable"
+                    "{request:?} sent by {from}, which is in term {term_before}, with {durable:?} durable"
                 );
             }
             PeerMessage::Heartbeat(request) | PeerMessage::Append { request, .. } => {
                 ensure!(
                     durable.term >= request.term,
-                    "{request:?} leaves {from} but only {durable:?} is durable"
+                    "{request:?} sent by {from}, but only {durable:?} is durable"
                 );
-                ensure!(request.term >= term_before, "{request:?} leaves {from}, but its term is over");
+                ensure!(request.term >= term_before, "{request:?} sent by {from} with a stale term");
                 self.bounds.hold(request)?;
             }
         }
         Ok(())
     }
 
-    /// A response leaves a node: what it promises must be durable there.
+    /// Checks an outbound response: the term, vote or entries that it acknowledges must be durable on the sender.
     pub(crate) fn check_answer(
         to: NodeId,
         response: &Response,
@@ -83,25 +83,25 @@ impl Checks {
                 let kept = durable.term > vote.term || !vote.granted || durable == granted;
                 ensure!(
                     durable.term >= vote.term && kept,
-                    "{vote:?} leaves for {to} but only {durable:?} is durable"
+                    "{vote:?} sent to {to}, but only {durable:?} is durable"
                 );
-                ensure!(vote.term >= term_before, "{vote:?} leaves for {to}, but its term is over");
+                ensure!(vote.term >= term_before, "{vote:?} sent to {to} with a stale term");
             }
             Response::TimeoutNow(answer) => {
-                ensure!(durable.term >= answer.term, "{answer:?} leaves, but only {durable:?} is durable");
+                ensure!(durable.term >= answer.term, "{answer:?} sent, but only {durable:?} is durable");
             }
             Response::InstallSnapshot(answer) => {
-                ensure!(durable.term >= answer.term, "{answer:?} leaves, but only {durable:?} is durable");
-                ensure!(answer.term >= term_before, "{answer:?} leaves for {to}, but its term is over");
+                ensure!(durable.term >= answer.term, "{answer:?} sent, but only {durable:?} is durable");
+                ensure!(answer.term >= term_before, "{answer:?} sent to {to} with a stale term");
                 ensure!(
                     !answer.installed || answer.commit <= disk.last_index(),
-                    "{answer:?} leaves, but only entries up to {} are durable",
+                    "{answer:?} sent, but only entries up to {} are durable",
                     disk.last_index()
                 );
             }
             Response::AppendEntries(answer) => {
-                ensure!(durable.term >= answer.term, "{answer:?} leaves, but only {durable:?} is durable");
-                ensure!(answer.term >= term_before, "{answer:?} leaves for {to}, but its term is over");
+                ensure!(durable.term >= answer.term, "{answer:?} sent, but only {durable:?} is durable");
+                ensure!(answer.term >= term_before, "{answer:?} sent to {to} with a stale term");
                 let (AppendResult::Matched { match_index } | AppendResult::Busy { match_index }) =
                     answer.result
                 else {
@@ -114,7 +114,10 @@ impl Checks {
                     Some(id) => disk.has(id),
                     None => match_index <= disk.last_index() && match_index < named.prev.index,
                 };
-                ensure!(is_durable, "{answer:?} leaves, but is not durable; the request was {named:?}");
+                ensure!(
+                    is_durable,
+                    "{answer:?} acknowledges entries that are not durable; request: {named:?}"
+                );
             }
         }
         Ok(())
@@ -125,7 +128,7 @@ impl Bounds {
     fn hold(&self, request: &AppendEntries) -> Result<(), Violation> {
         let entries = &request.entries;
         let covered = request.prev.index.plus(entries.len() as u64);
-        ensure!(request.commit <= covered, "{request:?} carries a commit index past what it covers");
+        ensure!(request.commit <= covered, "{request:?} carries a commit index past its last entry");
         ensure!(entries.len() <= self.message_entries, "{request:?} has too many entries");
         let bytes: usize = entries.iter().map(|entry| entry.size_bytes as usize).sum();
         ensure!(bytes <= self.message_bytes || entries.len() == 1, "{request:?} is too large");

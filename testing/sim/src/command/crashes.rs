@@ -1,4 +1,4 @@
-//! `lograft-sim crashes`: crash images of the log.
+//! `lograft-sim crashes`: tests log recovery on crash images.
 
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ pub(super) struct Arguments {
     /// Stop after this many recoveries
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     recoveries: u64,
-    /// The first workload
+    /// Seed of the first workload
     #[arg(long, value_name = "FIRST", default_value_t = 0)]
     seed: u64,
     #[command(flatten)]
@@ -22,7 +22,7 @@ pub(super) struct Arguments {
 
 /// After this many recoveries every coverage mark of the disk must have been reached.
 const RECOVERIES_FOR_MARKS: u64 = 50_000;
-/// The rare branches of a recovery.
+/// The coverage marks for rare branches of recovery.
 const MARKS: [Mark; 6] = [
     Mark::TornTail,
     Mark::RollEnded,
@@ -32,7 +32,7 @@ const MARKS: [Mark; 6] = [
     Mark::StartNotSynced,
 ];
 
-#[expect(clippy::disallowed_methods, reason = "how long it takes changes nothing of what happens")]
+#[expect(clippy::disallowed_methods, reason = "wall time does not affect the simulated runs")]
 pub(super) fn run(arguments: &Arguments) -> Outcome {
     let &Arguments { recoveries, seed, jobs } = arguments;
     let jobs = jobs.jobs.get();
@@ -46,11 +46,11 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     row(&mut text, "steps", counts.steps);
     row(&mut text, "restarts", counts.restarts);
     row(&mut text, "crash points", counts.crash_points);
-    row(&mut text, "images of power cuts", counts.images);
-    row(&mut text, "images of kills", counts.kills);
-    row(&mut text, "second crashes", counts.second_crashes);
+    row(&mut text, "power cut images", counts.images);
+    row(&mut text, "process kill images", counts.kills);
+    row(&mut text, "crashes during recovery", counts.second_crashes);
     row(&mut text, "recoveries", counts.recoveries);
-    row(&mut text, "torn writes cut", counts.torn);
+    row(&mut text, "torn writes truncated", counts.torn);
     for mark in MARKS {
         row(&mut text, &format!("  {mark:?}"), counts.reached(mark));
     }
@@ -60,7 +60,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     } else if counts.recoveries >= RECOVERIES_FOR_MARKS {
         for mark in MARKS.into_iter().filter(|mark| counts.reached(*mark) == 0) {
             failed = true;
-            text += &format!("never reached: {mark:?}: {}\n", mark.meaning());
+            text += &format!("coverage mark never reached: {mark:?}: {}\n", mark.meaning());
         }
     }
     text += &summary(&counts, u64::from(failure.is_some()));

@@ -1,4 +1,4 @@
-//! `lograft-sim flips`: every bit of a log, flipped one at a time.
+//! `lograft-sim flips`: flips every bit of a log, one at a time, and tests recovery.
 
 use std::time::Instant;
 
@@ -9,20 +9,20 @@ use crate::bits::{self, Flips};
 
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
-    /// At least this many KiB of records; every bit costs a recovery of all of them
+    /// Minimum size of the log's records, in KiB; each flipped bit costs one full recovery
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=1024))]
     kib: u64,
-    /// The seed of the log
+    /// Seed from which the log is generated
     #[arg(long, value_name = "N", default_value_t = 0)]
     seed: u64,
-    /// Flip only this bit, numbered across all files, as a failing run prints it
+    /// Flip only this bit, numbered across all files (as printed by a failing run)
     #[arg(long, value_name = "N")]
     bit: Option<u64>,
     #[command(flatten)]
     jobs: Jobs,
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long it takes changes nothing of what happens")]
+#[expect(clippy::disallowed_methods, reason = "wall time does not affect the simulated runs")]
 pub(super) fn run(arguments: &Arguments) -> Outcome {
     let &Arguments { kib, seed, bit, jobs } = arguments;
     let jobs = jobs.jobs.get();
@@ -34,7 +34,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     let flips = match outcome {
         Ok(flips) => flips,
         Err(failure) => {
-            let text = format!("{failure}\nsummary: bit flips: failed at one\n");
+            let text = format!("{failure}\nsummary: bit flips: failed\n");
             return print_line(&text, Outcome::Failed);
         }
     };
@@ -45,8 +45,8 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     row(&mut text, "threads", jobs);
     row(&mut text, "bits flipped", bits);
     row(&mut text, "detected", detected);
-    row(&mut text, "harmless (filling, unused space)", harmless);
-    row(&mut text, "cut, as nothing proves the tail", cut);
+    row(&mut text, "harmless (padding, unused space)", harmless);
+    row(&mut text, "truncated (tail not proved)", cut);
     text += &format!(
         "summary: bit flips: {bits} bits, {detected} detected, {harmless} harmless, {cut} cut, 0 lost\n"
     );

@@ -1,7 +1,7 @@
-//! The program `lograft-sim`.
+//! The `lograft-sim` command line.
 //!
-//! Without a verb it plays seeds of whole clusters; `crashes` plays crash images, `flips` flips bits. Each
-//! prints what it did, and one command that replays a failure. The exit code is 0 only if nothing failed.
+//! Without a subcommand it simulates whole clusters; `crashes` tests crash images and `flips` tests bit flips. Each
+//! prints statistics and, on failure, a command that reproduces it. The exit code is 0 only if nothing failed.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -17,8 +17,8 @@ mod seeds;
 /// The exit code for invalid arguments.
 const BAD_ARGUMENTS: u8 = 128;
 
-/// The simulator of Lograft: production nodes on disks that lose what was not flushed, and a network that
-/// loses, delays, duplicates, reorders and cuts.
+/// Lograft's deterministic simulator: runs production nodes on disks that lose unflushed data, and on a network that
+/// drops, delays, duplicates and reorders messages and partitions nodes.
 #[derive(Debug, Parser)]
 #[command(name = "lograft-sim", version, args_conflicts_with_subcommands = true, max_term_width = 110)]
 struct Cli {
@@ -30,13 +30,13 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum SimCommand {
-    /// Play workloads on the log, and recover from every disk that a power cut could leave after each change
+    /// Run workloads on the log, and test recovery from the disk states that a power cut could leave after each change
     Crashes(crashes::Arguments),
     /// Write a log, flip every bit of its files one at a time, and recover after each
     Flips(flips::Arguments),
 }
 
-/// How many threads play.
+/// The `--jobs` option, shared by all subcommands.
 #[derive(Clone, Copy, Debug, Args)]
 struct Jobs {
     /// Number of threads.
@@ -44,12 +44,12 @@ struct Jobs {
     jobs: NonZeroUsize,
 }
 
-/// How a run of the program ended.
+/// The result of a run, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     /// Nothing failed.
     Passed,
-    /// Something failed, or a coverage mark or fault that must occur did not.
+    /// A check failed, or a required coverage mark or fault never occurred.
     Failed,
     /// The arguments are invalid.
     BadArguments,
@@ -65,7 +65,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(if error.use_stderr() { BAD_ARGUMENTS } else { 0 });
         }
     };
-    // A panic is reported with its seed like any other failure, and shortening repeats it many times.
+    // Silence panics: they are reported with their seed like other failures, and shrinking repeats them many times.
     std::panic::set_hook(Box::new(|_| {}));
     let outcome = match cli.subcommand {
         None => seeds::run(&cli.seeds),
@@ -85,7 +85,7 @@ fn print_line(text: &str, outcome: Outcome) -> Outcome {
     outcome
 }
 
-/// A line of a table of counts.
+/// Appends one row to a table of counts.
 fn row(text: &mut String, name: &str, value: impl std::fmt::Display) {
     let _ = writeln!(text, "{name:<34} {value:>12}");
 }

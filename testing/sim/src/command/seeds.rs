@@ -1,7 +1,7 @@
-//! Seeds of whole clusters.
+//! The default command: simulates a whole cluster for each seed.
 //!
-//! The first seed that fails is shortened, its trace is written to a file, and one command that replays it is
-//! printed. A long enough run must also reach every coverage mark.
+//! The first failing seed is shrunk, its trace is written to a file, and a command that reproduces it is printed. A
+//! long enough run must also reach every coverage mark.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -15,31 +15,31 @@ use crate::scenario::{Fault, Scenario};
 use crate::trace::Trace;
 use crate::{attempt, replay};
 
-/// After this many seeds every coverage mark must have been reached, and every fault must have struck. With `--minutes`,
-/// how many there are depends on the machine, so nothing is required.
+/// After this many seeds, every coverage mark must have been reached and every fault kind injected. Not required with
+/// `--minutes`, where the number of seeds depends on the machine.
 const SEEDS_FOR_MARKS: u64 = 3_000;
 
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
-    /// The number of seeds [default: 1000; with --minutes: unlimited]
+    /// Number of seeds to run [default: 1000; with --minutes: unlimited]
     #[arg(long, value_name = "N")]
     seeds: Option<u64>,
-    /// The first seed
+    /// First seed to run
     #[arg(long, value_name = "FIRST", default_value_t = 0)]
     seed: u64,
-    /// The number of first members in each run, instead of the seed's own
+    /// Number of initial members in each run [default: derived from the seed]
     #[arg(long, value_name = "N")]
     nodes: Option<u64>,
     /// Stop after this many minutes
     #[arg(long, value_name = "N")]
     minutes: Option<u64>,
-    /// Override a field of the scenario, as a failing run prints it
+    /// Override a scenario field (as printed by a failing run)
     #[arg(long, value_name = "FIELD=VALUE", value_parser = field_and_value)]
     set: Vec<(String, String)>,
     /// The file for the trace of a failing run [default: lograft-sim-SEED.trace]
     #[arg(long, value_name = "FILE")]
     trace: Option<String>,
-    /// Report a failing run without shortening it
+    /// Report a failing run without shrinking it or writing a trace
     #[arg(long)]
     plain: bool,
     /// Require that every coverage mark is reached, even with few seeds
@@ -83,7 +83,7 @@ impl Arguments {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long it takes changes nothing of what happens")]
+#[expect(clippy::disallowed_methods, reason = "wall time does not affect the simulated runs")]
 pub(super) fn run(arguments: &Arguments) -> Outcome {
     if let Err(error) = arguments.scenario(0) {
         return print_line(&format!("{error}\n"), Outcome::BadArguments);
@@ -103,11 +103,11 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     } else if arguments.marks || arguments.minutes.is_none() && totals.seeds >= SEEDS_FOR_MARKS {
         for mark in totals.unreached() {
             code = Outcome::Failed;
-            let _ = writeln!(text, "never reached: {mark:?}: {}", mark.meaning());
+            let _ = writeln!(text, "coverage mark never reached: {mark:?}: {}", mark.meaning());
         }
         for (fault, _) in Fault::ALL.iter().zip(totals.faults_by_kind).filter(|(_, count)| *count == 0) {
             code = Outcome::Failed;
-            let _ = writeln!(text, "never struck: {fault:?}");
+            let _ = writeln!(text, "fault never injected: {fault:?}");
         }
     }
     text.push_str(&summary(&totals, failed));
@@ -136,7 +136,7 @@ fn table(totals: &Totals, took: Duration, jobs: usize) -> String {
     row("threads", jobs.to_string());
     row("terms with a leader", totals.terms_led.to_string());
     row("entries committed", totals.committed.to_string());
-    row("answers", totals.answers.to_string());
+    row("client responses", totals.answers.to_string());
     row("writes acknowledged", totals.acknowledged.to_string());
     row("histories too long to search", totals.unsearched.to_string());
     row("crashes and stops", totals.falls.to_string());
@@ -154,36 +154,36 @@ fn table(totals: &Totals, took: Duration, jobs: usize) -> String {
     text
 }
 
-/// Shortens a failure, writes its trace and says how to replay it.
-#[expect(clippy::disallowed_methods, reason = "a trace is a file for people")]
+/// Shrinks a failure and writes its trace. Returns a report with the command that reproduces it.
+#[expect(clippy::disallowed_methods, reason = "the trace is written to the real file system")]
 fn report(failure: Failure, arguments: &Arguments) -> String {
     let seed = failure.scenario.seed;
     let mut text = format!("\nseed {seed} failed: {}\n", failure.what);
     if arguments.plain {
         return text;
     }
-    // A replay is not shortened any further.
+    // A replay is already minimal, so it is not shrunk again.
     let short = if arguments.is_replay() { failure } else { campaign::shorten(failure) };
     let mut trace = Trace::whole();
     let again = attempt(&short.scenario, &mut trace);
     if again.as_ref().err() != Some(&short.what) {
-        let _ = writeln!(text, "replayed, it failed differently: {again:?}");
+        let _ = writeln!(text, "the replay had a different result: {again:?}");
     }
     let fields = short.scenario.diff(&Scenario::from_seed(seed));
     let fields: String = fields.iter().map(|field| format!(" --set {field}")).collect();
     let path = arguments.trace.clone().unwrap_or_else(|| format!("lograft-sim-{seed}.trace"));
-    let shortened = if arguments.is_replay() { "" } else { "shortened, " };
-    let _ = writeln!(text, "{shortened}it fails at step {}: {}", trace.step(), short.what);
+    let shortened = if arguments.is_replay() { "" } else { "after shrinking, " };
+    let _ = writeln!(text, "{shortened}the run fails at step {}: {}", trace.step(), short.what);
     let command = replay::command(&format!("--seed {seed} --seeds 1{fields}"));
-    let _ = writeln!(text, "play it again: {command}");
+    let _ = writeln!(text, "to reproduce: {command}");
     let head = format!("seed {seed}{fields}\n{:#?}\n{}\n\n", short.scenario, short.what);
     let lines = trace.lines().fold(head, |text, line| text + line + "\n");
     match std::fs::write(&path, lines) {
         Ok(()) => {
-            let _ = writeln!(text, "its trace is in {path}");
+            let _ = writeln!(text, "trace written to {path}");
         }
         Err(error) => {
-            let _ = writeln!(text, "its trace could not be written to {path}: {error}");
+            let _ = writeln!(text, "cannot write the trace to {path}: {error}");
         }
     }
     text

@@ -1,4 +1,4 @@
-//! The database files on a simulated disk: written, received and loaded by production code, a step at a time.
+//! Snapshots on a simulated disk: written, received and loaded by production code, one step at a time.
 
 use std::path::Path;
 
@@ -13,24 +13,24 @@ use lograft_types::{EntryId, LogIndex, Membership};
 use super::{DIR, Disk};
 use crate::{Violation, ensure};
 
-/// The result of a step of writing or receiving.
+/// The result of one step of writing or receiving a snapshot.
 #[derive(Debug)]
 pub(crate) enum Step {
     More,
     Done(SnapshotInfo, Membership),
 }
 
-/// The database files of one disk, and what is under way.
+/// The snapshot state of one disk, including any snapshot being written or received.
 #[derive(Debug, Default)]
 pub(super) struct Files {
     writer: Option<SnapshotWriter<MemOs>>,
     incoming: Option<SnapshotReceiver<MemOs>>,
-    /// The newest file whose name is certainly durable.
+    /// The last entry of the newest snapshot whose directory entry is guaranteed durable.
     certain: EntryId,
 }
 
 impl Files {
-    /// Ends the process, and with it the files that it was writing and receiving.
+    /// Abandons the snapshots being written and received, because the process has exited.
     pub(super) fn stop(&mut self) {
         self.writer = None;
         self.incoming = None;
@@ -38,8 +38,8 @@ impl Files {
 }
 
 impl Disk {
-    /// Opens everything on a disk as a start does: the newest valid database file, and the log. Also returns what is
-    /// wrong with newer files.
+    /// Opens the newest valid snapshot and the log, as a starting node does. Also returns the errors of any newer
+    /// snapshots that were rejected.
     pub(super) fn open_all(&self, os: &MemOs) -> Result<(StartState, Opened, Vec<SnapshotError>), String> {
         let dir = Path::new(DIR);
         let text = |error: SnapshotError| error.to_string();
@@ -68,19 +68,19 @@ impl Disk {
         SnapshotFile::open(os, &snapshot::snapshot_path(Path::new(DIR), index), Some(self.identity.cluster))
     }
 
-    /// Checks the database file that a start has found against those whose names were durable.
+    /// Checks that the snapshot found at startup is no older than the newest durable one, and that none was rejected.
     pub(super) fn verify_snapshot(
         &self,
         state: &StartState,
         refused: &[SnapshotError],
     ) -> Result<(), Violation> {
-        ensure!(refused.is_empty(), "an honest disk has a database file that is refused: {refused:?}");
+        ensure!(refused.is_empty(), "a snapshot on an uncorrupted disk was rejected: {refused:?}");
         let (found, certain) = (state.last(), self.files.certain);
-        ensure!(found.index >= certain.index, "the database file up to {certain} is gone: found {found}");
+        ensure!(found.index >= certain.index, "the snapshot up to {certain} is missing: found {found}");
         Ok(())
     }
 
-    /// Begins to write a database file.
+    /// Starts writing a snapshot.
     pub(crate) fn begin_snapshot(&mut self, order: SnapshotOrder) {
         let SnapshotOrder { header, lines, bytes_per_second: _ } = order;
         let lines = lograft_node::snapshot_lines(lines);
@@ -88,9 +88,9 @@ impl Disk {
         self.files.writer = Some(writer);
     }
 
-    /// The next step of writing it.
+    /// Performs the next step of writing the snapshot.
     pub(crate) fn step_snapshot(&mut self) -> Result<Step, SnapshotError> {
-        let writer = self.files.writer.as_mut().expect("a file is being written");
+        let writer = self.files.writer.as_mut().expect("a snapshot is being written");
         match writer.step() {
             Ok(Progress::More { .. }) => Ok(Step::More),
             Ok(Progress::Done(file)) => {
@@ -103,7 +103,7 @@ impl Disk {
             }
             Err(error) => {
                 if let Some(writer) = self.files.writer.take() {
-                    // What is left goes at the next start.
+                    // If the abort fails, the next start removes the temporary file.
                     let _ = writer.abort();
                 }
                 Err(error)
@@ -111,26 +111,26 @@ impl Disk {
         }
     }
 
-    /// Opens the file with this id, for a transfer.
+    /// Opens the snapshot with this id for a transfer.
     pub(crate) fn open_file(&self, id: SnapshotId) -> Option<SnapshotFile<MemOs>> {
         self.file(&self.os, id.index).ok().filter(|file| file.id() == id)
     }
 
-    /// The map of an installed file.
+    /// Loads the store from an installed snapshot.
     pub(crate) fn load_snapshot(&self, id: SnapshotId) -> Result<lograft_kv::Store, String> {
         let file = self.file(&self.os, id.index).map_err(|error| error.to_string())?;
         if file.id() != id {
-            return Err("it is another file".to_owned());
+            return Err("the snapshot has a different id".to_owned());
         }
         lograft_node::load(&file, 1).map_err(|error| error.to_string())
     }
 
-    /// Removes all files but those of these indexes.
+    /// Removes all snapshots except those at these indexes.
     pub(crate) fn keep_files(&self, indexes: &[LogIndex]) -> Result<(), SnapshotError> {
         snapshot::prune(&self.os, Path::new(DIR), indexes)
     }
 
-    /// Begins to receive a file, or goes on where an earlier transfer of it stopped. Returns where.
+    /// Starts receiving a snapshot, or resumes an interrupted transfer of it. Returns the offset to continue from.
     pub(crate) fn receive(&mut self, id: SnapshotId, size_bytes: u64) -> Result<u64, ReceiveError> {
         let known = self.files.incoming.take();
         let receiver = match known.filter(|known| known.id() == id && !known.is_complete()) {
@@ -142,9 +142,9 @@ impl Disk {
         Ok(next_offset)
     }
 
-    /// Takes a chunk. Returns where the next one must begin.
+    /// Writes a received snapshot chunk. Returns the offset of the next chunk.
     pub(crate) fn receive_chunk(&mut self, offset: u64, bytes: &[u8]) -> Result<u64, ReceiveError> {
-        let receiver = self.files.incoming.as_mut().expect("a file is being received");
+        let receiver = self.files.incoming.as_mut().expect("a snapshot is being received");
         let taken = receiver.chunk(offset, bytes, crc32c::crc32c(bytes));
         if taken.is_err() {
             self.give_up_incoming();
@@ -152,9 +152,9 @@ impl Disk {
         taken
     }
 
-    /// The next step of reading back what was received. The last step gives the file its name.
+    /// Performs the next step of verifying the received snapshot. The last step renames the file into place.
     pub(crate) fn step_incoming(&mut self) -> Result<Step, SnapshotError> {
-        let receiver = self.files.incoming.as_mut().expect("a file is being received");
+        let receiver = self.files.incoming.as_mut().expect("a snapshot is being received");
         let whole = match receiver.step() {
             Ok(Progress::More { .. }) => return Ok(Step::More),
             Ok(Progress::Done(file)) => lograft_node::verify(&file, 1).map(|()| file),
@@ -167,7 +167,7 @@ impl Disk {
                 return Err(error);
             }
         };
-        let receiver = self.files.incoming.take().expect("a file is being received");
+        let receiver = self.files.incoming.take().expect("a snapshot is being received");
         let file = receiver.install(file)?;
         if file.header().last.index > self.files.certain.index {
             self.files.certain = file.header().last;
@@ -177,7 +177,7 @@ impl Disk {
 
     fn give_up_incoming(&mut self) {
         if let Some(receiver) = self.files.incoming.take() {
-            // What is left goes at the next start.
+            // If the abort fails, the next start removes the temporary file.
             let _ = receiver.abort();
         }
     }

@@ -7,9 +7,9 @@ use lograft_mem_os::{MemOs, PowerCut, SECTORS_IN_PAGE, Unflushed};
 
 use lograft_fuzzing::chance::Chance;
 
-/// Power cuts at this moment that leave different disks: at most `limit`, and at least two if two exist.
+/// Returns power cuts that leave distinct disk states: at most `limit`, and at least two if two exist.
 ///
-/// The first one loses everything.
+/// The first power cut loses all unflushed data.
 pub(super) fn power_cuts(os: &MemOs, limit: usize, chance: &mut Chance) -> Vec<PowerCut> {
     let unflushed = os.unflushed();
     let limit = limit.max(2);
@@ -27,7 +27,7 @@ pub(super) fn power_cuts(os: &MemOs, limit: usize, chance: &mut Chance) -> Vec<P
     };
     try_out(PowerCut::lose_all(&unflushed));
     try_out(PowerCut::lose_nothing(&unflushed));
-    // Some cuts are drawn twice, so the loop must end even if not all were found.
+    // Random cuts can repeat, so bound the number of attempts.
     for _ in 0..8 * limit {
         if try_out(any(&unflushed, chance)) >= limit {
             break;
@@ -94,7 +94,7 @@ fn any(unflushed: &Unflushed, chance: &mut Chance) -> PowerCut {
     let newest = [unflushed.pages[one].newest; SECTORS_IN_PAGE];
     let nothing_lost = PowerCut::lose_nothing(unflushed);
     match chance.below(8) {
-        // One page alone, or all but one.
+        // Only one page survives, or only one is lost.
         0 => {
             let mut cut = PowerCut::lose_all(unflushed);
             cut.sectors[one] = newest;
@@ -120,7 +120,7 @@ fn any(unflushed: &Unflushed, chance: &mut Chance) -> PowerCut {
             cut.sectors[one][..tear].fill(0);
             cut
         }
-        // One sector is missing, or is the only one.
+        // Only one sector is lost, or only one survives.
         4 => {
             let mut cut = nothing_lost;
             cut.sectors[one][chance.index(SECTORS_IN_PAGE)] = 0;
@@ -152,11 +152,13 @@ mod tests {
         let os = MemOs::new();
         let path = Path::new("/d/s");
         os.prepare(path, b"", 4096 * sectors_of_pages.len() as u64).expect("the disk has space");
-        os.sync_dir(Path::new("/d")).expect("it works");
+        os.sync_dir(Path::new("/d")).expect("no disk fault is injected");
         let mut segment = os.map(path).expect("the file exists");
         for (page, &sectors) in sectors_of_pages.iter().enumerate() {
             if sectors > 0 {
-                segment.write(4096 * page as u64, &vec![1; 512 * sectors]).expect("it fits");
+                segment
+                    .write(4096 * page as u64, &vec![1; 512 * sectors])
+                    .expect("the write fits in the page");
             }
         }
         os

@@ -1,4 +1,4 @@
-//! Takes the disk of one moment, recovers what crashes may leave of it, and judges the results.
+//! Takes the disk at one crash point, recovers each image that a crash could leave, and checks the results.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use crate::ledger::{Image, Ledger};
 use crate::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 
-/// The owner of the logs.
+/// The identity stored in the logs under test.
 pub(super) const IDENTITY: Identity = Identity { cluster: ClusterId::new(11), node: NodeId::new(2) };
 /// No recovery flushes more often than this: it flushes two or three times per file, and the logs are short.
 const MAX_FLUSHES: u64 = 40;
@@ -30,16 +30,16 @@ pub(super) struct Explorer {
     pub(super) options: LogOptions,
     pub(super) counts: Counts,
     chance: Chance,
-    /// The most disks tried at one moment.
+    /// The maximum number of crash images tried at one crash point.
     images_at_a_point: usize,
     /// The share of recoveries that are interrupted, in percent.
     second_crash_percent: u64,
 }
 
-/// What a start has found.
+/// The state that a recovery found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Found {
-    /// What the newest database file covers.
+    /// The last entry covered by the newest snapshot.
     pub(super) snapshot: EntryId,
     pub(super) image: Image,
 }
@@ -61,12 +61,12 @@ impl Explorer {
         Self { options, counts: Counts::default(), chance, images_at_a_point, second_crash_percent }
     }
 
-    /// Tries what crashes may leave right after this change.
+    /// Checks the crash images that are possible right after this change.
     pub(super) fn explore_behind(&mut self, change: &Recorded, ledger: &Ledger) -> Result<(), Violation> {
         self.explore(&change.after, ledger).map_err(|violation| at(&format!("after the {change}"), violation))
     }
 
-    /// Tries what crashes may leave of this disk.
+    /// Checks the crash images that are possible for this disk.
     pub(super) fn explore(&mut self, os: &MemOs, ledger: &Ledger) -> Result<(), Violation> {
         self.counts.crash_points += 1;
         for cut in power_cuts(os, self.images_at_a_point, &mut self.chance) {
@@ -91,8 +91,8 @@ impl Explorer {
         }
         let (log, recovered, found) = self.open(&image, ledger)?;
         let changes = image.take_recorded();
-        // Mistakes about a cut tail, or about data that was only in the cache, show up later. So these cases
-        // are followed up more often.
+        // Bugs in tail truncation, or with data that was only in the page cache, show up later, so these cases get
+        // follow-up checks more often.
         let is_delicate = recovered.repaired.is_some() || origin == Origin::Kill;
         match self.chance.below(if is_delicate { 2 } else { 4 }) {
             0 => self.check_recovery_is_stable(&image, &found, ledger)?,
@@ -101,12 +101,12 @@ impl Explorer {
         }
         if self.chance.percent(25) {
             self.older_file_does(&before, &found, ledger)
-                .map_err(|violation| at("the newest database file is damaged", violation))?;
+                .map_err(|violation| at("with the newest snapshot corrupted", violation))?;
         }
         // After a kill, some unflushed data is lost only in the second crash.
         let expected = (origin == Origin::PowerCut).then_some(&found);
         for change in &changes {
-            // Most changes of a start are alike: it syncs and drops each file.
+            // Skip half of the changes: most are alike, since recovery syncs each file and drops its cache.
             if self.chance.percent(50) {
                 continue;
             }
@@ -119,7 +119,7 @@ impl Explorer {
         Ok(())
     }
 
-    /// Recovers a disk that an honest device can have left, as a start does, and judges the result.
+    /// Recovers an uncorrupted crash image as a starting node does, and checks the result.
     pub(super) fn open(
         &mut self,
         os: &MemOs,
@@ -127,10 +127,10 @@ impl Explorer {
     ) -> Result<(Log<MemOs>, RecoveredLog, Found), Violation> {
         self.counts.recoveries += 1;
         let (snapshot, refused) = files::newest(os, dir(), IDENTITY.cluster)?;
-        ensure!(refused.is_empty(), "a database file is refused: {refused:?}");
+        ensure!(refused.is_empty(), "a snapshot was rejected: {refused:?}");
         ensure!(
             ledger.may_find(snapshot),
-            "the newest database file is that of {snapshot}, not of {}",
+            "recovery found snapshot {snapshot}, expected {}",
             ledger.snapshot()
         );
         let (log, recovered) = self.open_log(os, snapshot)?;
@@ -141,10 +141,10 @@ impl Explorer {
 
     fn open_log(&self, os: &MemOs, snapshot: EntryId) -> Result<(Log<MemOs>, RecoveredLog), Violation> {
         Log::open(os.clone(), dir(), IDENTITY, self.options, snapshot)
-            .map_err(|error| Violation::new(format!("the log does not open: {error}")))
+            .map_err(|error| Violation::new(format!("log recovery failed: {error}")))
     }
 
-    /// Damages the newest database file. The one before it and the log must lead to the same state.
+    /// Corrupts the newest snapshot and checks that the previous snapshot and the log recover the same state.
     fn older_file_does(&mut self, before: &MemOs, found: &Found, ledger: &Ledger) -> Result<(), Violation> {
         let Some(older) = ledger.older_snapshot().filter(|_| found.snapshot == ledger.snapshot()) else {
             return Ok(());
@@ -155,20 +155,20 @@ impl Explorer {
         let bytes = os.contents(&path).map_or(0, |bytes| bytes.len());
         os.flip_bit(&path, 8 * self.chance.index(bytes) as u64);
         let (snapshot, refused) = files::newest(&os, dir(), IDENTITY.cluster)?;
-        ensure!(refused.len() == 1, "of one damaged file, {} are refused", refused.len());
-        ensure!(snapshot == older, "found the file of {snapshot}, not the older one of {older}");
+        ensure!(refused.len() == 1, "one snapshot is corrupt, but {} were rejected", refused.len());
+        ensure!(snapshot == older, "found snapshot {snapshot}, expected the older snapshot {older}");
         let (log, recovered) = self.open_log(&os, snapshot)?;
         let image = Image::from_log(&log, &recovered)?;
         ensure!(
             image.is_kept_by(&found.image),
-            "recovered {}, with the newest file {}",
+            "recovered {}, but with the newest snapshot {}",
             image.brief(),
             found.image.brief()
         );
         Ok(())
     }
 
-    /// Checks that what recovery reported is durable and in order.
+    /// Checks that the recovered state is durable: after another power cut it is unchanged and needs no repair.
     fn check_recovery_is_stable(
         &mut self,
         os: &MemOs,
@@ -177,13 +177,9 @@ impl Explorer {
     ) -> Result<(), Violation> {
         let after = lose_all(os);
         let (_, recovered, again) =
-            self.open(&after, ledger).map_err(|violation| at("the second time", violation))?;
-        ensure!(again == *found, "recovered {}, the second time {}", found.brief(), again.brief());
-        ensure!(
-            recovered.repaired.is_none(),
-            "the tail that was cut is there again: {:?}",
-            recovered.repaired
-        );
+            self.open(&after, ledger).map_err(|violation| at("second recovery", violation))?;
+        ensure!(again == *found, "recovered {}, but the second time {}", found.brief(), again.brief());
+        ensure!(recovered.repaired.is_none(), "the truncated tail has reappeared: {:?}", recovered.repaired);
         Ok(())
     }
 
@@ -203,20 +199,17 @@ impl Explorer {
         let write = self.write_behind(&found.image, recovered.next_write);
         ledger.append(&write);
         let flushed = log.append_write(&write).and_then(|()| log.flush());
-        let persisted = flushed.map_err(|error| Violation::new(format!("it refuses new writes: {error}")))?;
+        let persisted =
+            flushed.map_err(|error| Violation::new(format!("the recovered log rejects writes: {error}")))?;
         ledger.flushed(persisted);
         let after = lose_all(os);
         let opened = self.open(&after, &ledger);
         let (_, recovered, _) = opened.map_err(|violation| at("after more writes", violation))?;
-        ensure!(
-            recovered.repaired.is_none(),
-            "the tail that was cut is there again: {:?}",
-            recovered.repaired
-        );
+        ensure!(recovered.repaired.is_none(), "the truncated tail has reappeared: {:?}", recovered.repaired);
         Ok(())
     }
 
-    /// The first write of a new leader.
+    /// Generates the first write of a new leader.
     fn write_behind(&mut self, found: &Image, seq: WriteSeq) -> LogWrite {
         let term = next_term(found);
         let mut index = found.last_index();
@@ -252,8 +245,7 @@ impl Explorer {
         Ok(())
     }
 
-    /// Makes a flush of a recovery fail: that recovery must give up, and the next one must reach the same
-    /// result.
+    /// Fails one flush during recovery: that recovery must return an error, and the next must reach the expected state.
     fn failing_recovery(
         &mut self,
         before: &MemOs,
@@ -300,7 +292,7 @@ impl Explorer {
 
 impl Found {
     fn brief(&self) -> String {
-        format!("{} after the database file of {}", self.image.brief(), self.snapshot)
+        format!("{} after the snapshot of {}", self.image.brief(), self.snapshot)
     }
 }
 
@@ -309,12 +301,12 @@ fn lose_all(os: &MemOs) -> MemOs {
     os.cut_power(&PowerCut::lose_all(&os.unflushed()))
 }
 
-/// Adds the place to a violation.
+/// Prefixes a violation with the context in which it occurred.
 fn at(location: &str, violation: Violation) -> Violation {
     Violation::new(format!("{location}: {violation}"))
 }
 
-/// A term that nobody has used yet.
+/// Returns a term higher than any in this log.
 pub(super) fn next_term(image: &Image) -> Term {
     image.hard_state.term.max(image.last().term).next()
 }

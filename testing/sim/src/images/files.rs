@@ -1,4 +1,4 @@
-//! Small database files. The last entry that a file covers determines its contents, so they can be checked.
+//! Small synthetic snapshots. Their contents are a function of their last entry, so they can be verified.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use lograft_types::{ClusterId, EntryId, Identity, Member, Membership, Revision};
 
 use crate::{Violation, ensure};
 
-/// The number of keys in the file up to this entry.
+/// The number of keys in the snapshot whose last entry is `last`.
 fn keys(last: EntryId) -> u64 {
     3 + last.index.get() % 3
 }
@@ -34,7 +34,7 @@ fn header(identity: Identity, last: EntryId) -> SnapshotHeader {
     }
 }
 
-/// A writer of the file that covers the entries up to this one. It gets two lines at a time.
+/// Returns a writer for the snapshot up to `last`. It is fed two lines at a time.
 pub(crate) fn writer(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) -> SnapshotWriter<MemOs> {
     let mut given = 0;
     let lines: Lines = Box::new(move |out| {
@@ -43,41 +43,41 @@ pub(crate) fn writer(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) 
         given += count;
         Ok(())
     });
-    // These lines are no store's. What was written is compared when a start reads it.
+    // Skip the writer's verification: no store produced these lines. `newest` compares them on recovery.
     SnapshotWriter::new(os.clone(), dir, header(identity, last), lines, Box::new(|_, _| Ok(())))
 }
 
-/// Writes a file on a disk that works.
+/// Writes the snapshot up to `last`. Panics on any disk error.
 pub(crate) fn write(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) -> SnapshotFile<MemOs> {
     let mut writer = writer(os, dir, identity, last);
     loop {
-        match writer.step().expect("the disk works") {
+        match writer.step().expect("no disk fault is injected") {
             Progress::More { .. } => {}
             Progress::Done(file) => return file,
         }
     }
 }
 
-/// The file as another node sends it.
+/// Returns the id and bytes of the snapshot up to `last`, as a leader would send it.
 pub(crate) fn sent(identity: Identity, last: EntryId) -> (SnapshotId, Vec<u8>) {
     let (os, dir) = (MemOs::new(), Path::new("/sender"));
     let file = write(&os, dir, identity, last);
-    (file.id(), os.contents(file.path()).expect("it was written"))
+    (file.id(), os.contents(file.path()).expect("the data was written earlier"))
 }
 
-/// The path of the file that covers the entries up to this one.
+/// The path of the snapshot up to `last`.
 pub(crate) fn path(dir: &Path, last: EntryId) -> PathBuf {
     snapshot::snapshot_path(dir, last.index)
 }
 
-/// Does what a start does before it opens the log. Returns the last entry that the newest valid file covers (the origin
-/// if there is none), and what is wrong with newer files.
+/// Opens the newest valid snapshot, as a starting node does. Returns its last entry (the origin if there is none), and
+/// the errors of any newer snapshots that were rejected.
 pub(crate) fn newest(
     os: &MemOs,
     dir: &Path,
     cluster: ClusterId,
 ) -> Result<(EntryId, Vec<SnapshotError>), Violation> {
-    let failed = |error: SnapshotError| Violation::new(format!("the database files do not open: {error}"));
+    let failed = |error: SnapshotError| Violation::new(format!("cannot open the snapshots: {error}"));
     snapshot::remove_leftovers(os, dir).map_err(failed)?;
     let load = |file: &SnapshotFile<MemOs>| {
         (0..file.blocks()).try_fold(Vec::new(), |mut lines, block| {
@@ -89,6 +89,6 @@ pub(crate) fn newest(
     let Some((file, found)) = newest.found else { return Ok((EntryId::ORIGIN, newest.refused)) };
     let last = file.header().last;
     let expected: String = (0..keys(last)).map(|key| line(last, key)).collect();
-    ensure!(found == expected.as_bytes(), "the database file up to {last} holds something else");
+    ensure!(found == expected.as_bytes(), "the snapshot up to {last} has the wrong contents");
     Ok((last, newest.refused))
 }

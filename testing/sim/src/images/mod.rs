@@ -1,26 +1,26 @@
-//! Crash images: workloads on the production log, and every disk that a power cut may leave.
+//! Crash image testing: runs workloads on the production log and recovers the disk states that a power cut could leave.
 //!
-//! A workload drives the log as a node does: writes of all sizes, suffixes replaced, terms and votes, flushes
-//! that succeed and fail, sync markers, rolls, full disks, restarts. It also writes database files step by step,
-//! receives and installs them, removes old ones, and compacts the log. Some logs begin after a database file, as after
-//! a restore. After every change of the disk, the explorer makes all disks that a power cut at that moment may leave:
-//! any subset of the unflushed pages, torn at sectors, names lost or kept. Production code recovers each one, and these
-//! rules judge the result:
+//! A workload drives the log as a node does: writes of all sizes, overwritten suffixes, terms and votes, successful and
+//! failing flushes, sync markers, segment rolls, full disks and restarts. It also writes, receives, installs and
+//! removes snapshots, and compacts the log. Some logs start after a snapshot, as after a restore. After every disk
+//! change, the explorer builds the crash images for that moment: any subset of the unflushed pages, torn at sector
+//! boundaries, with directory changes lost or kept. Production code recovers each image, and the result must satisfy
+//! these rules:
 //!
-//! - It opens: an honest disk is never mistaken for a damaged one. The newest database file is the last one that was
-//!   certainly named, or a newer one that may have been. If that file is damaged, the one before it leads to the same
-//!   log.
-//! - Everything reported durable is there, unchanged. Anything after it is a prefix of the records written
-//!   (see `ledger`).
-//! - What recovery reports is durable: after another power cut it is all there, and nothing is left to
-//!   repair. The log accepts new writes after it.
-//! - If power is cut after any change that recovery makes, or a flush of it fails, the outcome is the same.
+//! - Recovery succeeds: a crash is never mistaken for corruption. It finds the newest snapshot that was durably renamed
+//!   into place, or a newer one whose rename was in progress. If that snapshot is corrupt, the previous one recovers
+//!   the same log.
+//! - Everything reported durable is present and unchanged. Anything after it is a prefix of the records written (see
+//!   `ledger`).
+//! - The recovered state is durable: after another power cut it is unchanged and needs no repair. The log accepts new
+//!   writes.
+//! - A power cut or a failed flush at any point during recovery does not change the outcome.
 //!
-//! Where to read on: `workload` drives the log, and `snapshots` the database files that `files` makes up. `cuts`
-//! chooses the power cuts; `explorer` recovers and judges.
+//! `workload` drives the log, and `snapshots` the snapshots that `files` generates. `cuts` chooses the power cuts;
+//! `explorer` recovers and checks the images.
 //!
-//! The seed alone determines a workload, on every machine. Caveats: where very many disks are possible, only a sample
-//! is tried; devices that lie, and file systems that reorder in other ways than the model, are not covered.
+//! The seed alone determines a workload, on every machine. Caveats: where very many images are possible, only a sample
+//! is tried. Devices that ignore flushes, and file systems that reorder in ways outside the model, are not covered.
 
 mod cuts;
 mod explorer;
@@ -36,24 +36,24 @@ use super::{attempt_to, replay};
 use lograft_types::marks::Mark;
 use workload::Workload;
 
-/// What was tried.
+/// Statistics of a crash image run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Workloads that were played.
+    /// Workloads run.
     pub workloads: u64,
-    /// What the workloads did: writes, flushes, restarts and so on.
+    /// Workload steps: writes, flushes, restarts and so on.
     pub steps: u64,
     /// Moments at which power was cut.
     pub crash_points: u64,
-    /// Different disks that those power cuts left.
+    /// Distinct crash images that the power cuts produced.
     pub images: u64,
-    /// Disks as a killed process leaves them.
+    /// Disk images left by a killed process, with the page cache intact.
     pub kills: u64,
     /// Power cuts, and failing flushes, in the middle of a recovery.
     pub second_crashes: u64,
     /// Logs that were recovered, in total.
     pub recoveries: u64,
-    /// Recoveries that found a torn write and cut it.
+    /// Recoveries that found a torn write and truncated it.
     pub torn: u64,
     /// Restarts in the middle of workloads.
     pub restarts: u64,
@@ -64,21 +64,21 @@ pub struct Counts {
 /// A workload that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Its seed.
+    /// The workload's seed.
     pub seed: u64,
-    /// What failed, on which disk.
+    /// The violation, and the crash image on which it occurred.
     pub what: String,
-    /// What the workload had done until then, one line each.
+    /// The workload's steps up to the failure, one line each.
     pub steps: Vec<String>,
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "workload {} failed: {}", self.seed, self.what)?;
-        writeln!(f, "it had done:")?;
+        writeln!(f, "steps before the failure:")?;
         self.steps.iter().try_for_each(|step| writeln!(f, "  {step}"))?;
         let again = replay::command(&format!("crashes --seed {} --recoveries 1", self.seed));
-        write!(f, "play it again: {again}")
+        write!(f, "to reproduce: {again}")
     }
 }
 
@@ -105,8 +105,8 @@ impl Counts {
     }
 }
 
-/// Plays workloads from the seed `first` on, at least one, until `recoveries` recoveries are made or one
-/// fails. Returns what was tried.
+/// Runs at least one workload, starting at seed `first`, until `recoveries` recoveries are done or one fails. Returns
+/// the statistics and the failure, if any.
 pub fn run(first: u64, recoveries: u64, jobs: usize) -> (Counts, Option<Failure>) {
     let mut counts = Counts::default();
     let mut failure = None;
@@ -125,9 +125,9 @@ pub fn run(first: u64, recoveries: u64, jobs: usize) -> (Counts, Option<Failure>
     (counts, failure)
 }
 
-/// Plays the workload of a seed. Returns what was tried, up to the first disk whose recovery is wrong.
+/// Runs the workload of one seed, stopping at the first incorrect recovery. Returns the statistics and the failure.
 pub fn play(seed: u64) -> (Counts, Option<Failure>) {
-    // Discards what earlier work on this thread has counted.
+    // Reset the coverage marks left by earlier work on this thread.
     lograft_types::marks::take();
     let mut workload = Workload::new(seed);
     let failed = attempt_to(|| workload.play()).err();

@@ -1,4 +1,4 @@
-//! What a workload does with database files.
+//! The workload steps that write, receive and install snapshots and compact the log.
 
 use lograft_mem_os::MemOs;
 use lograft_storage::snapshot::{self, Progress, SnapshotFile, SnapshotReceiver, SnapshotWriter};
@@ -10,18 +10,18 @@ use super::files;
 use super::workload::{End, Workload};
 use crate::{Violation, ensure};
 
-/// A database file that is being written.
+/// A snapshot that is being written.
 #[derive(Debug)]
 pub(super) struct Writing {
     writer: SnapshotWriter<MemOs>,
     last: EntryId,
 }
 
-/// A completely received file, and its receiver.
+/// A fully received snapshot, and its receiver.
 type Received = (SnapshotReceiver<MemOs>, SnapshotFile<MemOs>);
 
 impl Workload {
-    /// Prepares the directory as a restore leaves it: a database file and no log.
+    /// Prepares the directory as a restore leaves it: a snapshot and no log.
     pub(super) fn restored(&mut self) {
         let index = LogIndex::new(self.chance.between(1, 40));
         let last = EntryId::new(Term::new(self.chance.between(1, 3)), index);
@@ -30,7 +30,7 @@ impl Workload {
         self.ledger.installed(last);
     }
 
-    /// Continues the database file that is being written, or begins one.
+    /// Continues writing the current snapshot, or starts one.
     pub(super) fn write_snapshot(&mut self) -> Result<(), Violation> {
         if self.writing.is_none() {
             self.begin_snapshot()?;
@@ -42,18 +42,18 @@ impl Workload {
         Ok(())
     }
 
-    /// Begins a database file that covers part of the durable log.
+    /// Starts a snapshot that covers part of the durable log.
     fn begin_snapshot(&mut self) -> Result<(), Violation> {
-        self.flush("flush before a database file", Log::flush)?;
+        self.flush("flush before a snapshot", Log::flush)?;
         let durable = self.ledger.durable();
         let fixed = self.ledger.committed().max(durable.log_start().index).max(self.ledger.snapshot().index);
         let Some(above) = durable.last_index().distance_from(fixed) else { return Ok(()) };
-        // Mostly near the end, so that a compaction leaves little.
+        // Prefer an index near the end of the log, so that compaction leaves few entries.
         let back = self.chance.below(above + 1).min(self.chance.below(above + 1));
         let index = LogIndex::new(fixed.get() + above - back);
         let last = self.ledger.durable().entry(index).map(|entry| entry.id);
         let Some(last) = last.filter(|last| last.index > self.ledger.snapshot().index) else { return Ok(()) };
-        self.note(format!("a database file up to {last}"));
+        self.note(format!("a snapshot up to {last}"));
         self.branches.retain(|branch| branch.behind.index >= index);
         self.ledger.commit(index);
         self.log().commit(index);
@@ -70,33 +70,33 @@ impl Workload {
                 self.explore(&before, false)
             }
             Ok(Progress::Done(_)) => {
-                self.note("the database file is done");
+                self.note("the snapshot is done");
                 self.ledger.covered(writing.last);
                 self.explore(&before, true)?;
                 if self.chance.percent(70) { self.prune() } else { Ok(()) }
             }
             Err(error) => {
-                self.note(format!("the database file is given up: {error}"));
-                // Full disks and flushes that fail are no failures here.
+                self.note(format!("snapshot aborted: {error}"));
+                // Errors from a full disk or a failed flush are expected here.
                 let _ = writing.writer.abort();
                 self.explore(&before, false)
             }
         }
     }
 
-    /// Removes all database files but two.
+    /// Removes all but the two newest snapshots.
     fn prune(&mut self) -> Result<(), Violation> {
         self.note("prune");
         let kept = [Some(self.ledger.snapshot()), self.ledger.older_snapshot()];
         let kept: Vec<LogIndex> = kept.into_iter().flatten().map(|last| last.index).collect();
         snapshot::prune(&self.os, dir(), &kept)
-            .map_err(|error| Violation::new(format!("old database files are not removed: {error}")))?;
+            .map_err(|error| Violation::new(format!("cannot remove old snapshots: {error}")))?;
         let ledger = self.ledger.clone();
         self.explore(&ledger, true)
     }
 
-    /// Fills a segment, so that a compaction has one to remove. Then a database file covers the new entry, or another
-    /// leader replaces it.
+    /// Fills a segment, so that compaction has one to remove. Then either a snapshot covers the new entry, or another
+    /// leader overwrites it.
     pub(super) fn fill(&mut self) -> Result<(), Violation> {
         let _ = self.log().prepare_next();
         let write = self.all_that_fits();
@@ -120,7 +120,7 @@ impl Workload {
         self.compact()
     }
 
-    /// Drops the entries that the older database file covers, except for a short tail.
+    /// Drops the entries that the older snapshot covers, except for a short tail.
     pub(super) fn compact(&mut self) -> Result<(), Violation> {
         if self.chance.percent(70) {
             self.flush("flush before a compaction", Log::flush)?;
@@ -132,14 +132,14 @@ impl Workload {
         self.log().compact(through);
         let removal = self.log().take_removal();
         if let Some(mut removal) = removal {
-            removal.run().map_err(|error| Violation::new(format!("a segment is not removed: {error}")))?;
+            removal.run().map_err(|error| Violation::new(format!("cannot remove a segment: {error}")))?;
             self.log().removed();
         }
         let ledger = self.ledger.clone();
         self.explore(&ledger, true)
     }
 
-    /// Receives and installs a database file. The log stays if it has the file's last entry; otherwise it is reset.
+    /// Receives and installs a snapshot. The log is kept if it has the snapshot's last entry; otherwise it is reset.
     pub(super) fn install(&mut self) -> Result<(), Violation> {
         let written = self.ledger.written();
         let (term, fixed) = (next_term(written), self.ledger.committed().max(self.ledger.snapshot().index));
@@ -149,13 +149,13 @@ impl Workload {
         let known = known.filter(|_| self.chance.percent(40));
         let beyond = EntryId::new(term, written.last_index().plus(self.chance.between(1, 20)));
         let last = known.unwrap_or(beyond);
-        self.note(format!("receive a database file up to {last}"));
-        // A node stops writing its own file when it receives a newer one.
+        self.note(format!("receive a snapshot up to {last}"));
+        // A node stops writing its own snapshot when it receives a newer one.
         if let Some(Writing { writer, .. }) = self.writing.take() {
             let _ = writer.abort();
         }
         let Some((receiver, file)) = self.receive(last)? else {
-            // A full disk, a failing flush, or a sender that is gone.
+            // The transfer failed: a full disk, a failed flush, or a lost sender.
             let ledger = self.ledger.clone();
             return self.explore(&ledger, false);
         };
@@ -164,8 +164,8 @@ impl Workload {
         let before = self.ledger.clone();
         receiver
             .install(file)
-            .map_err(|error| Violation::new(format!("a received file gets no name: {error}")))?;
-        // From here on, a start finishes an interrupted install.
+            .map_err(|error| Violation::new(format!("cannot install the received snapshot: {error}")))?;
+        // From here on, recovery completes an interrupted install.
         self.ledger.installed(last);
         self.explore(&before, true)?;
         match known {
@@ -175,7 +175,7 @@ impl Workload {
         if self.chance.percent(70) { self.prune() } else { Ok(()) }
     }
 
-    /// Receives a complete file; `None` if that fails or ends early.
+    /// Receives a whole snapshot. Returns `None` if the transfer fails or is interrupted.
     fn receive(&mut self, last: EntryId) -> Result<Option<Received>, Violation> {
         let (id, bytes) = files::sent(IDENTITY, last);
         let begun = SnapshotReceiver::begin(self.os.clone(), dir(), id, bytes.len() as u64);
@@ -196,7 +196,7 @@ impl Workload {
                 Ok(Progress::More { .. }) => self.explore(&ledger, false)?,
                 Ok(Progress::Done(file)) => return Ok(Some((receiver, file))),
                 Err(error) => {
-                    ensure!(self.flush_fails, "what was received cannot be read back: {error}");
+                    ensure!(self.flush_fails, "cannot verify the received snapshot: {error}");
                     let _ = receiver.abort();
                     return Ok(None);
                 }
@@ -204,7 +204,7 @@ impl Workload {
         }
     }
 
-    /// Drops the whole log, after a file was installed.
+    /// Drops the whole log after a snapshot was installed.
     fn reset(&mut self, log_start: EntryId) -> Result<(), Violation> {
         let hard_state = Some(HardState { term: log_start.term, vote: None });
         let seq = self.seq.next();
@@ -216,7 +216,7 @@ impl Workload {
                 self.seq = write.seq;
                 self.explore(&ledger, false)
             }
-            // Without room for this record the node ends, and its next start finishes the install.
+            // Without disk space for the reset record the node exits, and recovery completes the install.
             Err(LogError::NoSpace { .. }) => {
                 self.ledger.withdraw();
                 self.end(End::Kill)

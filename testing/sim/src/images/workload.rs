@@ -1,5 +1,5 @@
-//! A workload: what a node does to its log for a while. A seed determines the steps; the explorer looks at
-//! the disk after each change.
+//! A workload: a seeded sequence of the operations that a node performs on its log. The explorer checks the disk after
+//! each change.
 
 use lograft_mem_os::MemOs;
 use lograft_os::Os as _;
@@ -13,7 +13,7 @@ use crate::ledger::{Image, Ledger};
 use crate::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 
-/// The number of replaced suffixes that are remembered, so that they can come back.
+/// The number of overwritten suffixes that are kept, so that a later leader can restore them.
 const MAX_BRANCHES: usize = 4;
 /// The largest payload: an entry must fit into the smallest segment beside the reserve.
 const MAX_PAYLOAD_BYTES: u64 = 3_000;
@@ -23,17 +23,17 @@ pub(super) struct Workload {
     pub(super) chance: Chance,
     pub(super) explorer: Explorer,
     pub(super) os: MemOs,
-    /// `None` before the first start, and between an end and the next start.
+    /// `None` while the simulated process is not running.
     log: Option<Log<MemOs>>,
     pub(super) ledger: Ledger,
-    /// The last write.
+    /// The sequence number of the last write.
     pub(super) seq: WriteSeq,
-    /// Where the last write into a segment ended.
+    /// The segment offset at which the last write ended.
     tail: u64,
-    /// A flush was made to fail since the last start.
+    /// Whether a flush failure was injected since the last start.
     pub(super) flush_fails: bool,
     pub(super) branches: Vec<Branch>,
-    /// The database file that is being written.
+    /// The snapshot that is being written.
     pub(super) writing: Option<Writing>,
     steps: Vec<String>,
 }
@@ -45,7 +45,7 @@ pub(super) struct Branch {
     entries: Vec<Entry>,
 }
 
-/// How a process ends.
+/// How the simulated process terminates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Stop,
@@ -74,7 +74,7 @@ impl Workload {
         }
     }
 
-    /// What was tried, and what was done to the log.
+    /// Returns the statistics and the descriptions of the steps performed.
     pub(super) fn into_report(self) -> (Counts, Vec<String>) {
         let steps = self.steps.len() as u64;
         (Counts { workloads: 1, steps, ..self.explorer.counts }, self.steps)
@@ -126,8 +126,8 @@ impl Workload {
         self.steps.push(step.into());
     }
 
-    /// Explores every change since the last call. All but the last must keep the promises of `before`; the
-    /// last must keep the present ones.
+    /// Explores the crash points of every disk change since the last call. The last change is checked against the
+    /// current ledger, all earlier ones against `before`.
     pub(super) fn explore(&mut self, before: &Ledger, promised_more: bool) -> Result<(), Violation> {
         let mut changes = self.os.take_recorded();
         let last = changes.pop();
@@ -140,7 +140,7 @@ impl Workload {
                 self.follow_tail(change.written().map(|(_, ranges)| ranges.end));
                 self.explorer.explore_behind(change, &self.ledger)
             }
-            // The disk did not change, so it must already keep the new promise.
+            // The disk did not change, so it must already satisfy the updated ledger.
             None if promised_more => self.explorer.explore(&self.os, &self.ledger),
             None => Ok(()),
         }
@@ -160,7 +160,7 @@ impl Workload {
         if is_killed && !self.flush_fails {
             ensure!(
                 self.ledger.is_all_kept_by(&found.image),
-                "after a kill {} of {}",
+                "a kill lost writes: recovered {}, written {}",
                 found.image.brief(),
                 self.ledger.written().brief()
             );
@@ -177,7 +177,7 @@ impl Workload {
         self.explore(&before, true)
     }
 
-    /// Ends the process in the given way, and starts it again.
+    /// Terminates the process in the given way and restarts it.
     pub(super) fn end(&mut self, end: End) -> Result<(), Violation> {
         if end == End::Stop && !self.flush_fails {
             self.flush("mark", |log| log.write_sync_marker().and_then(|()| log.flush()))?;
@@ -201,7 +201,7 @@ impl Workload {
         let is_command = |entry: &&Entry| entry.kind == EntryKind::Normal;
         let commands = write.entries.iter().filter(is_command);
         let bytes: u64 = commands.map(|entry| record_size_bytes(entry.payload.len())).sum();
-        // While there is any credit, the reserve is whole: writes other than commands fit too.
+        // While any credit is left, the reserve is untouched, so records other than commands fit too.
         let is_promised = credit > 0 && bytes <= credit;
         let appended = self.log().append_write(write);
         let ledger = self.ledger.clone();
@@ -213,13 +213,13 @@ impl Workload {
             }
             Err(LogError::NoSpace { .. }) => {
                 self.note("no credit");
-                ensure!(!is_promised, "{bytes} bytes of commands were refused, but {credit} were promised");
+                ensure!(!is_promised, "{bytes} bytes of commands were rejected despite a credit of {credit}");
                 let written_before = self.os.take_recorded();
                 let touched = written_before.iter().find(|change| change.written().is_some());
                 ensure!(
                     touched.is_none(),
-                    "a refused write has written something: {}",
-                    touched.expect("some")
+                    "a rejected write changed the disk: {}",
+                    touched.expect("the check failed, so there is a change")
                 );
                 self.ledger.withdraw();
                 Ok(())
@@ -250,9 +250,9 @@ impl Workload {
         }
     }
 
-    /// The log has failed, which is allowed only after a failed flush. The process ends.
+    /// Handles a log error, which is allowed only after an injected flush failure, and restarts the process.
     pub(super) fn closed(&mut self, error: &LogError) -> Result<(), Violation> {
-        ensure!(self.flush_fails, "the log fails: {error}");
+        ensure!(self.flush_fails, "unexpected log failure: {error}");
         self.note(format!("closed: {error}"));
         let ledger = self.ledger.clone();
         self.explore(&ledger, false)?;
@@ -283,7 +283,7 @@ impl Workload {
         self.os.fail_flush(after, survivors);
     }
 
-    /// The reader returns what was written, durable or not.
+    /// Checks that the log's reader returns the written entries, durable or not.
     fn check_readable(&mut self) -> Result<(), Violation> {
         let written = self.ledger.written().clone();
         let covered = self.ledger.snapshot().index.distance_from(written.log_start().index).unwrap_or(0);
@@ -291,7 +291,7 @@ impl Workload {
         let needed = &written.entries()[covered..];
         let Some(first) = needed.first() else { return Ok(()) };
         let read = self.log().reader().read(first.id.index, written.last_index(), usize::MAX);
-        let read = read.map_err(|error| Violation::new(format!("not readable: {error}")))?;
+        let read = read.map_err(|error| Violation::new(format!("cannot read the log: {error}")))?;
         ensure!(read == needed, "the entries read are not those written");
         Ok(())
     }
@@ -334,7 +334,7 @@ impl Workload {
     /// Another leader replaces a suffix.
     fn another_leader(&mut self, image: &Image) -> (Option<HardState>, Vec<Entry>) {
         let hard_state = self.another_term(image);
-        // What is committed is never replaced.
+        // Committed entries are never overwritten.
         let fixed = self.ledger.committed().max(image.log_start().index);
         let length = image.last_index().distance_from(fixed).unwrap_or(0);
         let back = if self.chance.percent(20) {
@@ -347,7 +347,7 @@ impl Workload {
         (Some(hard_state), entries)
     }
 
-    /// A leader brings back entries that another one had replaced.
+    /// A new leader restores entries that another leader had overwritten.
     fn old_branch(&mut self, image: &Image) -> (Option<HardState>, Vec<Entry>) {
         let committed = self.ledger.committed();
         let fits = |branch: &Branch| branch.behind.index >= committed && image.holds(branch.behind);
@@ -418,7 +418,7 @@ impl Workload {
             0 => {}
             // Inside a payload, the bytes of real records must not count as records.
             1 => self.copy_records(&mut payload),
-            _ => payload.fill(u8::try_from(self.chance.between(1, 255)).expect("it is a byte")),
+            _ => payload.fill(u8::try_from(self.chance.between(1, 255)).expect("the value is at most 255")),
         }
         payload
     }

@@ -10,7 +10,7 @@ macro_rules! numbers {
                     $(stringify!($field) => {
                         self.$field = value.parse().map_err(|error| format!("{field}={value}: {error}"))?;
                     })+
-                    _ => return Err(format!("{field}: unknown field of a scenario")),
+                    _ => return Err(format!("{field}: unknown scenario field")),
                 }
                 Ok(())
             }
@@ -79,7 +79,7 @@ impl Scenario {
     /// Sets a field by its name: a number, or `faults=Kill,Pause`.
     ///
     /// # Errors
-    /// A description, if there is no such field or the value has the wrong type.
+    /// Fails if the field or a fault name is unknown, or the value does not parse.
     pub fn set(&mut self, field: &str, value: &str) -> Result<(), String> {
         if field != "faults" {
             return self.set_number(field, value);

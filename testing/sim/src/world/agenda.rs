@@ -1,4 +1,4 @@
-//! What is planned, and what is under way between two events.
+//! The types of scheduled events and of pending peer requests.
 
 use lograft_node::{Event, Load};
 use lograft_raft::AppendEntries;
@@ -9,7 +9,7 @@ use lograft_types::{EntryId, LogIndex, Membership, NodeId};
 use crate::checks::Named;
 use crate::network::{Packet, Requester};
 
-/// A planned event. If it belongs to one life of a node, it is void in the next.
+/// A scheduled event. An event with a `generation` is ignored if that process has exited.
 #[derive(Clone, Debug)]
 pub(super) enum SimEvent {
     Tick {
@@ -20,7 +20,7 @@ pub(super) enum SimEvent {
         at: usize,
         generation: u64,
     },
-    /// A log appends what its node has handed in.
+    /// The log appends the writes that its node has queued.
     Append {
         at: usize,
         generation: u64,
@@ -29,7 +29,7 @@ pub(super) enum SimEvent {
         at: usize,
         generation: u64,
     },
-    /// A node learns that a flush has ended.
+    /// A flush completion is reported to the node.
     Report {
         at: usize,
         generation: u64,
@@ -50,15 +50,15 @@ pub(super) enum SimEvent {
         request: AppendEntries,
     },
     Deliver(Packet),
-    /// An asker learns that its forwarded request was lost.
+    /// The forwarding node is notified that its forwarded request was lost.
     ForwardLost(Requester),
-    /// The clock of a node that does not lead runs ahead.
+    /// A non-leader's clock jumps ahead.
     TickBurst {
         at: usize,
         generation: u64,
         ticks: u64,
     },
-    /// A node learns of an event outside it, such as a handshake or a failed transfer.
+    /// A node is notified of an external event, such as a handshake or a failed transfer.
     Notice {
         at: usize,
         generation: u64,
@@ -73,27 +73,27 @@ pub(super) enum SimEvent {
         at: usize,
         generation: u64,
     },
-    /// The next step of writing a database file.
+    /// The next step of writing a snapshot.
     SnapshotStep {
         at: usize,
         generation: u64,
     },
-    /// An installed database file is loaded.
-    LoadDatabase {
+    /// An installed snapshot is loaded.
+    LoadSnapshot {
         at: usize,
         generation: u64,
         id: SnapshotId,
     },
-    /// Database files that nobody needs are removed.
+    /// Obsolete snapshots are removed.
     Prune {
         at: usize,
         generation: u64,
         kept: Vec<LogIndex>,
     },
-    /// The next step of a transfer.
+    /// The next step of a snapshot transfer.
     TransferStep(u64),
     LinksHeal,
-    /// A node and one of its peers introduce themselves.
+    /// A node attempts a handshake with a peer.
     Handshake {
         at: usize,
         generation: u64,
@@ -104,13 +104,13 @@ pub(super) enum SimEvent {
         at: usize,
         incarnation: u64,
     },
-    /// The new data directory may join, as a member of this configuration.
+    /// A new data directory joins as a member of this configuration.
     Join {
         at: usize,
         incarnation: u64,
         membership: Membership,
     },
-    /// A member that lost its disk is given up for a new one.
+    /// An operator replaces a member that has lost its disk.
     Replace {
         at: usize,
     },
@@ -131,12 +131,12 @@ pub(super) enum SimEvent {
     },
 }
 
-/// When a log appends what its node has handed in.
+/// When the log will append the writes that its node has queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Append {
-    /// An event is planned.
+    /// At a scheduled [`SimEvent::Append`].
     Planned,
-    /// The log is busy with a flush.
+    /// When the flush in progress completes.
     AfterFlush,
 }
 
@@ -145,7 +145,7 @@ pub(super) enum Append {
 pub(super) struct Exchange {
     pub(super) at: usize,
     pub(super) requester: NodeId,
-    /// What an append named; `None` for any other request.
+    /// The entry ids of an AppendEntries request; `None` for any other request.
     pub(super) named: Option<Named>,
     /// The transfer that the request belongs to, if any.
     pub(super) transfer: Option<u64>,
@@ -157,10 +157,10 @@ pub(super) struct Exchange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sender {
     Honest,
-    /// It was removed, so it gets no vote.
+    /// A removed member, which must not be granted a vote.
     Removed,
-    /// It speaks for a data directory that is not its own.
+    /// A node that uses a member's id, but not that member's pinned data directory.
     Impostor,
-    /// It claims to lead a term that has a leader.
+    /// A node that claims to lead a term that already has a leader.
     SecondLeader,
 }

@@ -78,7 +78,7 @@ impl World<'_> {
     }
 }
 
-/// A leader's error as the links report it to the asker.
+/// Maps a leader's error to the failure that the peer link reports to the forwarding node.
 fn as_failure(error: RequestError) -> ForwardFailure {
     match error {
         RequestError::NotLeader { .. } => ForwardFailure::NotTaken,

@@ -1,9 +1,9 @@
-//! Disturbs an otherwise healthy cluster once, in a way whose result is known exactly.
+//! Injects one fault with an exactly known outcome into an otherwise healthy cluster.
 //!
-//! Under random faults a leader may lose its majority at any moment, so no check can say who must lead, or in which
-//! term. Here a check can. A minority that is cut off or deaf changes neither the leader nor the term, neither while it
-//! lasts nor when it returns (thesis §4.2.3, §9.6). A leader without a majority steps down, and if the others have one,
-//! one of them leads. Where nobody has a majority, terms do not rise.
+//! Under random faults a leader may lose its majority at any moment, so no check can require a particular leader or
+//! term. Here it can. A minority that is partitioned, in one direction or both, changes neither the leader nor the
+//! term, even when it reconnects (thesis §4.2.3, §9.6). A leader without a majority steps down, and if the other nodes
+//! form a majority, they elect a leader. If no group has a majority, terms do not increase.
 
 use std::collections::BTreeSet;
 
@@ -28,9 +28,9 @@ const STEP_DOWN_TIMEOUTS: u64 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cut {
     Both,
-    /// The first group hears nothing of the second.
+    /// Messages from the second group to the first are dropped.
     Deaf,
-    /// The second group hears nothing of the first.
+    /// Messages from the first group to the second are dropped.
     Mute,
 }
 
@@ -61,7 +61,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The stream from the leader breaks at one follower after another, and comes back each time.
+    /// Breaks the leader's stream to one follower after another. The leader and term must not change.
     fn break_streams(&mut self, leader: usize) -> Result<(), Violation> {
         for _ in 0..self.mischief.between(1, 8) {
             let follower = self.followers_of(leader)[0];
@@ -73,7 +73,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Patient clients send every kind of request to every member.
+    /// Sends every kind of request to every member, with a timeout longer than the run.
     fn ask_with_long_timeout(&mut self) {
         let (key, consistency) = (Bytes::from_static(b"k0"), Consistency::Linearizable);
         let range = KeyRange::prefix(&Bytes::from_static(b"k"));
@@ -122,8 +122,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Asks a follower to take over. It must do so in the next term, and no client's request may fail meanwhile. Only
-    /// in a slow cluster may the leader give up and lead on.
+    /// Transfers leadership to a follower, which must win the next term without any client request failing. Only in a
+    /// slow cluster may the leader abort the transfer.
     fn move_the_leader(&mut self, leader: usize) -> Result<(), Violation> {
         let successor = self.followers_of(leader)[0];
         let members = self.members();
@@ -137,7 +137,11 @@ impl World<'_> {
         self.answer_all()?;
         let leads = self.newest_leader();
         if self.is_quick() || leads != Some(leader) {
-            ensure!(leads == Some(successor), "n{} was to lead, and {leads:?} does", successor + 1);
+            ensure!(
+                leads == Some(successor),
+                "leadership should have moved to n{}, but the leader is {leads:?}",
+                successor + 1
+            );
             ensure!(
                 self.clients.failures == failures,
                 "{} requests failed while leadership was handed over",
@@ -158,23 +162,23 @@ impl World<'_> {
         let (mut full_since_us, mut before) = (None, self.progress());
         // A log that is compacted in time never fills the disk.
         while self.newest_leader() == Some(leader) && self.now_us < until_us {
-            // A slow cluster gets no more than it can commit while a client waits.
+            // Limit the uncommitted backlog, so that a slow cluster can commit it before clients time out.
             let raft = self.machines[leader].node.as_ref().map(Node::raft);
             if raft.is_none_or(|raft| raft.last().index.get() < raft.commit().get() + DISK_FILLING_WRITES) {
                 self.send_large_writes(leader, DISK_FILLING_WRITES / 10);
             }
             self.run_for(ELECTION_US / 5)?;
             let is_full = self.reports_disk_full(leader);
-            // If little may be in flight, a follower needs a long time to catch up far enough to lead.
+            // With small in-flight limits, a follower needs a long time to catch up far enough to lead.
             let has_gone_on = std::mem::replace(&mut before, self.progress()) != before;
             full_since_us = is_full.then(|| full_since_us.filter(|_| !has_gone_on).unwrap_or(self.now_us));
             let is_long = full_since_us.is_some_and(|since_us| self.now_us > since_us + 10 * ELECTION_US);
-            ensure!(!is_long, "n{} leads on with a full disk", leader + 1);
+            ensure!(!is_long, "n{} still leads with a full disk", leader + 1);
         }
-        // A leader that is full only now and then can keep slow followers too far behind to lead. Not without the load.
+        // Under load, an intermittently full leader can keep slow followers too far behind to lead, so stop the load.
         let until_us = self.now_us + (SETTLE_TIMEOUTS + self.backlog() / 2) * ELECTION_US;
         while self.newest_leader() == Some(leader) && (self.backlog() > 0 || self.reports_disk_full(leader)) {
-            ensure!(self.now_us < until_us, "n{} leads on with a full disk, and without a load", leader + 1);
+            ensure!(self.now_us < until_us, "n{} still leads with a full disk and no load", leader + 1);
             self.run_for(ELECTION_US / 5)?;
         }
         self.answer_all()?;
@@ -205,12 +209,12 @@ impl World<'_> {
             && scenario.max_inflight_bytes > DISK_FILLING_WRITES as usize * 1000
     }
 
-    /// Restarts a follower with its term and vote, but without its entries. All others have them, so nothing is lost.
-    /// Either a peer tells it that its data directory is outdated, and it stops for good; or the leader reaches it
-    /// first, notices the loss, and sends everything again.
+    /// Restarts a follower with its term and vote, but without its entries. The other nodes have them, so no data is
+    /// lost. Either a peer reports that the follower's data directory is outdated, and the follower stops permanently;
+    /// or the leader reaches it first, detects the loss, and resends everything.
     fn drop_follower_entries(&mut self, leader: usize) -> Result<(), Violation> {
         let follower = self.followers_of(leader)[0];
-        // The follower forgets the members, too. A node that founded the cluster alone would lead alone again.
+        // The follower also loses its membership, so a node that bootstrapped alone would elect itself again.
         if self.machines[follower].disk.has_bootstrapped_alone() {
             return Ok(());
         }
@@ -226,7 +230,7 @@ impl World<'_> {
         let has_stopped = self.machines[follower].node.is_none();
         ensure!(
             losses > 0 || has_stopped,
-            "n{} has lost what it had acknowledged, and nobody noticed",
+            "n{} lost acknowledged entries, and the loss went undetected",
             follower + 1
         );
         Ok(())
@@ -282,7 +286,7 @@ impl World<'_> {
         (1..=last.get()).map(LogIndex::new).rfind(is_on_a_majority).unwrap_or_default()
     }
 
-    /// Delivers to these nodes once more the votes and pre-votes that they got in earlier elections.
+    /// Redelivers to these nodes the votes and pre-votes that they were granted in earlier elections.
     fn repeat_grants(&mut self, nodes: &[usize]) {
         for (envelope, response) in self.grants.clone() {
             let Some(to) = self.machine_of(envelope.to) else { continue };
@@ -302,7 +306,7 @@ impl World<'_> {
         while self.newest_leader().is_none_or(|newest| newest == leader) {
             ensure!(
                 self.now_us < until_us,
-                "n{} is cut off ({cut:?}), and nobody leads in its place",
+                "n{} is cut off ({cut:?}), but no new leader was elected",
                 leader + 1
             );
             self.step()?;
@@ -327,7 +331,7 @@ impl World<'_> {
         let terms = self.terms();
         self.steps_down(leader)?;
         self.run_for(4 * ELECTION_US)?;
-        ensure!(self.terms() == terms, "terms rise although nobody can win: {terms:?} to {:?}", self.terms());
+        ensure!(self.terms() == terms, "terms rose without a majority: {terms:?} to {:?}", self.terms());
         Ok(())
     }
 
@@ -347,7 +351,7 @@ impl World<'_> {
             let leads = self.machines[leader].node.as_ref().is_some_and(|node| node.raft().is_leader());
             ensure!(leads, "n{} had a majority all the time, but no longer leads", leader + 1);
         }
-        // A node that has stopped for good has no term.
+        // A node that has stopped permanently has no term.
         let rises = |(before, now): (&Option<Term>, &Option<Term>)| now.is_some() && now != before;
         let now = self.terms();
         ensure!(!terms.iter().zip(&now).any(rises), "a disturbance raised terms: {terms:?} to {now:?}");
@@ -362,7 +366,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// All voters but one, in random order.
+    /// Returns the machines of all voters except `leader`, rotated at random.
     fn followers_of(&mut self, leader: usize) -> Vec<usize> {
         let mut voters = self.voters();
         let first = self.mischief.index(voters.len());
@@ -374,7 +378,7 @@ impl World<'_> {
     fn cut_off(&mut self, group: &[usize], cut: Cut) {
         self.note(|| {
             let names: Vec<_> = group.iter().map(|at| format!("n{}", at + 1)).collect();
-            format!("{} and the others are cut apart: {cut:?}", names.join(", "))
+            format!("{} partitioned from the other nodes: {cut:?}", names.join(", "))
         });
         for &one in group {
             for other in (0..self.machines.len()).filter(|other| !group.contains(other)) {

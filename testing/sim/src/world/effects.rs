@@ -1,4 +1,4 @@
-//! Carries out the effects of a node's turn, and checks them on their way out.
+//! Executes the effects of a node's turn, and checks them against the invariants.
 
 use lograft_node::{
     AppendRequest, ClientResponse, ClientToken, Effects, Envelope, Event, ForwardFailure, ForwardResponse,
@@ -16,7 +16,7 @@ use crate::network::{Body, Packet, Requester};
 use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
 
-/// How many grants are kept, to arrive once more at the end.
+/// The number of granted votes that are kept for redelivery in the final disturbance.
 const GRANTS_KEPT: usize = 30;
 
 impl World<'_> {
@@ -99,7 +99,7 @@ impl World<'_> {
         Outgoing { from: identity.node, term_before, durable: disk.durable() }
     }
 
-    /// Hands a write to the log, which appends it later.
+    /// Checks a write and queues it for the log, which appends it later.
     pub(super) fn hand_in(&mut self, at: usize, write: LogWrite) -> Result<(), Violation> {
         self.trace.note(self.now_us, || format!("n{} writes {write:?}", at + 1));
         let id = self.id(at);
@@ -115,7 +115,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The log thread takes up what waits: soon, or after the flush that is under way, or after a long time.
+    /// Schedules the log thread to process its queue: soon, after the flush in progress, or after a long delay.
     fn plan_append(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         if machine.append.is_some() {
@@ -134,7 +134,7 @@ impl World<'_> {
         self.plan(in_us, SimEvent::Append { at, generation });
     }
 
-    /// The log appends all that waits. Returns whether the node is still alive.
+    /// Executes all orders queued for the log. Returns whether the node is still running.
     pub(super) fn append(&mut self, at: usize) -> Result<bool, Violation> {
         self.machines[at].append = None;
         while let Some(order) = self.machines[at].disk.next_waiting() {
@@ -156,13 +156,13 @@ impl World<'_> {
     }
 
     fn append_one(&mut self, at: usize, write: &LogWrite) -> Result<bool, Violation> {
-        // The node hands in no more commands than the log's credit, even on a full disk.
+        // A node never submits more commands than the log's credit allows, even on a full disk.
         let has_commands = write.entries.iter().any(|entry| entry.kind == EntryKind::Normal);
         let machine = &mut self.machines[at];
         match machine.disk.append(write) {
             Ok(()) => {}
-            // The reserve for votes is used up on a disk that stays full, or the flush of a full segment
-            // failed. The process ends.
+            // Either the reserve for votes is used up on a disk that stays full, or the flush of a full segment failed.
+            // The process exits.
             Err(error)
                 if (machine.disk_is_full && !has_commands && matches!(error, LogError::NoSpace { .. }))
                     || machine.disk_stops
@@ -196,7 +196,8 @@ impl World<'_> {
             let generation = machine.generation;
             let slower = if machine.disk_is_slow { 30 } else { 1 };
             let stall_us = std::mem::take(&mut machine.flush_stall_us);
-            // After the faults end the disks are fast: no election is won if a flush outlasts it.
+            // Disks are fast once the faults end, because no election succeeds if a flush takes longer than its
+            // timeout.
             let longest_us = if self.faults_are_on { self.scenario.flush_us * slower } else { 1_000 };
             let in_us = stall_us + self.timing.between(80, longest_us);
             self.plan(in_us, SimEvent::Flush { at, generation });
@@ -207,7 +208,7 @@ impl World<'_> {
         let disks = self.machines.iter().map(|machine| (machine.identity.node, &machine.disk));
         let disks = disks.chain(self.buried.iter().map(|(id, disk)| (*id, disk))).collect();
         let machine = &self.machines[at];
-        let node = machine.node.as_ref().expect("only a living node takes a turn");
+        let node = machine.node.as_ref().expect("only a running node takes a turn");
         let terms_led = self.checks.terms_led();
         self.checks.after_turn(machine.generation, node, &disks, &mut self.clients)?;
         for lease in self.checks.model.take_ended() {
@@ -255,7 +256,7 @@ impl World<'_> {
             request.commit = node.raft().commit();
         }
         if let PeerMessage::Heartbeat(request) | PeerMessage::Append { request, .. } = &message {
-            // A node that has started again uses the same ids.
+            // A restarted node reuses request ids.
             let sent = (self.id(at), to, request.request_id);
             match request.is_notice {
                 true => self.notices.insert(sent),
@@ -314,8 +315,8 @@ impl World<'_> {
         self.send(Packet { from: at, to, body: Body::Request { envelope, request } });
     }
 
-    /// Adds some preceding entries to an append, as if the leader knew less about its follower. The follower may
-    /// already have them, durable or not, and may not have heard of the leader's term yet.
+    /// Prepends earlier entries to an append, as if the leader's next index for the follower were lower. The follower
+    /// may already have them, durable or not, and may not know the leader's term yet.
     fn begin_earlier(&self, at: usize, append: &mut AppendRequest, entries: u64) {
         let log = self.machines[at].disk.handed_in();
         for _ in 0..entries {
@@ -382,7 +383,7 @@ impl World<'_> {
             && self.notices.remove(&(to, self.id(at), append.request_id))
             && matches!(append.result, AppendResult::Matched { .. })
         {
-            // As the peer port does.
+            // Like the real peer server, do not answer a commit notice that matched.
             return Ok(());
         }
         self.send(Packet { from: at, to, body: Body::Response { envelope, response } });
@@ -421,13 +422,13 @@ impl World<'_> {
     ) -> Result<(), Violation> {
         self.trace.note(self.now_us, || format!("n{} answers peer {}: {result:?}", at + 1, token.0));
         let Some((_, requester)) = self.forwarded.remove(&token).filter(|(asked, _)| *asked == at) else {
-            return Err(Violation::new(format!("{token:?} is answered but not open")));
+            return Err(Violation::new(format!("{token:?} was answered but is not pending")));
         };
         self.send(Packet { from: at, to: requester.node, body: Body::ForwardResponse { requester, result } });
         Ok(())
     }
 
-    /// A node will soon learn of an event.
+    /// Schedules an event for delivery to a node after a short delay.
     pub(super) fn notice(&mut self, at: usize, event: Event) {
         let generation = self.machines[at].generation;
         let in_us = self.timing.below(2_000);

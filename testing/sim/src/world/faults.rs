@@ -1,4 +1,4 @@
-//! What goes wrong, and how nodes come back.
+//! Fault injection, and crashing and restarting nodes.
 
 use bytes::Bytes;
 use lograft_node::{ClientRequest, ClientToken, Event, Node};
@@ -20,7 +20,7 @@ pub(super) enum Crash {
 }
 
 impl World<'_> {
-    /// The next fault strikes.
+    /// Injects a random fault and schedules the next.
     pub(super) fn fault(&mut self) -> Result<(), Violation> {
         if !self.faults_are_on {
             return Ok(());
@@ -104,7 +104,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A client asks this node to hand over leadership, or the node announces that it is about to stop.
+    /// Requests a leadership transfer through this node, or begins its graceful shutdown.
     fn ask_for_a_handover(&mut self, at: usize) {
         if self.mischief.percent(30) {
             self.post(at, Event::Leaving);
@@ -125,7 +125,7 @@ impl World<'_> {
         let Some(leader) = self.newest_leader() else { return };
         let frozen_us = self.mischief.between(ELECTION_US, 4 * ELECTION_US);
         self.machines[leader].paused_until_us = self.now_us + frozen_us;
-        // Unless the links are cut, late responses to requests from before it froze still reach it.
+        // Closed links, unlike cut ones, still deliver the responses in flight to the frozen leader.
         let is_cut = self.mischief.percent(50);
         for other in (0..self.machines.len()).filter(|&other| other != leader) {
             if is_cut {
@@ -134,7 +134,7 @@ impl World<'_> {
                 self.network.close(other, leader);
             }
         }
-        // Some of these responses arrive once it is awake and has turned to the clients' requests.
+        // Some in-flight responses arrive only after the leader has resumed and started on the client requests.
         if self.mischief.percent(50) {
             let awake_us = (frozen_us, frozen_us + ELECTION_US / 4);
             self.delay_in_flight(|_, to| to == Some(leader), awake_us);
@@ -143,8 +143,8 @@ impl World<'_> {
         self.plan(heal_us, SimEvent::LinksHeal);
     }
 
-    /// Delays most packets in flight between certain machines: they arrive within the given range from now. `concerned`
-    /// gets the machine that sent a packet and the one that it would reach now.
+    /// Delays most matching packets in flight to a random time in the given range from now. `concerned` selects packets
+    /// by sending and receiving machine.
     fn delay_in_flight(
         &mut self,
         concerned: impl Fn(usize, Option<usize>) -> bool,
@@ -163,7 +163,7 @@ impl World<'_> {
         }
     }
 
-    /// Holds up the leader's messages in both directions, so that another leader is elected. Then overthrows that one.
+    /// Delays all messages to and from the leader, so that another is elected. Later deposes that successor.
     fn depose_for_a_while(&mut self) {
         let Some(leader) = self.newest_leader() else { return };
         let held_us = self.mischief.between(ELECTION_US, 3 * ELECTION_US);
@@ -173,7 +173,7 @@ impl World<'_> {
         self.plan(in_us, SimEvent::Overthrow { favourite: leader });
     }
 
-    /// Cuts off the leader, and lets the favourite be the first to campaign, if it has a vote.
+    /// Partitions the leader, and makes `favourite` campaign first, provided it is a voter.
     pub(super) fn overthrow_leader(&mut self, favourite: usize) {
         let may_win = self.faults_are_on && is_voter(self.configuration(), self.id(favourite));
         let Some(leader) = self.newest_leader().filter(|&leader| leader != favourite && may_win) else {
@@ -212,7 +212,7 @@ impl World<'_> {
         self.plan(freed_us, SimEvent::DiskFreed { at: leader });
     }
 
-    /// Clients send a node many large writes at once, to a key that nobody reads.
+    /// Sends a node many large writes at once, to a key that no client reads.
     pub(super) fn send_large_writes(&mut self, at: usize, writes: u64) {
         let large = Scenario { value_bytes: 3_000, ..self.scenario.clone() };
         for _ in 0..writes {
@@ -223,9 +223,8 @@ impl World<'_> {
         }
     }
 
-    /// Strikes a node that has just won an election: it is cut off, loses its power soon, or both. Entries of
-    /// its term are then in few logs, which is the case that the commitment rules exist for (Raft §5.4.2,
-    /// figure 8).
+    /// Attacks a node that has just won an election: it is partitioned, loses power soon, or both. Entries of its term
+    /// are then in few logs, which is the case that the commitment rules exist for (Raft §5.4.2, figure 8).
     pub(super) fn ambush(&mut self, at: usize) {
         if !self.faults_are_on || !self.mischief.percent(self.scenario.ambush_percent) {
             return;
@@ -233,7 +232,7 @@ impl World<'_> {
         self.faults += 1;
         let (cut_off, power_cut) = (self.mischief.percent(60), self.mischief.percent(80));
         self.note(|| format!("n{} won and is ambushed: cut off {cut_off}, power cut {power_cut}", at + 1));
-        // Nodes that did not vote for it may still wait for the flush of an earlier leader's entries.
+        // Delay flush reports on nodes in older terms, which may still be flushing an earlier leader's entries.
         let term = self.machines[at].node.as_ref().map(|node| node.raft().term());
         for machine in &mut self.machines {
             if machine.node.as_ref().map(|node| node.raft().term()) < term && self.mischief.percent(50) {
@@ -256,8 +255,8 @@ impl World<'_> {
         }
     }
 
-    /// Strikes a leader whose newest configuration has two sets of voters: for a while it reaches a majority of only one of
-    /// them. Until the links heal, nothing may be committed there, and no read served.
+    /// Partitions a leader in a joint configuration so that, for a while, it reaches a majority of only one voter set.
+    /// Until the links heal, it must not commit entries or serve reads.
     pub(super) fn divide_the_voters(&mut self, at: usize) {
         let Some(raft) = self.machines[at].node.as_ref().map(Node::raft).filter(|raft| raft.is_leader())
         else {
@@ -274,7 +273,7 @@ impl World<'_> {
         let mut reached = sets[self.mischief.index(sets.len())].clone();
         let first = self.mischief.index(reached.len());
         reached.rotate_left(first);
-        // The leader counts for its own set.
+        // The leader counts towards the majority of a set that contains it.
         let own = self.id(at);
         reached.sort_by_key(|voter| *voter != own);
         reached.truncate(reached.len() / 2 + 1);
@@ -372,7 +371,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The log failed, and the process ends, with or without a power cut.
+    /// Terminates a node whose log has failed, with or without a power cut.
     pub(super) fn crash_after_log_failure(&mut self, at: usize) -> Result<(), Violation> {
         let crash = if self.machines[at].disk_stops {
             Crash::PowerCut
@@ -390,7 +389,7 @@ impl World<'_> {
     }
 
     pub(super) fn crash(&mut self, at: usize, crash: Crash) {
-        self.note(|| format!("n{} falls: {crash:?}", at + 1));
+        self.note(|| format!("n{} crashes: {crash:?}", at + 1));
         let seed = self.mischief.seed();
         self.falls += 1;
         self.set_full(at, None);
@@ -431,7 +430,7 @@ impl World<'_> {
                 self.notice(other, Event::LinkLost { to: id });
                 self.notice(other, Event::StreamLost { from: id });
             } else {
-                // Nothing says that the process is gone. A link ends after an election timeout of silence.
+                // The peer gets no connection reset, so its link times out after one election timeout.
                 let (generation, event) = (self.machines[other].generation, Event::LinkLost { to: id });
                 self.plan(ELECTION_US, SimEvent::Notice { at: other, generation, event: Box::new(event) });
             }
@@ -446,7 +445,7 @@ impl World<'_> {
         self.machines[at].disk.set_free_bytes(free_bytes.unwrap_or(u64::MAX));
     }
 
-    /// The disk has space again; the log learns of it with its next flush.
+    /// Restores a disk's free space. The log notices at its next flush.
     pub(super) fn free_disk(&mut self, at: usize) {
         self.set_full(at, None);
         if self.machines[at].node.is_some() {

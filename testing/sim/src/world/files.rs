@@ -1,4 +1,4 @@
-//! Writes, sends, receives and loads database files, one step at a time. Anything may happen between two steps.
+//! Writes, sends, receives and loads snapshots step by step. Any other event can occur between two steps.
 
 use lograft_mem_os::MemOs;
 use lograft_node::{
@@ -13,13 +13,13 @@ use super::{Exchange, Sender, SimEvent, World};
 use crate::disk::Step;
 use crate::{Violation, ensure};
 
-/// The timeout of a client that asks for a database file: longer than any run.
+/// The timeout of a client's snapshot request: longer than any run.
 const TRANSFER_TIMEOUT_MS: u64 = 3_600_000;
 
-/// Without faults, at least this many bytes of a database file are sent at once.
+/// The minimum size of a snapshot chunk once faults have ended.
 const QUIET_CHUNK_BYTES: u64 = 1 << 14;
 
-/// The effects of a turn that concern database files.
+/// The snapshot-related effects of a turn.
 #[derive(Debug)]
 pub(super) struct FileEffects {
     pub(super) snapshot: Option<SnapshotOrder>,
@@ -28,14 +28,14 @@ pub(super) struct FileEffects {
     pub(super) transfers: Vec<Transfer>,
 }
 
-/// A database file on its way to a peer.
+/// A snapshot transfer in progress.
 #[derive(Debug)]
 pub(super) struct Flight {
     from: usize,
     to: usize,
-    /// The node that the machine `to` held when it began.
+    /// The node on machine `to` when the transfer started.
     peer: NodeId,
-    /// The lives of both machines when it began.
+    /// The process generations of the sender and the receiver when the transfer started.
     is_alive: (u64, u64),
     term: Term,
     file: SnapshotFile<MemOs>,
@@ -45,15 +45,15 @@ pub(super) struct Flight {
 /// The stage of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FlightStage {
-    /// The peer is asked whether it needs the file.
+    /// The snapshot is about to be offered to the peer.
     Ask,
-    /// A response is awaited.
+    /// The sender is waiting for the peer's response.
     Awaiting,
-    /// The peer needs it.
+    /// The peer needs the snapshot and is about to start receiving it.
     Begin,
-    /// Bytes from here on are sent.
+    /// Chunks are being sent; the next starts at this offset.
     Send(u64),
-    /// All bytes are there, and are read back.
+    /// All bytes have arrived, and the peer is verifying them.
     Check,
 }
 
@@ -61,7 +61,7 @@ impl World<'_> {
     pub(super) fn apply_file_effects(&mut self, at: usize, effects: FileEffects) -> Result<(), Violation> {
         let generation = self.machines[at].generation;
         if let Some(order) = effects.snapshot {
-            self.note(|| format!("n{} writes a database file up to {}", at + 1, order.header.last));
+            self.note(|| format!("n{} writes a snapshot up to {}", at + 1, order.header.last));
             self.checks.snapshot(&order)?;
             self.machines[at].disk.begin_snapshot(order);
             self.plan_file_step(SimEvent::SnapshotStep { at, generation });
@@ -70,7 +70,7 @@ impl World<'_> {
             self.plan_file_step(SimEvent::Prune { at, generation, kept });
         }
         if let Some(id) = effects.load_snapshot {
-            self.plan_file_step(SimEvent::LoadDatabase { at, generation, id });
+            self.plan_file_step(SimEvent::LoadSnapshot { at, generation, id });
         }
         for transfer in effects.transfers {
             self.begin_transfer(at, transfer);
@@ -95,12 +95,16 @@ impl World<'_> {
         match self.machines[at].disk.step_snapshot() {
             Ok(Step::More) => self.plan_file_step(SimEvent::SnapshotStep { at, generation }),
             Ok(Step::Done(info, _)) => {
-                self.note(|| format!("n{} has written a database file up to {}", at + 1, info.last));
+                self.note(|| format!("n{} has written a snapshot up to {}", at + 1, info.last));
                 self.post(at, Event::SnapshotWritten(Ok(info)));
             }
             Err(error) => {
-                self.note(|| format!("n{} cannot write a database file: {error}", at + 1));
-                ensure!(self.disk_may_fail(at), "n{}: a disk that works fails: {error}", at + 1);
+                self.note(|| format!("n{} cannot write a snapshot: {error}", at + 1));
+                ensure!(
+                    self.disk_may_fail(at),
+                    "n{}: snapshot failed without an injected fault: {error}",
+                    at + 1
+                );
                 let failure = error.to_string();
                 self.post(at, Event::SnapshotWritten(Err(failure)));
             }
@@ -111,7 +115,7 @@ impl World<'_> {
     pub(super) fn load_snapshot(&mut self, at: usize, id: SnapshotId) -> Result<(), Violation> {
         let store = self.machines[at].disk.load_snapshot(id);
         if let Ok(store) = &store {
-            self.checks.map("a database file", store)?;
+            self.checks.map("a snapshot", store)?;
         }
         self.post(at, Event::SnapshotLoaded { id, store: store.map(Box::new) });
         Ok(())
@@ -119,7 +123,7 @@ impl World<'_> {
 
     pub(super) fn prune_files(&mut self, at: usize, kept: &[LogIndex]) -> Result<(), Violation> {
         let pruned = self.machines[at].disk.keep_files(kept);
-        ensure!(pruned.is_ok() || self.disk_may_fail(at), "a file is not removed: {pruned:?}");
+        ensure!(pruned.is_ok() || self.disk_may_fail(at), "cannot remove old snapshots: {pruned:?}");
         Ok(())
     }
 
@@ -132,7 +136,7 @@ impl World<'_> {
             return;
         };
         let number = self.number();
-        self.note(|| format!("n{} sends n{} its database file up to {}", from + 1, to + 1, file.id().index));
+        self.note(|| format!("n{} sends n{} its snapshot up to {}", from + 1, to + 1, file.id().index));
         let is_alive = (self.machines[from].generation, self.machines[to].generation);
         let flight = Flight { from, to, peer, is_alive, term, file, stage: FlightStage::Ask };
         self.transfers.insert(number, flight);
@@ -177,15 +181,15 @@ impl World<'_> {
             }
             Err(why) => {
                 let may_fail = self.disk_may_fail(from) || self.disk_may_fail(to);
-                ensure!(may_fail, "n{} cannot receive a database file: {why}", to + 1);
+                ensure!(may_fail, "n{} cannot receive a snapshot: {why}", to + 1);
                 self.fail_transfer(number);
             }
         }
         Ok(())
     }
 
-    /// The peer's edge offers the file to its node. `received` is the membership in the file, once all of it has
-    /// arrived.
+    /// Delivers an InstallSnapshot request to the peer's node. `received` is the snapshot's membership once the whole
+    /// snapshot has arrived, and `None` for the initial offer.
     fn offer(&mut self, number: u64, received: Option<Membership>) {
         let Some(flight) = self.transfers.get_mut(&number) else { return };
         flight.stage = FlightStage::Awaiting;
@@ -206,7 +210,7 @@ impl World<'_> {
         self.post(to, Event::PeerRequest { envelope, reply_to, request });
     }
 
-    /// The peer needs the file.
+    /// Starts sending the snapshot, because the peer has replied that it needs it.
     pub(super) fn file_is_wanted(&mut self, number: u64) {
         if let Some(flight) = self.transfers.get_mut(&number) {
             flight.stage = FlightStage::Begin;
@@ -214,7 +218,7 @@ impl World<'_> {
         }
     }
 
-    /// Begins to receive a file. A node receives one at a time, so this one replaces any other.
+    /// Starts receiving a snapshot. A node receives one at a time, so any other transfer to it fails.
     fn begin_receiving(&mut self, number: u64) -> Result<FlightStage, String> {
         let to = self.transfers[&number].to;
         let is_other = |(other, flight): (&u64, &Flight)| {
@@ -231,7 +235,7 @@ impl World<'_> {
     fn send_chunk(&mut self, number: u64, offset: u64) -> Result<FlightStage, String> {
         let flight = &self.transfers[&number];
         let (to, size_bytes) = (flight.to, flight.file.size_bytes());
-        // A cluster that settles is not kept waiting for a large file in small pieces.
+        // Use large chunks after the faults end, so that the cluster settles quickly.
         let least = if self.faults_are_on { 1 } else { QUIET_CHUNK_BYTES };
         let limit = self.timing.between(least, self.scenario.chunk_bytes.max(least));
         // Some bytes may arrive twice.
@@ -244,7 +248,7 @@ impl World<'_> {
         Ok(if next == size_bytes { FlightStage::Check } else { FlightStage::Send(next) })
     }
 
-    /// The peer has responded: the transfer is over.
+    /// Completes a transfer and delivers the peer's response to the sender.
     pub(super) fn transfer_answered(&mut self, number: u64, envelope: Envelope, response: Response) {
         let Some(flight) = self.transfers.remove(&number) else { return };
         if self.is_alive(flight.from, flight.is_alive.0) {
@@ -252,16 +256,16 @@ impl World<'_> {
         }
     }
 
-    /// Breaks off a transfer, and tells its sender.
+    /// Aborts a snapshot transfer and notifies its sender.
     pub(super) fn fail_transfer(&mut self, number: u64) {
         let Some(flight) = self.transfers.remove(&number) else { return };
-        self.note(|| format!("the transfer from n{} to n{} breaks off", flight.from + 1, flight.to + 1));
+        self.note(|| format!("the transfer from n{} to n{} failed", flight.from + 1, flight.to + 1));
         if self.is_alive(flight.from, flight.is_alive.0) {
             self.notice(flight.from, Event::TransferFailed { to: flight.peer, term: flight.term });
         }
     }
 
-    /// Breaks off the transfer on a link that has ended.
+    /// Aborts the snapshot transfer on a link that was closed.
     pub(super) fn end_transfers(&mut self, from: usize, peer: NodeId) {
         let concerned = |(number, flight): (&u64, &Flight)| {
             ((flight.from, flight.peer) == (from, peer)).then_some(*number)
@@ -270,7 +274,7 @@ impl World<'_> {
         lost.into_iter().for_each(|number| self.fail_transfer(number));
     }
 
-    /// Breaks off all transfers from and to a node that went down.
+    /// Aborts all snapshot transfers from and to a node that went down.
     pub(super) fn lose_transfers(&mut self, at: usize) {
         let concerned =
             |(number, flight): (&u64, &Flight)| (flight.from == at || flight.to == at).then_some(*number);
@@ -279,7 +283,7 @@ impl World<'_> {
         self.snapshot_requests.retain(|_, asked| *asked != at);
     }
 
-    /// A client asks for a database file.
+    /// Sends a client's snapshot request to a random node.
     pub(super) fn ask_for_a_snapshot(&mut self) {
         let at = self.clients.chance().index(self.machines.len());
         if self.machines[at].node.is_none() {
@@ -296,14 +300,16 @@ impl World<'_> {
     ) -> Result<(), Violation> {
         match result {
             Ok(ClientResponse { body: ResponseBody::Snapshot(info), .. }) => {
-                ensure!(info.last.index > LogIndex::ZERO, "a database file of nothing");
+                ensure!(info.last.index > LogIndex::ZERO, "the returned snapshot covers no entries");
             }
             Err(
                 RequestError::NothingApplied
                 | RequestError::SnapshotFailed { .. }
                 | RequestError::ShuttingDown,
             ) => {}
-            other => return Err(Violation::new(format!("asked for a database file, and got {other:?}"))),
+            other => {
+                return Err(Violation::new(format!("unexpected response to a snapshot request: {other:?}")));
+            }
         }
         Ok(())
     }

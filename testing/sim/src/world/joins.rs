@@ -1,6 +1,6 @@
-//! New data directories. Each must ask a member whether it may join before its node can start.
+//! Joining nodes. A node with a new data directory must ask a member whether it may join before it can start.
 //!
-//! No new directory founds a cluster here. The first members have done so before the run begins.
+//! No joining node bootstraps a cluster here: the initial members are bootstrapped before the run begins.
 
 use lograft_node::{
     ClientRequest, ClientResponse, ClientToken, JoinVerdict, Joiner, RequestError, ResponseBody, check_join,
@@ -41,7 +41,7 @@ impl World<'_> {
         machine.is_used && machine.is_new && machine.incarnation == incarnation
     }
 
-    /// A new data directory asks one of the members.
+    /// Sends the join request of a new data directory to a member, and schedules a retry.
     pub(super) fn ask_to_join(&mut self, at: usize, incarnation: u64) {
         if !self.asks(at, incarnation) {
             return;
@@ -51,7 +51,7 @@ impl World<'_> {
         let others = (0..self.machines.len()).filter(|&other| other != at && !self.is_partitioned(at, other));
         let others: Vec<_> = others.filter(|&other| self.machines[other].node.is_some()).collect();
         let asked = if others.is_empty() { None } else { Some(self.timing.pick(&others)) };
-        // Once the faults are over, it asks the leader, which knows who is awaited.
+        // Once the faults are over, ask the leader, whose membership is up to date.
         let asked = if self.faults_are_on { asked } else { self.newest_leader() };
         let Some((asked, node)) = asked.and_then(|asked| Some((asked, self.machines[asked].node.as_ref()?)))
         else {
@@ -76,11 +76,11 @@ impl World<'_> {
                 );
                 self.pins.insert(token, (at, incarnation));
             }
-            // The process ends. An operator may start it again.
+            // The rejected process exits. An operator may start it again.
             JoinVerdict::Refused(_) => {
                 self.machines[at].is_used = self.faults_are_on && self.mischief.percent(70);
             }
-            JoinVerdict::MayBootstrap => unreachable!("it would found nothing"),
+            JoinVerdict::MayBootstrap => unreachable!("the joining node has no cluster to bootstrap"),
         }
     }
 
@@ -100,7 +100,7 @@ impl World<'_> {
         self.plan(in_us, SimEvent::Join { at, incarnation, membership });
     }
 
-    /// A new data directory becomes that of a member.
+    /// Gives a new data directory its member identity and starts the node.
     pub(super) fn join(
         &mut self,
         at: usize,
@@ -113,7 +113,7 @@ impl World<'_> {
             return Ok(());
         }
         let held = self.machine_of(member.id).is_some() || self.buried.iter().any(|(id, _)| *id == member.id);
-        ensure!(!held, "n{} joins as {}, which was another directory's id", at + 1, member.id);
+        ensure!(!held, "n{} joins as {}, an id that another data directory has used", at + 1, member.id);
         self.note(|| format!("n{} joins as {}, added by {}", at + 1, member.id, member.added_index));
         let voters = membership.members.iter().filter(|other| membership.voters.contains(&other.id));
         let first = voters.filter(|voter| voter.id != member.id).map(|voter| Member {

@@ -23,14 +23,14 @@ impl World<'_> {
         let until_us = self.now_us + self.longest_lease_us(MAX_TTL_MS * 1000) + 2 * ELECTION_US;
         while !self.checks.model.leases().is_empty() {
             let leases = self.checks.model.leases();
-            ensure!(self.now_us < until_us, "these leases do not end: {leases:?}");
+            ensure!(self.now_us < until_us, "leases did not expire: {leases:?}");
             self.step()?;
         }
         self.wait_until_settled()
     }
 
-    /// Grants a lease that gets no keep-alive, and kills or freezes one leader after another. The lease must expire within
-    /// a bounded number of terms, and not before its TTL. Requires a settled cluster without leases.
+    /// Grants a lease that gets no keep-alive, and kills or freezes one leader after another. The lease must expire
+    /// within a bounded number of terms, and not before its TTL. Requires a settled cluster without leases.
     pub(super) fn expire_a_lease_in_short_terms(&mut self) -> Result<(), Violation> {
         // In a slow cluster, a short term may commit nothing.
         if self.scenario.message_us + self.scenario.turn_us + self.scenario.append_us > SHORT_TERM_US / 10 {
@@ -42,7 +42,7 @@ impl World<'_> {
         let grant = Command::Grant { lease, ttl_ms: ttl_us / 1000, label: None };
         self.send_client_request(leader, token, ClientRequest::Write(grant), LONG_TIMEOUT_MS);
         self.answer_all()?;
-        // The first term does not count, and the others by at least half.
+        // The first term does not count towards the TTL, and each later one counts at least half its length.
         let max_terms = 1 + self.longest_lease_us(ttl_us).div_ceil(SHORT_TERM_US / 2);
         for _ in 0..max_terms {
             let leader = self.wait_for_a_serving_leader()?;
@@ -65,7 +65,8 @@ impl World<'_> {
         Err(Violation::new(format!("lease {lease} has not expired after {max_terms} short terms")))
     }
 
-    /// The most time that leaders take to count a TTL: a slow clock takes up to twice as long, and they allow for drift.
+    /// The longest time that leaders need to count down a TTL: a slow clock takes up to twice as long, plus the drift
+    /// margin.
     fn longest_lease_us(&self, ttl_us: u64) -> u64 {
         ttl_us * 2 * (100 + Holders::clock_drift_percent(&self.scenario)) / 100
     }
@@ -82,7 +83,7 @@ impl World<'_> {
             if let Some(leader) = self.newest_leader().filter(serves) {
                 return Ok(leader);
             }
-            ensure!(self.now_us < until_us, "no leader serves");
+            ensure!(self.now_us < until_us, "no leader has applied an entry of its term");
             self.step()?;
         }
     }

@@ -1,4 +1,4 @@
-//! The links between nodes, their handshakes, and what becomes of messages from removed nodes and impostors.
+//! The links between nodes, their handshakes, and the handling of messages from removed nodes and impostors.
 //!
 //! A node sends only to its current peers. A response goes back on the connection of its request, which belongs to the
 //! other node's link.
@@ -17,19 +17,19 @@ use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
 
 impl World<'_> {
-    /// Whether a node has a link to this peer: both have introduced themselves.
+    /// Whether a node's link to this peer is up, that is, its handshake has completed.
     pub(super) fn is_linked(&self, at: usize, to: NodeId) -> bool {
         self.machines[at].links.get(&to).is_some_and(|link| link.is_up)
     }
 
-    /// Whether a node looks for this peer where it is.
+    /// Whether a node has this peer's current address.
     fn finds(&self, at: usize, to: NodeId) -> bool {
         let far = self.machine_of(to).map(|far| &self.machines[far].url);
         let link = self.machines[at].links.get(&to);
         link.zip(far).is_some_and(|(link, url)| link.urls.contains(url))
     }
 
-    /// Links a node with these peers, and ends its other links.
+    /// Links a node with these peers, and closes its other links.
     pub(super) fn link(&mut self, at: usize, peers: &[Member]) {
         self.note(|| {
             format!("n{} is linked with {:?}", at + 1, peers.iter().map(|peer| peer.id).collect::<Vec<_>>())
@@ -53,7 +53,7 @@ impl World<'_> {
         }
     }
 
-    /// A machine gets another address, which takes a restart.
+    /// Changes a machine's address, which requires a restart.
     pub(super) fn move_to(&mut self, at: usize, url: String) {
         self.note(|| format!("n{} moves to {url}", at + 1));
         self.machines[at].url = url;
@@ -62,7 +62,7 @@ impl World<'_> {
         }
     }
 
-    /// Ends a link. Requests that were forwarded to this peer are lost.
+    /// Closes a link. Requests that were forwarded to this peer are lost.
     fn end_link(&mut self, at: usize, peer: NodeId) {
         let (this, far) = (self.id(at), self.machine_of(peer));
         let is_lost = |sim_event: &SimEvent| match sim_event {
@@ -94,7 +94,7 @@ impl World<'_> {
         self.plan(in_us, SimEvent::Handshake { at, generation, to });
     }
 
-    /// A link was lost. Both ends introduce themselves again once it is back.
+    /// Takes a link down and schedules a new handshake.
     pub(super) fn link_breaks(&mut self, at: usize, to: NodeId) {
         if let Some(link) = self.machines[at].links.get_mut(&to)
             && std::mem::take(&mut link.is_up)
@@ -103,12 +103,12 @@ impl World<'_> {
         }
     }
 
-    /// All links to a node are lost.
+    /// Takes down all links to a node.
     pub(super) fn links_break(&mut self, to: NodeId) {
         (0..self.machines.len()).for_each(|at| self.link_breaks(at, to));
     }
 
-    /// The network works again, and some connections have not survived.
+    /// Heals the network, and breaks some connections at random.
     pub(super) fn links_heal(&mut self) {
         self.network.heal();
         for at in 0..self.machines.len() {
@@ -121,7 +121,7 @@ impl World<'_> {
         }
     }
 
-    /// A node reaches a peer that it is linked with: both say who they are.
+    /// Attempts a handshake between a node and a peer, and schedules a retry if it fails.
     pub(super) fn perform_handshake(&mut self, at: usize, to: NodeId) -> Result<(), Violation> {
         if self.machines[at].links.get(&to).is_none_or(|link| link.is_up) {
             return Ok(());
@@ -148,11 +148,15 @@ impl World<'_> {
                 self.notice(at, Event::Linked { to, process });
                 return Ok(());
             }
-            // A message from its former life arrived only just now.
+            // A message from the node's previous process arrived only recently; retry.
             Err(Refusal::DuplicateProcess { .. }) => {}
             Err(Refusal::Removed { index, .. }) => self.notify_removal(at, index)?,
             Err(refusal) => {
-                return Err(Violation::new(format!("n{} says {refusal} to n{}", far + 1, at + 1)));
+                return Err(Violation::new(format!(
+                    "n{} rejected the handshake of n{}: {refusal}",
+                    far + 1,
+                    at + 1
+                )));
             }
         }
         self.plan_handshake(at, to);
@@ -163,7 +167,7 @@ impl World<'_> {
         self.network.is_cut(one, other) || self.network.is_cut(other, one)
     }
 
-    /// A node learns of an event that was noticed outside.
+    /// Delivers an external event to a node.
     pub(super) fn learn(&mut self, at: usize, event: Event) {
         if let Event::Handshake { from, handshake_info, .. } = &event {
             self.machines[at].handshakes.insert(*from, handshake_info.added_index);
@@ -171,14 +175,14 @@ impl World<'_> {
         if let Event::Linked { to, process } = &event {
             let far = self.machine_of(*to).map(|far| self.machines[far].handshake_info().process());
             if !self.is_linked(at, *to) || far.as_ref() != Some(process) {
-                // The link was lost meanwhile, and the node has heard that already: a real one hears both in order.
+                // Drop the stale event: the node has already seen the link go down, and a real node sees both in order.
                 return;
             }
         }
         self.post(at, event);
     }
 
-    /// What a node knows of the sender of this request.
+    /// Classifies the sender of a request by what the receiving node knows about it.
     pub(super) fn sender_at(&self, at: usize, request: &PeerRequest, from: NodeId) -> Sender {
         let is_removed = |added_index: &LogIndex| {
             let node = self.machines[at].node.as_ref();
@@ -198,30 +202,33 @@ impl World<'_> {
         }
     }
 
-    /// Checks the response to a request that was not refused. Returns whether anybody receives it.
+    /// Checks the response to a request that was not rejected. Returns whether to deliver the response.
     pub(super) fn check_answered(&self, exchange: &Exchange, response: &Response) -> Result<bool, Violation> {
         let Exchange { at, requester, sender, .. } = exchange;
         match sender {
             Sender::Honest => Ok(true),
             Sender::Removed => {
                 let granted = matches!(response, Response::RequestVote(vote) if vote.granted);
-                ensure!(!granted, "{requester} was removed, and gets a vote of one that knows it");
+                ensure!(
+                    !granted,
+                    "{requester} was removed, but got a vote from a node that knows of the removal"
+                );
                 Ok(true)
             }
-            Sender::SecondLeader => {
-                Err(Violation::new(format!("{requester} claims to lead, and gets the response {response:?}")))
-            }
+            Sender::SecondLeader => Err(Violation::new(format!(
+                "{requester} falsely claimed to lead, but got the response {response:?}"
+            ))),
             Sender::Impostor => {
                 let node = self.machines[*at].node.as_ref();
                 let member = node.and_then(|node| node.committed_members().member(*requester));
                 let is_pinned = member.is_some_and(|member| member.incarnation != 0);
-                ensure!(!is_pinned, "{response:?} answers another directory than that of {requester}");
+                ensure!(!is_pinned, "{response:?} was sent to an impostor of {requester}");
                 Ok(false)
             }
         }
     }
 
-    /// A node refused a request because of its sender.
+    /// Checks that a node was right to reject a request because of its sender, and notifies a removed sender.
     pub(super) fn refused(&mut self, exchange: &Exchange, refusal: &Refusal) -> Result<(), Violation> {
         self.refusals_are_due = true;
         match refusal {
@@ -236,12 +243,12 @@ impl World<'_> {
                     self.notify_removal(to, *index)?;
                 }
             }
-            refusal => return Err(Violation::new(format!("an honest peer was refused: {refusal}"))),
+            refusal => return Err(Violation::new(format!("a legitimate peer was rejected: {refusal}"))),
         }
         Ok(())
     }
 
-    /// A peer has told a node that it was removed.
+    /// Checks a peer's removal notice and delivers it to the removed node.
     fn notify_removal(&mut self, at: usize, index: LogIndex) -> Result<(), Violation> {
         self.refusals_are_due = true;
         self.checks.removed(self.id(at), self.machines[at].added_index, index)?;
@@ -249,7 +256,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A node stops for good, because it was removed. Now and then it is started again, and has to find out anew.
+    /// Stops a node that was removed. Sometimes it is restarted, and must then discover its removal again.
     pub(super) fn retire(
         &mut self,
         at: usize,
@@ -257,7 +264,7 @@ impl World<'_> {
         writes: Vec<LogWrite>,
     ) -> Result<(), Violation> {
         self.note(|| format!("n{} was removed by entry {index}", at + 1));
-        // Its writes of this turn reach no log. But it may be the only node so far that knows this entry to be
+        // The writes of this last turn are never appended. But this may be the only node that knows the entry to be
         // committed, so the checks must see the turn.
         writes.into_iter().try_for_each(|write| self.hand_in(at, write))?;
         self.check_turn(at)?;
@@ -267,15 +274,15 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A node stops for good, because a peer has told it that its data directory is outdated. It has to be replaced.
+    /// Permanently stops a node whose data directory a peer has reported as outdated. The member must be replaced.
     pub(super) fn give_up(&mut self, at: usize) {
         self.note(|| format!("n{} has an outdated directory, and stops", at + 1));
         self.machines[at].is_used = false;
         self.crash(at, Crash::Kill);
     }
 
-    /// An impostor asks a node for its vote: a directory that has lost everything, under the id of a member that is
-    /// pinned to another directory.
+    /// Sends a node a vote request from an impostor: a wiped data directory that uses the id of a member pinned to
+    /// another directory.
     pub(super) fn masquerade(&mut self, at: usize) {
         let Some(node) = self.machines[at].node.as_ref() else { return };
         let this = self.id(at);
@@ -303,10 +310,10 @@ impl World<'_> {
         self.post(at, Event::PeerRequest { envelope, reply_to, request });
     }
 
-    /// Somebody sends a follower heartbeats of its own term, under the name of another follower. Nothing proves who it is,
-    /// so the follower must go on with its leader.
+    /// Sends a follower a forged heartbeat of its current term, in the name of another follower. The sender is not
+    /// authenticated, so the follower must keep following its leader.
     pub(super) fn claim_to_lead(&mut self, at: usize, named: usize) {
-        self.note(|| format!("somebody tells n{} that n{} leads", at + 1, named + 1));
+        self.note(|| format!("n{} gets a forged heartbeat from n{}", at + 1, named + 1));
         let Some(term) = self.machines[at].node.as_ref().map(|node| node.raft().term()) else { return };
         let (leader, to) = (self.id(named), self.id(at));
         let Machine { identity: Identity { cluster, .. }, incarnation, .. } = self.machines[named];
@@ -328,7 +335,7 @@ impl World<'_> {
     }
 }
 
-/// Whether this is a final configuration without a node that was added before it.
+/// Whether `committed` is a final configuration from which `node`, added at `added_index`, has been removed.
 fn excludes_node(committed: &Membership, node: NodeId, added_index: LogIndex) -> bool {
     let is_final = committed.index > LogIndex::ZERO && committed.outgoing.is_empty();
     is_final && added_index <= committed.index && committed.member(node).is_none()

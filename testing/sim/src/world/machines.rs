@@ -1,8 +1,8 @@
 //! The machines, and which node each of them holds.
 //!
-//! A machine is a place in [`World::machines`]. Faults strike machines: links are cut, disks fill up, power fails. The
-//! data directory on a machine's disk says which node it holds. Messages and configurations name nodes, so the world
-//! looks up the machine each time, and may find none. A trace numbers machines, from n1 on.
+//! A machine is identified by its index in [`World::machines`]. Faults affect machines: links are cut, disks fill up,
+//! power fails. The data directory on a machine's disk determines its node id. Messages and configurations use node
+//! ids, so the world looks up the machine each time, and may find none. Traces number machines from n1.
 
 use std::collections::BTreeMap;
 
@@ -16,40 +16,40 @@ use crate::checks::configurations::{is_voter, voter_sets};
 use crate::disk::Disk;
 use crate::scenario::TICK_MS;
 
-/// A computer with a disk. It outlives the lives of the node that runs on it.
+/// A simulated host with a disk. It persists across restarts of its node.
 #[derive(Debug)]
 pub(crate) struct Machine {
-    /// The identity in the data directory on its disk. No two machines hold the same node. An empty disk holds a node
-    /// that no message names.
+    /// The identity in the machine's data directory. No two machines hold the same node. An empty disk has a
+    /// placeholder id that no message uses.
     pub(super) identity: Identity,
     pub(super) disk: Disk,
-    /// Its name, and that of each node that it ever holds.
+    /// The machine's name, which every node on it uses as its member name.
     pub(super) name: String,
-    /// Where it is. Configurations may say something else.
+    /// The machine's actual peer URL. The membership may list a different one.
     pub(super) url: String,
-    /// Of the data directory on its disk.
+    /// The incarnation of the machine's data directory.
     pub(super) incarnation: u64,
-    /// The entry that added its node.
+    /// The index of the entry that added the machine's node to the cluster.
     pub(super) added_index: LogIndex,
-    /// A node is meant to run on it. A spare machine is off.
+    /// Whether a node is meant to run on the machine; false for a spare.
     pub(super) is_used: bool,
-    /// The data directory is new: it asks whether it may join.
+    /// Whether the data directory is new and has not joined yet.
     pub(super) is_new: bool,
     /// The disk has lost entries that its node had acknowledged.
     pub(super) has_lost_entries: bool,
-    /// The peers that its node is linked with.
+    /// The node's links, by peer.
     pub(super) links: BTreeMap<NodeId, Link>,
-    /// The nodes that have introduced themselves to its node in this life, with the index of the entry that added each.
+    /// The peers that completed a handshake with the running process, with the index of the entry that added each.
     pub(super) handshakes: BTreeMap<NodeId, LogIndex>,
-    /// Goes up by one with each start.
+    /// Identifies the node's process: incremented whenever it goes down or its disk is replaced.
     pub(crate) generation: u64,
     /// `None` while the node is down.
     pub(crate) node: Option<Node>,
-    /// The latest changes of its map, for those who watch it.
+    /// The store's most recent changes, which serve watches.
     pub(crate) window: Window,
     pub(super) mailbox: Vec<Event>,
     pub(super) turn_planned: bool,
-    /// When the log appends what waits.
+    /// When the log will process its queue; `None` if nothing is scheduled.
     pub(super) append: Option<Append>,
     pub(super) flush_planned: bool,
     pub(super) paused_until_us: u64,
@@ -58,24 +58,24 @@ pub(crate) struct Machine {
     pub(super) flush_will_fail: bool,
     /// The additional duration of the next flush.
     pub(super) flush_stall_us: u64,
-    /// Its disk stops after some more operations, and then the power is cut.
+    /// Whether the disk is set to stop after a few more operations, followed by a power cut.
     pub(super) disk_stops: bool,
-    /// The tick of its clock.
+    /// The length of one tick of this machine's clock.
     pub(super) tick_us: u64,
-    /// The ticks that its node has not heard of yet.
+    /// Ticks not yet delivered to the node.
     pub(super) ticks: u32,
-    /// When it learns of the last flush that ended.
+    /// The delivery time of the last scheduled flush report.
     pub(super) report_at_us: u64,
-    /// Until then it learns of ended flushes late.
+    /// Flush reports are delayed until this time.
     pub(super) reports_late_until_us: u64,
 }
 
 /// A link to a peer.
 #[derive(Debug)]
 pub(crate) struct Link {
-    /// Where the peer is looked for.
+    /// The addresses at which the peer is dialed.
     pub(super) urls: Vec<String>,
-    /// Both have introduced themselves since the link began.
+    /// Whether the handshake has completed since the link last went down.
     pub(super) is_up: bool,
 }
 
@@ -114,7 +114,7 @@ impl Machine {
         }
     }
 
-    /// Its node has applied changes. `replaced`: before them, it has taken over a map at this revision.
+    /// Publishes applied changes to watches. `replaced` is the revision of a snapshot that was loaded before them.
     pub(super) fn publish_changes(&mut self, replaced: Option<Revision>, changes: Vec<Change>) {
         if let Some(present) = replaced {
             self.window.restart(present);
@@ -122,7 +122,7 @@ impl Machine {
         self.window.extend(changes);
     }
 
-    /// What its node says about itself.
+    /// Returns the information that the node sends about itself in a handshake.
     pub(super) fn handshake_info(&self) -> HandshakeInfo {
         HandshakeInfo {
             name: self.name.clone(),
@@ -170,13 +170,13 @@ impl World<'_> {
         (0..self.machines.len()).filter(|&at| is_voter(configuration, self.id(at))).collect()
     }
 
-    /// How many voters may be missing, whichever they are, without the loss of a majority.
+    /// The number of voter failures that the configuration tolerates.
     pub(super) fn minority(&self) -> usize {
         let limit = voter_sets(self.configuration()).map(|set| (set.len() - 1) / 2).min();
         limit.expect("there is always a set of voters")
     }
 
-    /// Starts a node with what its disk recovers.
+    /// Recovers a machine's disk and starts its node.
     pub(super) fn start(&mut self, at: usize) -> Result<(), Violation> {
         let machine = &self.machines[at];
         if machine.node.is_some() || !machine.is_used || machine.is_new {
@@ -202,7 +202,7 @@ impl World<'_> {
         let last = recovered.entries.last().map(|entry| entry.id);
         self.note(|| format!("n{} starts with {:?}, last {last:?}", at + 1, recovered.hard_state));
         let config = self.config(at);
-        self.checks.map("a database file", &snapshot.store)?;
+        self.checks.map("a snapshot", &snapshot.store)?;
         let window = Window::new(self.scenario.window_bytes, snapshot.store.revision());
         let machine = &mut self.machines[at];
         machine.window = window;

@@ -1,7 +1,7 @@
-//! What operators do: they ask any node to change the members, and start and stop machines accordingly.
+//! Simulated operators: they request membership changes through any node, and start and stop machines accordingly.
 //!
-//! They are careless, but always leave enough voters for a majority. A disk is lost only if a majority remains whatever
-//! the outcome of the requested changes.
+//! Operators make mistakes, but always leave enough voters for a majority. A disk is wiped only if a majority remains
+//! whatever the outcome of the pending changes.
 
 use lograft_node::{ClientRequest, ClientResponse, ClientToken, ForwardRequest, RequestError, ResponseBody};
 use lograft_types::{ConfiguredMember, EntryKind, LogIndex, MemberChange, NodeId};
@@ -14,7 +14,7 @@ use crate::ledger::Image;
 use crate::network::{Body, Packet};
 use crate::scenario::ELECTION_US;
 
-/// A requested change of the members.
+/// A pending membership change request.
 #[derive(Debug)]
 pub(super) struct Change {
     changes: Vec<MemberChange>,
@@ -25,14 +25,14 @@ pub(super) struct Change {
 }
 
 impl World<'_> {
-    /// Asks some node for a change of the members.
+    /// Requests a membership change through a random running node.
     fn ask_to_change(&mut self, changes: Vec<MemberChange>, starts: Vec<usize>) {
         let running = (0..self.machines.len()).filter(|&at| self.machines[at].node.is_some());
         let running: Vec<_> = running.collect();
         if running.is_empty() {
             return;
         }
-        // Most operators ask the leader, who answers soonest.
+        // Prefer the leader, which answers soonest.
         let leader = self.newest_leader().filter(|_| self.mischief.percent(50));
         let through = leader.unwrap_or_else(|| self.mischief.pick(&running));
         self.ask_to_change_through(through, changes, starts);
@@ -53,7 +53,7 @@ impl World<'_> {
         self.changes.insert(token, Change { changes, since, starts });
     }
 
-    /// An operator learns the outcome of a change.
+    /// Checks the response to a membership change, and starts or stops machines accordingly.
     pub(super) fn change_answered(
         &mut self,
         change: &Change,
@@ -96,7 +96,7 @@ impl World<'_> {
                 && machine.added_index <= configuration.index
                 && machine.node.is_some()
             {
-                self.note(|| format!("n{} is no member any more, and is stopped", at + 1));
+                self.note(|| format!("n{} was removed and is being stopped", at + 1));
                 self.machines[at].is_used = false;
                 let generation = self.machines[at].generation;
                 self.plan(1_000, SimEvent::Stop { at, generation });
@@ -126,7 +126,7 @@ impl World<'_> {
         }
     }
 
-    /// A member, by its name or its id.
+    /// Returns a member's name or its id, at random.
     fn named(&mut self, id: NodeId) -> String {
         let by_name = self.mischief.percent(50);
         let member = self.configuration().member(id).filter(|_| by_name);
@@ -137,7 +137,7 @@ impl World<'_> {
         MemberChange::Remove { member: self.named(id) }
     }
 
-    /// Asks for one or two spare machines to become members.
+    /// Requests that one or two spare machines be added as members.
     pub(super) fn ask_for_members(&mut self) {
         let mut starts = self.spare_machines();
         starts.truncate(self.mischief.pick(&[1, 1, 2]));
@@ -147,7 +147,7 @@ impl World<'_> {
         }
     }
 
-    /// Asks for the removal of members. Some voters always stay.
+    /// Requests the removal of members, always keeping at least one voter.
     pub(super) fn ask_for_removals(&mut self) {
         let configuration = self.configuration();
         let (mut voters, learners) = (configuration.voters.clone(), configuration.learners.clone());
@@ -175,7 +175,7 @@ impl World<'_> {
         }
     }
 
-    /// Asks for any other change, valid or not.
+    /// Requests a promotion, a replacement, an address update or an invalid change.
     pub(super) fn ask_for_another_change(&mut self) {
         let configuration = self.configuration().clone();
         let of = |world: &mut Self, ids: &[NodeId]| {
@@ -222,8 +222,8 @@ impl World<'_> {
         }
     }
 
-    /// Whether all other members are where the cluster looks for them. Two that move at the same time, and are not told of each
-    /// other, would never meet again.
+    /// Whether all other members are at their configured addresses. Two members that move at the same time, without
+    /// learning each other's new address, could never reconnect.
     fn all_others_are_found(&self, id: NodeId) -> bool {
         let others = self.configuration().members.iter().filter(|member| member.id != id);
         let is_found = |member: &ConfiguredMember| {
@@ -233,12 +233,12 @@ impl World<'_> {
         others.into_iter().all(is_found)
     }
 
-    /// Whether a member's data directory is gone for good.
+    /// Whether any member's data directory is permanently lost.
     fn a_member_is_lost(&self) -> bool {
         self.configuration().members.iter().any(|member| self.is_lost(member))
     }
 
-    /// Whether this member's data directory is gone: no node runs in it, or is about to.
+    /// Whether this member's data directory is lost: no node runs in it or is about to.
     fn is_lost(&self, member: &ConfiguredMember) -> bool {
         let is_used = |at: usize| self.machines[at].is_used;
         let joins = |machine: &Machine| {
@@ -269,7 +269,7 @@ impl World<'_> {
             return false;
         }
         let voters = configuration.voters.len();
-        // A learner may get its vote just before its loss is noticed.
+        // A learner may be promoted just before its loss is noticed.
         let (left, limit) =
             if is_voter(configuration, id) { (voters - 1, voters) } else { (voters, voters + 1) };
         2 * left > limit
@@ -303,8 +303,7 @@ impl World<'_> {
         self.plan(in_us, SimEvent::Replace { at });
     }
 
-    /// Asks for the removal of a member that has lost its disk, mostly with a new member on the same machine in its
-    /// place.
+    /// Requests the removal of a member that has lost its disk, usually adding a new member on the same machine.
     pub(super) fn replace(&mut self, at: usize) {
         let named = self.configuration().find(&self.machines[at].name);
         if !self.faults_are_on || !named.is_some_and(|member| self.is_lost(member)) {
@@ -320,7 +319,7 @@ impl World<'_> {
         self.plan(in_us, SimEvent::Replace { at });
     }
 
-    /// Asks for the removal of a voter that will never come back. Returns whether there is one.
+    /// Requests the removal of a permanently lost voter. Returns whether there is one.
     pub(super) fn remove_the_lost(&mut self) -> bool {
         let configuration = self.configuration();
         let lost = |id: &&NodeId| self.machine_of(**id).is_none_or(|at| !self.machines[at].is_used);

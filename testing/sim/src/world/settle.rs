@@ -1,5 +1,5 @@
-//! The end of a run: the faults stop, and the cluster must get back to work. Then it is disturbed once more,
-//! in a way whose result is known; see `disturb`.
+//! The liveness phase of a run: the faults stop, and the cluster must converge and serve writes. Then one more fault
+//! with a known outcome is injected; see `disturb`.
 
 use bytes::Bytes;
 use lograft_node::{ClientToken, ForwardRequest, Node};
@@ -15,7 +15,7 @@ use lograft_types::{LeaseId, LogIndex};
 pub(super) const SETTLE_TIMEOUTS: u64 = 30;
 /// After this time without progress, a cluster in which no read waits gets more writes.
 const WRITE_AFTER_US: u64 = 2 * ELECTION_US;
-/// The longest time to settle, beside that for the entries which wait already.
+/// The maximum time to settle, not counting the time for the existing backlog of entries.
 const LONGEST_US: u64 = 600 * ELECTION_US;
 
 impl World<'_> {
@@ -24,7 +24,7 @@ impl World<'_> {
         self.note(|| "the faults are over".to_owned());
         self.faults_are_on = false;
         self.network.end_faults();
-        // Nodes that are about to stop do so now.
+        // Stop the nodes that have a shutdown scheduled.
         let is_stop = |sim_event: &SimEvent| matches!(sim_event, SimEvent::Stop { .. });
         let stops: Vec<_> = self.agenda.extract_if(.., |_, sim_event| is_stop(sim_event)).collect();
         for (_, sim_event) in stops {
@@ -64,7 +64,7 @@ impl World<'_> {
         self.wait_until_settled()
     }
 
-    /// A write through this node succeeds.
+    /// Checks that a write through this node succeeds.
     pub(super) fn write_through(&mut self, at: usize) -> Result<(), Violation> {
         let acknowledged = self.clients.acknowledged;
         let token = ClientToken(self.number());
@@ -113,8 +113,8 @@ impl World<'_> {
         self.check_contents()
     }
 
-    /// Clients write through the leader. A patient client whose entry was lost with its leader learns of that once
-    /// another entry is committed at the same index. A leader that was cut off may have had many such entries.
+    /// Sends writes through the leader. A request without a timeout whose entry was lost with its leader fails only
+    /// once another entry is committed at that index, and a partitioned leader may have had many such entries.
     fn keep_writing(&mut self) {
         let Some(at) = self.newest_leader() else { return };
         for _ in 0..30 {
@@ -138,27 +138,27 @@ impl World<'_> {
         last.saturating_sub(nodes().map(|node| node.applied().get()).min().unwrap_or(0))
     }
 
-    /// What keeps the cluster from being settled, if anything.
+    /// Returns the reason why the cluster has not settled, if any.
     fn unsettled(&self) -> Option<String> {
         let leader = self.newest_leader().and_then(|at| self.machines[at].node.as_ref());
-        let Some(leader) = leader else { return Some("nobody leads".to_owned()) };
+        let Some(leader) = leader else { return Some("there is no leader".to_owned()) };
         let last = leader.raft().last();
         let configuration = self.configuration();
         if leader.raft().configuration_index() != configuration.index
             || configuration.is_joint()
             || configuration.index == LogIndex::ZERO
         {
-            return Some("the members change".to_owned());
+            return Some("a membership change is in progress".to_owned());
         }
         if !leader.raft().full_majority().is_empty() {
-            return Some("the leader has not heard yet that the disks have space".to_owned());
+            return Some("the leader still considers a majority of disks full".to_owned());
         }
         // The client may have given up, but its request can still reach the leader.
         if self.a_change_is_under_way() {
-            return Some("a change of the members is asked for".to_owned());
+            return Some("a membership change request is pending".to_owned());
         }
         if let Some(at) = self.machines.iter().position(|machine| machine.is_used && machine.is_new) {
-            return Some(format!("n{} asks whether it may join", at + 1));
+            return Some(format!("n{} is waiting to join", at + 1));
         }
         if let Some(what) = self.in_transition() {
             return Some(what);
@@ -170,7 +170,7 @@ impl World<'_> {
             }
             let Some(node) = machine.node.as_ref() else { return Some(format!("n{} is down", at + 1)) };
             if node.raft().leader() != Some(leader.raft().id()) {
-                return Some(format!("n{} does not follow", at + 1));
+                return Some(format!("n{} does not follow the leader", at + 1));
             }
             if node.applied() != last.index || node.raft().last() != last {
                 return Some(format!("n{} has applied {} of {last}", at + 1, node.applied()));
@@ -191,9 +191,9 @@ impl World<'_> {
             matches!(response, Response::RequestVote(_))
         };
         if self.agenda.values().any(is_a_vote) {
-            return Some("a vote is on its way".to_owned());
+            return Some("a vote response is in flight".to_owned());
         }
-        // Its client may have given up long ago.
+        // A forwarded leadership transfer may still be in flight long after its client timed out.
         let is_a_handover = |sim_event: &SimEvent| {
             let SimEvent::Deliver(Packet { body: Body::Forward { request, .. }, .. }) = sim_event else {
                 return false;
@@ -201,7 +201,7 @@ impl World<'_> {
             matches!(request, ForwardRequest::HandOver(_))
         };
         if self.agenda.values().any(is_a_handover) {
-            return Some("a request to hand over is on its way".to_owned());
+            return Some("a leadership transfer request is in flight".to_owned());
         }
         let waits = (self.clients.waiting(), self.forwarded.len(), self.awaited.len(), self.exchanges.len());
         let oldest = self.exchanges.first_key_value();
@@ -209,33 +209,33 @@ impl World<'_> {
             .then(|| format!("clients, forwarded, awaited, exchanges: {waits:?}, the oldest {oldest:?}"))
     }
 
-    /// A member that is about to get its vote or to go, if there is one.
+    /// Describes a member that is about to be promoted or removed, or a removed node that still runs, if any.
     fn in_transition(&self) -> Option<String> {
         let configuration = self.configuration();
         for member in &configuration.members {
             let at = self.machine_of(member.id).filter(|&at| self.machines[at].is_used);
             let is_voter = configuration.voters.contains(&member.id);
             if at.is_none() && is_voter {
-                return Some(format!("{} is lost, and must go", member.name));
+                return Some(format!("{} is lost and must be removed", member.name));
             }
             if at.is_some() && !is_voter && !member.no_auto_promote {
-                return Some(format!("{} waits for its vote", member.name));
+                return Some(format!("{} is waiting for promotion", member.name));
             }
         }
         let is_outside = |machine: &Machine| {
             machine.node.is_some() && configuration.member(machine.identity.node).is_none()
         };
         let outsider = self.machines.iter().position(is_outside);
-        outsider.map(|at| format!("n{} is no member, and runs", at + 1))
+        outsider.map(|at| format!("n{} is running but is not a member", at + 1))
     }
 
-    /// What a node has not finished, if anything.
+    /// Describes a node's unfinished work, if any.
     fn busy(&self, node: &Node) -> Option<String> {
         let raft = node.raft();
         let in_flight = self.machines.iter().filter_map(|machine| raft.in_flight(machine.identity.node));
         let in_flight = in_flight.fold((0, 0), |sum, (messages, bytes)| (sum.0 + messages, sum.1 + bytes));
         if let Some(what) = node.unfinished() {
-            return Some(format!("it has {what}"));
+            return Some(format!("unfinished work: {what}"));
         }
         let counters =
             (raft.withheld_messages(), raft.pending_writes(), raft.pending_reads(), in_flight.0, in_flight.1);
@@ -243,7 +243,7 @@ impl World<'_> {
             .then(|| format!("withheld, writes, reads, messages, bytes: {counters:?}"))
     }
 
-    /// Checks every member's map against the committed entries.
+    /// Checks every member's store, and every watcher's copy, against the committed entries.
     fn check_contents(&mut self) -> Result<(), Violation> {
         let model = &self.checks.model;
         for at in self.members() {
@@ -260,7 +260,7 @@ impl World<'_> {
             let leases = store.leases_after(LeaseId::NONE).map(|(id, lease)| (id, lease.granted));
             ensure!(
                 leases.eq(model.leases().iter().map(|(id, granted)| (*id, *granted))),
-                "n{} has other leases than {:?}",
+                "n{} has the wrong leases; expected {:?}",
                 at + 1,
                 model.leases()
             );

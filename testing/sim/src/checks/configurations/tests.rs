@@ -36,11 +36,11 @@ fn normal(term: u64, index: u64) -> Entry {
 }
 
 fn holds(term: u64, membership: &Membership) -> Entry {
-    let payload = membership.encode().expect("it is sound").into();
+    let payload = membership.encode().expect("the membership is valid").into();
     Entry { id: id(term, membership.index.get()), kind: EntryKind::Configuration, payload }
 }
 
-/// A record of a cluster of three, whose nodes write entries.
+/// The invariant checker and the logs of a three-node cluster.
 struct Record {
     checks: Checks,
     logs: BTreeMap<u64, Image>,
@@ -54,21 +54,22 @@ impl Record {
         checks.change_asked(&[4, 5, 6].map(added));
         checks.change_asked(&["1", "2", "3"].map(|id| MemberChange::Remove { member: id.to_owned() }));
         // Pretends that this is not the first configuration, so that the voters may change.
-        let origin = checks.configurations.known.get_mut(&EntryId::ORIGIN).expect("it is there");
+        let origin =
+            checks.configurations.known.get_mut(&EntryId::ORIGIN).expect("the initial configuration exists");
         origin.index = LogIndex::new(1);
         ids(&[1, 2]).into_iter().for_each(|node| checks.record_start(node, 0));
         Self { checks, logs: BTreeMap::from([(1, Image::default()), (2, Image::default())]) }
     }
 
     fn write(&mut self, node: u64, entries: &[Entry]) -> Result<(), Violation> {
-        let log = self.logs.get_mut(&node).expect("it has a log");
+        let log = self.logs.get_mut(&node).expect("the node has a log");
         self.checks.writes(NodeId::new(node), log, entries)?;
         log.take_write(&LogWrite { entries: entries.to_vec(), ..LogWrite::default() });
         Ok(())
     }
 
     fn counted(&self, since: u64, last: EntryId) -> Vec<EntryId> {
-        self.checks.in_force_since(LogIndex::new(since), last).expect("it was written")
+        self.checks.in_force_since(LogIndex::new(since), last).expect("the data was written earlier")
     }
 
     fn may_commit(&self, counted: &[EntryId], nodes: &[u64]) -> bool {
@@ -108,7 +109,7 @@ fn no_member_is_added_removed_or_pinned_without_a_request() {
     let mut next = membership(9, &[1, 2], &[1, 2, 3], &[4]);
     next.members[3].incarnation = 7;
     known.asked(&[MemberChange::Remove { member: "3".to_owned() }]);
-    assert!(known.unrequested_change(&three, &next).is_some_and(|what| what.contains("n4 comes")));
+    assert!(known.unrequested_change(&three, &next).is_some_and(|what| what.contains("n4 is added")));
     known.asked(&[MemberChange::Add {
         name: "n4".to_owned(),
         peer_urls: Vec::new(),
@@ -122,7 +123,9 @@ fn no_member_is_added_removed_or_pinned_without_a_request() {
     known.record_start(NodeId::new(4), 8);
     assert_eq!(known.invalid_pin(&three, &next).map(|member| member.id), Some(NodeId::new(4)));
     let without_two = membership(9, &[1, 3], &[1, 2, 3], &[]);
-    assert!(known.unrequested_change(&three, &without_two).is_some_and(|what| what.contains("n2 goes")));
+    assert!(
+        known.unrequested_change(&three, &without_two).is_some_and(|what| what.contains("n2 is removed"))
+    );
 }
 
 #[test]
@@ -136,7 +139,7 @@ fn a_change_is_confirmed_by_the_resulting_members() {
     assert!(!has(&[promote("3")]));
     let add = MemberChange::Add { name: "n2".to_owned(), peer_urls: Vec::new(), no_auto_promote: false };
     assert!(has(std::slice::from_ref(&add)));
-    assert!(!has(&[remove("n2"), add.clone()]), "it is the one from before");
+    assert!(!has(&[remove("n2"), add.clone()]), "n2 is the old member, not a replacement");
     let mut now = now.clone();
     now.members[1].added_index = LogIndex::new(8);
     assert!(contains(&now, &[remove("n2"), add], LogIndex::new(4)));
@@ -190,7 +193,7 @@ fn a_commit_rests_on_a_majority_of_each_set_of_voters() {
     let counted = record.counted(1, id(1, 3));
     assert_eq!(counted, [id(1, 2), EntryId::ORIGIN]);
     assert!(record.may_commit(&counted, &[2, 3]));
-    // Once the final one is in the leader's log, the old voters no longer count.
+    // Once the final configuration is in the leader's log, the old voters no longer count.
     record.write(1, &[holds(1, &membership(4, &[1, 4, 5], &[], &[6])), normal(1, 5)]).unwrap();
     let counted = record.counted(4, id(1, 5));
     assert!(record.may_commit(&counted, &[4, 5]));
@@ -207,6 +210,6 @@ fn a_candidate_must_be_a_voter_until_its_removal_is_certain() {
     };
     assert!(may(3, id(1, 2), id(1, 1)), "its removal is not committed");
     assert!(!may(3, id(1, 2), id(1, 2)), "its removal is committed");
-    assert!(may(4, id(1, 1), EntryId::ORIGIN), "it votes as soon as it has the entry");
-    assert!(!may(5, id(1, 2), id(1, 2)), "it is a learner");
+    assert!(may(4, id(1, 1), EntryId::ORIGIN), "a node is a voter as soon as it has the entry");
+    assert!(!may(5, id(1, 2), id(1, 2)), "a learner may not campaign");
 }
