@@ -7,7 +7,7 @@
 #
 # It needs no BuildKit. If no image registry can be reached, scripts/stand-in-image builds the base image.
 
-# The manifests, each with empty sources.
+# This stage extracts the Cargo manifests and gives each crate empty sources, for caching the dependency build.
 FROM rust:1.95-slim-bookworm AS manifests
 WORKDIR /all
 COPY . .
@@ -51,8 +51,8 @@ USER 65532:65532
 VOLUME /var/lib/lograft
 EXPOSE 2379 2380
 
-# Unlike on a machine, the node listens on every interface of the container's own network. A cluster must also set names
-# and advertised addresses, as docker-compose.yml shows. Flags override these variables; these override a config file.
+# In a container, the node listens on all interfaces. A cluster must also set names and advertised addresses, as in
+# docker-compose.yml. Flags override these variables, which override a config file.
 ENV LOGRAFT_DATA_DIR=/var/lib/lograft \
     LOGRAFT_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
     LOGRAFT_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379 \

@@ -1,4 +1,4 @@
-# The same three nodes with TLS, between the nodes and for their clients. Both sides show certificates.
+# Overlay for docker-compose.yml that enables mutual TLS for peers and clients.
 #
 #     export COMPOSE_FILE=docker-compose.yml:docker-compose.tls.yml
 #     docker-compose up -d --build
@@ -7,8 +7,8 @@
 #     export LOGRAFT_CERT=certs/admin.crt LOGRAFT_KEY=certs/admin.key
 #     lograft status --cluster -w table
 #
-# The certificates are made by two authorities of the cluster's own: one signs for nodes, the other one for clients. Their
-# keys are in the volume `certs`, which no node sees. Each node has a volume with its own key. Each `up` renews them.
+# Two private CAs issue the certificates: one for nodes, one for clients. The CA keys are in the volume `certs`, which
+# no node mounts. Each node has a volume with its own key. Every `up` renews the certificates.
 
 x-node: &node
   depends_on:
@@ -20,7 +20,7 @@ x-tls: &tls
   LOGRAFT_INITIAL_CLUSTER: n1=https://n1:2380,n2=https://n2:2380,n3=https://n3:2380
   LOGRAFT_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
   LOGRAFT_LISTEN_PEER_URLS: https://0.0.0.0:2380
-  # For the health check, which has no certificate. With 0.0.0.0, Prometheus reaches it, too.
+  # Listener for the health check, which has no client certificate. Bind to 0.0.0.0 to let Prometheus scrape it.
   LOGRAFT_LISTEN_METRICS_URLS: http://127.0.0.1:2381
   LOGRAFT_TRUSTED_CA_FILE: /var/lib/certs/clients.crt
   LOGRAFT_PEER_TRUSTED_CA_FILE: /var/lib/certs/ca.crt

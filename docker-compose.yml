@@ -1,7 +1,7 @@
 # Three nodes as containers, with the endpoints of `lograft cluster`: 127.0.0.1:2379, :22379 and :32379.
 #
 #     docker-compose up -d --build
-#     docker-compose down            # stops them; with --volumes their data goes too
+#     docker-compose down            # stops the nodes; --volumes also deletes their data
 #
 # LOGRAFT_CONTAINER_PREFIX and LOGRAFT_N1_PORT, LOGRAFT_N2_PORT, LOGRAFT_N3_PORT change the names of the containers and
 # the ports on this machine, so that a second cluster can run beside the first.
@@ -10,13 +10,13 @@
 # published ports to clients, because the clients are on this machine. A client inside the network may use n1:2379 or
 # any other node: every node accepts every request.
 #
-# Neither TLS nor a password is asked for, so the ports are bound to the loopback interface only.
+# TLS and authentication are off, so the ports are bound to the loopback interface only.
 
 x-node: &node
   image: lograft
   build: .
   restart: unless-stopped
-  # On SIGTERM, the node answers what it can and flushes. That takes well under a second; a slow disk may need longer.
+  # On SIGTERM, the node drains requests and flushes its log. That takes well under a second unless the disk is slow.
   stop_grace_period: 30s
   read_only: true
   cap_drop: [ALL]
@@ -31,7 +31,7 @@ x-node: &node
     driver: json-file
     options: {max-size: 10m, max-file: "3"}
 
-# The same for all three nodes; read when a node starts for the first time.
+# Bootstrap settings, identical on all three nodes and read only on a node's first start.
 x-cluster: &cluster
   LOGRAFT_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
   LOGRAFT_INITIAL_CLUSTER_TOKEN: lograft-compose

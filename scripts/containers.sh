@@ -1,6 +1,5 @@
-# What the scripts for the compose cluster share: three nodes with their own project, names and ports, started
-# from a freshly built image and removed at the end. If LOGRAFT is set, that program is in the image. Source it after
-# lib.sh.
+# Helpers for the compose cluster tests: three nodes with their own project, names and ports, started from a freshly
+# built image and removed on exit. If LOGRAFT is set, the image contains that binary. Source this after lib.sh.
 #
 #     source "$REPO/scripts/containers.sh"
 #     start_containers "$@"                  # takes --keep: leave the cluster running after a failure; and --tls
@@ -54,8 +53,7 @@ finish() {
     exit "$status"
 }
 
-# try COMMAND…: runs the program with a timeout. A write is never repeated: these scripts also test that no
-# user needs to.
+# try COMMAND…: runs lograft with a timeout. Writes are never retried, to verify that users need not retry either.
 try() { timeout 20 "$lograft" "$@" || die "lograft $* exited with code $?"; }
 
 # expect_value NODE KEY VALUE: a linearizable read through that node.
@@ -99,7 +97,7 @@ without() {
     for node in "${nodes[@]}"; do [[ $node == "$1" ]] || echo "$node"; done
 }
 
-# use_tls: the cluster and its clients speak TLS.
+# use_tls: enables TLS for the cluster and its clients.
 use_tls() {
     local node
     files+=(--file "$REPO/docker-compose.tls.yml")

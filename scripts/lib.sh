@@ -8,7 +8,7 @@ REPO="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 # shellcheck disable=SC2034  # used by the scripts that source this file
 readonly REPO
 
-# The client endpoints of three local nodes, the same for `lograft cluster` and for docker-compose.yml.
+# The client endpoints of three local nodes, as used by both `lograft cluster` and docker-compose.yml.
 # shellcheck disable=SC2034
 readonly LOCAL_ENDPOINTS=(127.0.0.1:2379 127.0.0.1:22379 127.0.0.1:32379)
 
@@ -21,15 +21,14 @@ die() {
 
 have() { command -v "$1" >/dev/null 2>&1; }
 
-# Milliseconds since a fixed moment, for deadlines: changes of the wall clock must not move them.
+# Prints monotonic milliseconds, for deadlines that must not move with the wall clock.
 uptime_ms() {
     local up
     read -r up _ </proc/uptime
     echo $((10#${up/./} * 10))
 }
 
-# wait_until SECONDS WHAT COMMAND…: runs COMMAND until it succeeds. The pause between two attempts only spares
-# the processor. False, with a message, after SECONDS.
+# wait_until SECONDS WHAT COMMAND…: polls COMMAND until it succeeds. Fails with a message after SECONDS.
 wait_until() {
     local limit_s=$1 what=$2 deadline_ms
     shift 2
@@ -59,7 +58,7 @@ status_field() {
     { "$1" status --endpoints "$2" -w json 2>/dev/null || true; } | json_field "$3"
 }
 
-# cluster_ready ENDPOINT…: each of them can serve a linearizable read.
+# cluster_ready ENDPOINT…: whether every endpoint can serve a linearizable read.
 cluster_ready() {
     local endpoint
     for endpoint in "$@"; do
@@ -69,8 +68,7 @@ cluster_ready() {
 
 docker_answers() { docker info >/dev/null 2>&1; }
 
-# Starts the docker daemon if it is installed but not running. It is a service of the machine, so it keeps
-# running.
+# Starts the docker daemon if it is installed but not running, and leaves it running.
 ensure_docker() {
     docker_answers && return 0
     have dockerd || die "docker is not installed: run scripts/install-tools"
@@ -85,7 +83,7 @@ ensure_docker() {
 # Prints cargo's target directory.
 target_dir() { echo "${CARGO_TARGET_DIR:-$REPO/target}"; }
 
-# Prints the path of the program: LOGRAFT, if that is set, or the release build, which it makes if something changed.
+# Prints the path of the binary: LOGRAFT if set, otherwise the release build, rebuilt if necessary.
 release_binary() {
     [[ -z ${LOGRAFT:-} ]] || { echo "$LOGRAFT" && return; }
     (cd "$REPO" && cargo build --quiet --locked --release --bin lograft >&2) || die "the release build failed"

@@ -32,7 +32,7 @@ type Statuses = Vec<(String, Result<v1::StatusResponse, diagnosis::Error>)>;
 /// With a lower file descriptor limit than this, a node reaches its connection limit early.
 const FEW_DESCRIPTORS: u64 = 4096;
 
-/// A node needs at least this much disk space, and [`STATES`] times its state size. See `docs/OPERATIONS.md`.
+/// A node needs at least this much disk space, and [`STATES`] times its state size. See `docs/guide/deployment.md`.
 const MIN_DISK_BYTES: u64 = 1_000_000_000;
 const STATES: u64 = 7;
 

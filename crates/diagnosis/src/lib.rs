@@ -26,10 +26,10 @@ use cluster::{Cluster, ProbeFailure, failure, node_id};
 /// Slower flushes make every write wait, and may cost a leader its leadership.
 pub const SLOW_FLUSH: Duration = Duration::from_millis(50);
 
-/// Sections of docs/OPERATIONS.md that findings name.
-pub const NO_MAJORITY: &str = "No majority answers";
-pub const NO_LEADER: &str = "A member knows no leader";
-pub const COMMIT_STALLED: &str = "The leader commits nothing";
+/// Sections of docs/guide/troubleshooting.md that findings name.
+pub const NO_MAJORITY: &str = "Quorum is lost";
+pub const NO_LEADER: &str = "A member has no leader";
+pub const COMMIT_STALLED: &str = "Commits are stalled";
 pub const TWO_CLUSTERS: &str = "There are two clusters";
 pub const LOG_CORRUPT: &str = "A log is corrupt";
 pub const DISK_FULL: &str = "A disk is full";
@@ -37,9 +37,9 @@ pub const AUDIT_LOG: &str = "The audit log cannot be written";
 pub const DISK_SLOW: &str = "A disk is slow";
 pub const CERTIFICATE_EXPIRED: &str = "A certificate has expired";
 
-/// Formats a parenthesized reference to a section of the operations guide.
+/// Formats a parenthesized reference to a section of the troubleshooting guide.
 pub fn see(section: &str) -> String {
-    format!(" (docs/OPERATIONS.md, \"{section}\")")
+    format!(" (docs/guide/troubleshooting.md, \"{section}\")")
 }
 
 /// The severity of a finding, in ascending order.

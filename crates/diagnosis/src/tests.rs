@@ -391,7 +391,7 @@ fn a_replacement_that_has_not_run_yet_is_named_once() {
 
 #[test]
 fn the_sections_that_are_named_exist() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/OPERATIONS.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guide/troubleshooting.md");
     let page = std::fs::read_to_string(page).unwrap();
     for section in [
         NO_MAJORITY,
@@ -400,10 +400,11 @@ fn the_sections_that_are_named_exist() {
         TWO_CLUSTERS,
         LOG_CORRUPT,
         DISK_FULL,
+        AUDIT_LOG,
         DISK_SLOW,
         CERTIFICATE_EXPIRED,
     ] {
-        assert!(page.contains(&format!("\n### {section}\n")), "{section}");
+        assert!(page.contains(&format!("\n## {section}\n")), "{section}");
     }
 }
 

@@ -58,7 +58,7 @@ pub fn check_join(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) 
             JoinVerdict::Refused(format!(
                 "{name} is a member of cluster {cluster} with another data directory, and an empty directory lacks \
                  its votes and log entries: put that directory back, {otherwise}{bootstrap_hint} \
-                 (docs/OPERATIONS.md, \"A data directory is gone\")"
+                 (docs/guide/troubleshooting.md, \"A data directory is lost\")"
             ))
         }
         _ if members.index == LogIndex::ZERO && bootstrap_cluster == Some(cluster) => {

@@ -91,7 +91,9 @@ pub(crate) fn name(name: &str) -> Result<(), Error> {
 pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> {
     match changes.len() {
         0 => {
-            return Err(Error::invalid("no membership change given: add, promote, remove or update a member"));
+            return Err(Error::invalid(
+                "no membership change given: add, promote, remove or update a member",
+            ));
         }
         1 => {}
         _ if changes.iter().any(|change| matches!(change, MemberChange::Update { .. })) => {

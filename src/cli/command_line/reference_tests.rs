@@ -1,7 +1,7 @@
 //! Generates the flags and exit codes in `docs/reference/`.
 
-use clap::{Arg, Command, CommandFactory};
-use lograft_config::{CONFIG_FILE_SETTING, SETTINGS, env_name};
+use clap::{Arg, ArgAction, Command, CommandFactory};
+use lograft_config::{Kind, SETTINGS, env_name};
 use lograft_fuzzing::reference;
 
 use super::{Cli, EXIT_CODES, client_flags};
@@ -30,14 +30,23 @@ fn item(text: &str) -> String {
     wrap(&format!("- {}", text.replace('<', "\\<")), "  ")
 }
 
-/// Describes a flag or positional argument. Reads only the name of its environment variable, never the value.
+fn value_name(arg: &Arg) -> String {
+    arg.get_value_names().map_or(arg.get_id().as_str().to_uppercase(), |names| names[0].to_string())
+}
+
+/// Formats a positional argument for a usage line, with a leading space.
+fn positional(arg: &Arg) -> String {
+    let separator = if arg.is_last_set() { "-- " } else { "" };
+    let repetition = if matches!(arg.get_action(), ArgAction::Append) { "…" } else { "" };
+    let text = format!("{separator}{}{repetition}", value_name(arg));
+    if arg.is_required_set() { format!(" {text}") } else { format!(" [{text}]") }
+}
+
+/// Describes a flag. Reads only the name of its environment variable, never the value.
 fn describe(arg: &Arg) -> String {
-    let value = arg.get_value_names().map_or(String::new(), |names| names[0].to_string());
-    let mut text = match arg.get_long() {
-        Some(long) if arg.get_action().takes_values() => format!("`--{long} {value}`"),
-        Some(long) => format!("`--{long}`"),
-        None => format!("`{value}`"),
-    };
+    let long = arg.get_long().expect("every flag has a long name");
+    let value = if arg.get_action().takes_values() { format!(" {}", value_name(arg)) } else { String::new() };
+    let mut text = format!("`--{long}{value}`");
     if let Some(short) = arg.get_short() {
         text += &format!(", `-{short}`");
     }
@@ -52,6 +61,8 @@ fn describe(arg: &Arg) -> String {
             text += &format!(" ({})", choices.join(", "));
         }
         if let Some(default) = arg.get_default_values().first().filter(|_| !arg.is_hide_default_value_set()) {
+            // A subcommand's own default replaces the one in the help of a shared flag.
+            text.truncate(text.find(" [default: ").unwrap_or(text.len()));
             text += &format!(" [default: {}]", default.to_string_lossy());
         }
     }
@@ -63,9 +74,11 @@ fn serve_flags() -> String {
     for settings in SETTINGS.chunk_by(|one, next| one.group == next.group) {
         text += &format!("\n### {}\n\n", settings[0].group);
         for setting in settings {
-            let (name, value, help) = (setting.name, setting.value_name, setting.help);
+            let (name, help) = (setting.name, setting.help);
+            let value =
+                if setting.kind == Kind::Switch { String::new() } else { format!(" {}", setting.value_name) };
             let default = setting.default.map_or(String::new(), |default| format!(" [default: {default}]"));
-            text += &item(&format!("`--{name} {value}`, `{}`: {help}{default}", env_name(name)));
+            text += &item(&format!("`--{name}{value}`, `{}`: {help}{default}", env_name(name)));
         }
     }
     text
@@ -82,12 +95,13 @@ fn subcommands(parent: &Command, path: &str, client: &[String]) -> String {
         }
         let aliases: String = command.get_visible_aliases().map(|alias| format!(", `{alias}`")).collect();
         let about = command.get_about().expect("every subcommand has help");
-        text += &format!("\n### `{}`{aliases}\n\n{}", path.trim(), wrap(&format!("{about}."), ""));
-        if command.get_arguments().any(|arg| arg.get_id() == CONFIG_FILE_SETTING) {
+        let usage = path.trim().to_owned() + &command.get_positionals().map(positional).collect::<String>();
+        text += &format!("\n### `{usage}`{aliases}\n\n{}", wrap(&format!("{about}."), ""));
+        if matches!(path.trim(), "serve" | "config") {
             continue;
         }
-        let args = command.get_arguments().filter(|arg| !arg.is_hide_set()).map(describe);
-        let args: String = args.filter(|arg| !client.contains(arg)).collect();
+        let args = command.get_arguments().filter(|arg| !arg.is_positional() && !arg.is_hide_set());
+        let args: String = args.map(describe).filter(|arg| !client.contains(arg)).collect();
         if !args.is_empty() {
             text += &format!("\n{args}");
         }

@@ -1,4 +1,4 @@
-//! Workload: all ports use TLS, and the CA is rotated as documented in OPERATIONS.md while faults are injected.
+//! Workload: all ports use TLS, and the CA is rotated as documented in docs/guide/tls.md while faults are injected.
 //!
 //! No acknowledged write may be lost, and all nodes must eventually serve. A certificate that has expired or whose CA
 //! is no longer trusted grants no access, even on an existing connection. A peer cannot impersonate another member.

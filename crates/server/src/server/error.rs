@@ -27,7 +27,7 @@ pub enum StartError {
     #[error(transparent)]
     Log(#[from] LogError),
     /// The log is corrupt.
-    #[error("{error}. {advice} (docs/OPERATIONS.md, \"A log is corrupt\")")]
+    #[error("{error}. {advice} (docs/guide/troubleshooting.md, \"A log is corrupt\")")]
     CorruptLog {
         /// The kind and location of the corruption.
         error: LogError,
