@@ -130,7 +130,7 @@ fn bad_arguments_are_reported_in_one_line_with_code_128() {
         (&["bench", "--duration", "0s"], &["--duration", "1ms"]),
         (&["bench", "--reads", "101"], &["--reads", "0..=100"]),
         (&["bench", "--keys", "0"], &["--keys", "1..="]),
-        (&["bench", "--keys", "1000", "--key-bytes", "8"], &["--key-bytes 8", "1000 keys", "9"]),
+        (&["bench", "--keys", "1000", "--key-bytes", "8"], &["--key-bytes 8", "1000 distinct keys", "9"]),
         (&["bench", "--distribution", "zipf", "--zipf-exponent", "0"], &["\"0\"", "above 0 and at most 10"]),
         (&["bench", "--zipf-exponent", "1"], &["--zipf-exponent needs --distribution zipf"]),
         (&["bench", "--distribution", "pareto"], &["pareto", "uniform", "zipf", "sequential"]),

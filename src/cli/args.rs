@@ -129,7 +129,9 @@ impl Endpoints {
     /// The endpoints, at least one: an empty variable means the default, as if it were not set.
     pub fn urls(&self) -> Vec<HttpUrl> {
         match self.0.as_slice() {
-            [] => vec![HttpUrl::parse_endpoint(DEFAULT_ENDPOINT).expect("the default endpoint is valid")],
+            [] => {
+                vec![HttpUrl::parse_endpoint(DEFAULT_ENDPOINT).expect("the default endpoint should be valid")]
+            }
             urls => urls.to_vec(),
         }
     }

@@ -235,7 +235,7 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
     match subcommand {
         TokenCommand::New { user, file, expires_in, client } => {
             let secret = token::new();
-            let sha256 = token::digest(&secret).expect("a newly generated token is well-formed");
+            let sha256 = token::digest(&secret).expect("a newly generated token should be well-formed");
             let (user, expires_in_s) = (user.clone(), expires_in.map_or(0, |lifetime| lifetime.as_secs()));
             let token = v1::Token { user, sha256, expires_in_s, ..Default::default() };
             let Some(path) = file else {
@@ -253,7 +253,7 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
                 Failure::new(
                     Code::InvalidInput,
                     format!(
-                        "cannot write a token to {}: {error}: the file must not exist yet",
+                        "cannot write a token to {}: {error} (the path must name a new file)",
                         path.display()
                     ),
                 )

@@ -122,7 +122,8 @@ fn verdict(report: &Report) -> Result<(), Failure> {
     if let Some(check) = report.check.as_ref().filter(|check| !check.is_correct()) {
         check.findings.iter().for_each(|finding| print_stderr(finding));
         let (wrong, unread) = (check.wrong, check.unread);
-        let message = format!("the check failed: {wrong} keys have wrong values, {unread} cannot be read");
+        let message =
+            format!("the read-back check failed: {wrong} keys have wrong values, {unread} cannot be read");
         return Err(Failure::new(Code::Error, message));
     }
     if report.interrupted {

@@ -128,7 +128,9 @@ impl Folders {
     /// Fails if the name belongs to a node or the client CA, or the certificate cannot be issued.
     pub fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
         if name == CLIENTS || self.dir.join(name).join(CLIENTS_FILE).exists() {
-            return Err(format!("the folder {name} is taken: choose another name for the client"));
+            return Err(format!(
+                "the folder {name} belongs to a node or the client CA: choose another client name"
+            ));
         }
         let folder = self.folder(name, &[])?;
         CertificateAuthority { dir: folder, ..CertificateAuthority::open(&self.dir.join(CLIENTS))? }
@@ -202,7 +204,7 @@ impl CertificateAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = new_key();
-        let cert = params.self_signed(&key).expect("the certificate parameters are valid");
+        let cert = params.self_signed(&key).expect("the certificate parameters should be valid");
         pair.write(&cert.pem(), &key)?;
         Ok(Self { issuer: Issuer::new(params, key), dir: dir.to_owned() })
     }
@@ -285,7 +287,7 @@ impl CertificateAuthority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
         let key = new_key();
-        let cert = params.signed_by(&key, &self.issuer).expect("the certificate parameters are valid");
+        let cert = params.signed_by(&key, &self.issuer).expect("the certificate parameters should be valid");
         let pair = Pair::at(&self.dir, name);
         pair.write(&cert.pem(), &key)?;
         Ok(pair)
@@ -331,7 +333,9 @@ impl Pair {
         let (cert, key) = (self.cert.display(), self.key.display());
         let why = match self.cert.exists().then(|| Kind::read(&self.cert)) {
             None if !self.key.exists() => return Ok(()),
-            None => format!("{key} exists without a certificate that identifies its owner"),
+            None => format!(
+                "{key} already exists without a certificate, so it may belong to another node or client"
+            ),
             Some(Ok(found)) if found == kind => return Ok(()),
             Some(Ok(found)) => format!("{cert} belongs to {}, not to {}", found.as_str(), kind.as_str()),
             Some(Err(why)) => why,
@@ -386,7 +390,7 @@ pub fn alternative_names(cert: &Path) -> Result<Vec<SanType>, String> {
 }
 
 fn new_key() -> KeyPair {
-    KeyPair::generate().expect("the system's random number generator works")
+    KeyPair::generate().expect("the system's random number generator should work")
 }
 
 pub fn params(common_name: &str, valid: Duration) -> CertificateParams {

@@ -113,7 +113,7 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
     observer.abort();
     systemd::stopping();
     if result.is_ok() {
-        report("stopping; interrupt again to kill");
+        report("stopping; interrupt again to kill the nodes");
     }
     // Events are no longer received. Close the channel, so that no task blocks on sending.
     happened.close();
@@ -178,7 +178,7 @@ fn describe(plan: &Plan, event: &Event) -> String {
         Event::Missing { node } => {
             let plan::NodePlan { name, data_dir, .. } = &plan.nodes[*node];
             format!(
-                "{name} is not started: its data directory {} is missing or empty, and starting empty can lose \
+                "{name} is not started: its data directory {} is missing or empty, and starting without it can lose \
                  acknowledged writes\n{name} waits for the original directory; the other nodes keep serving if they \
                  are a majority",
                 data_dir.display()
@@ -231,7 +231,7 @@ pub(super) fn check_plan(args: &ClusterArgs) {
     let Ok(plan) = Plan::new(args) else { return };
     let ports: std::collections::BTreeSet<u16> =
         plan.nodes.iter().flat_map(|node| [node.client_port, node.peer_port]).collect();
-    assert_eq!(ports.len(), 2 * usize::from(args.nodes), "no port is used twice");
+    assert_eq!(ports.len(), 2 * usize::from(args.nodes), "no port may be used twice");
     assert!(!ports.contains(&0));
     for node in 0..plan.nodes.len() {
         assert!(plan.command_line(node).starts_with("lograft serve --name n"));

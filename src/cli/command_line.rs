@@ -143,7 +143,7 @@ pub fn parse(
 fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(), clap::Error> {
     let (mut definition, mut flags, mut subcommand) = (&*command, matches, Vec::new());
     while let Some((name, inner)) = flags.subcommand() {
-        definition = definition.find_subcommand(name).expect("the matched subcommand is defined");
+        definition = definition.find_subcommand(name).expect("the matched subcommand should be defined");
         (flags, subcommand) = (inner, [subcommand, vec![name]].concat());
     }
     let subcommand = subcommand.join(" ");
@@ -216,11 +216,11 @@ pub enum CliCommand {
     Bench(BenchArgs),
     /// Make a node write a snapshot now; prints its index, key count and size
     #[command(after_help = format!("{SNAPSHOT_NOTES}\n\n{EXIT_CODES}"))]
-    #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_TIMEOUT)))]
+    #[command(mut_arg("command_timeout", |flag| flag.help("Request timeout").default_value(LONG_TIMEOUT)))]
     Snapshot(ClientArgs),
     /// Download a backup of the cluster from a node
     #[command(after_help = format!("{BACKUP_NOTES}\n\n{EXIT_CODES}"))]
-    #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_TIMEOUT)))]
+    #[command(mut_arg("command_timeout", |flag| flag.help("Request timeout").default_value(LONG_TIMEOUT)))]
     Backup(BackupArgs),
     /// Create a data directory for a new cluster from a backup
     #[command(after_help = format!("{RESTORE_NOTES}\n\n{EXIT_CODES}"))]

@@ -53,13 +53,13 @@ pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
         match subcommands::run(query_all_members(&args.client), "interrupted") {
             Ok((given, answers)) => (given, answers, Vec::new()),
             Err(failure) if failure.code == Code::Interrupted => return Err(failure),
-            Err(failure) => (0, Vec::new(), vec![Finding::wrong(failure.message)]),
+            Err(failure) => (0, Vec::new(), vec![Finding::error(failure.message)]),
         };
     let asked = asked(given, &answers);
     findings.extend(diagnosis::diagnose(&asked));
     let mut picture = String::new();
     if let Some(Err(failure)) = args.data_dir.as_deref().map(check_symlinks) {
-        findings.push(Finding::wrong(failure.message));
+        findings.push(Finding::error(failure.message));
     } else if let Some(dir) = &args.data_dir {
         findings.extend(check_directory(dir, &asked));
         findings.extend(check_host(dir));
@@ -69,7 +69,7 @@ pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
                 picture = draw(&times);
             }
             Err(error) => {
-                findings.push(Finding::wrong(format!("cannot write into {}: {error}", dir.display())))
+                findings.push(Finding::error(format!("cannot write into {}: {error}", dir.display())))
             }
         }
     }
@@ -78,7 +78,7 @@ pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
         Format::Simple => render::findings(Format::Simple, &findings) + &picture,
         format => render::findings(format, &findings),
     })?;
-    let wrong = findings.iter().filter(|finding| finding.grade == Grade::Wrong).count();
+    let wrong = findings.iter().filter(|finding| finding.grade == Grade::Error).count();
     if wrong > 0 {
         Err(Failure::new(Code::Error, format!("{wrong} of {} checks failed", findings.len())))
     } else {
@@ -126,7 +126,7 @@ fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
         Ok(found) => {
             let whole = match found.count() {
                 (parts, 0) => Finding::ok(format!("{shown} is intact: {parts} parts verified")),
-                (parts, corrupt) => Finding::wrong(format!(
+                (parts, corrupt) => Finding::error(format!(
                     "{corrupt} of {parts} parts of {shown} are corrupt: run `lograft verify {shown}` for details; \
                      keep the directory, and recover into a new one with `lograft member replace NAME` if the other \
                      members are a majority, or else with `lograft restore` from a backup{}",
@@ -138,13 +138,13 @@ fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
                     (meta.cluster_id.get(), meta.node_id.get(), meta.added_index.get());
                 diagnosis::check_data_dir(asked, &shown.to_string(), cluster, node, meta.incarnation, added)
             });
-            let refusal = found.refusal.map(|error| Finding::wrong(error.to_string()));
+            let refusal = found.refusal.map(|error| Finding::error(error.to_string()));
             [whole].into_iter().chain(refusal).chain(known).collect()
         }
         Err(VerifyError::Directory(DirectoryError::InUse { .. })) => {
             vec![Finding::ok(format!("a running node uses {shown}: stop the node to verify its files"))]
         }
-        Err(error) => vec![Finding::wrong(error.to_string())],
+        Err(error) => vec![Finding::error(error.to_string())],
     };
     let mode = dir.metadata().map_or(0, |metadata| metadata.permissions().mode());
     if mode & 0o077 != 0 {
@@ -174,7 +174,7 @@ fn check_host(dir: &Path) -> Vec<Finding> {
             diagnosis::see(diagnosis::DISK_FULL)
         )),
         Ok(free) => Finding::ok(format!("the disk has {} MB free", free / 1_000_000)),
-        Err(error) => Finding::wrong(format!("cannot determine the free disk space: {error}")),
+        Err(error) => Finding::error(format!("cannot determine the free disk space: {error}")),
     };
     [descriptors, space].into_iter().chain(in_memory_warning(dir).map(Finding::warning)).collect()
 }
@@ -194,7 +194,7 @@ fn sizes(dir: &Path) -> (u64, u64) {
 /// Measures the flush latency of 4 KiB writes, in microseconds.
 fn flushes(dir: &Path) -> std::io::Result<Histogram<u64>> {
     let path = dir.join("doctor.tmp");
-    let mut times = Histogram::new(3).expect("three significant digits are supported");
+    let mut times = Histogram::new(3).expect("three significant digits should be supported");
     // Never follow an existing path: the node's user could plant a symlink here, and doctor may run as root.
     drop(std::fs::remove_file(&path));
     let measured = File::create_new(&path).and_then(|mut file| {
@@ -203,7 +203,7 @@ fn flushes(dir: &Path) -> std::io::Result<Histogram<u64>> {
             file.write_all(&[0; 4096])?;
             file.sync_data()?;
             let us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-            times.record(us).expect("the histogram resizes automatically");
+            times.record(us).expect("the histogram should resize automatically");
         }
         Ok(())
     });

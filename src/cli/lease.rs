@@ -159,8 +159,8 @@ fn keep_alive(client: &Client, id: u64, once: bool, format: Format) -> Result<()
                     return Err(Failure::new(
                         Code::Error,
                         format!(
-                            "lease {id} not found: it has expired, was revoked \
-                    or never existed"
+                            "lease {id} not found: it has expired, was revoked, \
+                    or was never granted"
                         ),
                     ));
                 }

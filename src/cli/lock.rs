@@ -202,7 +202,7 @@ fn unanswered(why: Failure) -> Failure {
     }
     Failure::new(
         Code::Error,
-        "timed out: the cluster did not respond: run `lograft doctor` to find the cause",
+        "timed out: the cluster did not respond; run `lograft doctor` to find the cause",
     )
 }
 
@@ -211,7 +211,7 @@ async fn give_up(max_wait: Option<Duration>, stop: &mut Signals) -> Failure {
     tokio::select! {
         () = sleep_or_pend(max_wait) => {
             let waited = max_wait.unwrap_or_default();
-            Failure::new(Code::NotAcquired, format!("timed out after {waited:?}: held by another client"))
+            Failure::new(Code::NotAcquired, format!("timed out after {waited:?}: the lock or leadership is held by another client"))
         }
         _ = stop.any() => Failure::new(Code::Interrupted, ""),
     }
@@ -225,7 +225,7 @@ async fn run_locked(
     stop: &mut Signals,
 ) -> Result<ExitStatus, Failure> {
     let cannot = |error| Failure::new(Code::Error, format!("cannot wait for the command: {error}"));
-    let pid = child.id().expect("the child has not been reaped yet");
+    let pid = child.id().expect("the child should not have been reaped yet");
     tokio::select! {
         ended = child.wait() => {
             let ended = ended.map_err(cannot)?;
@@ -234,7 +234,7 @@ async fn run_locked(
                 return Ok(ended);
             }
         }
-        () = lock.lost() => print_stderr(&format!("the lock is lost: {}: terminating the command", why_lost(lock))),
+        () = lock.lost() => print_stderr(&format!("the lock is lost: {}; terminating the command", why_lost(lock))),
         _ = stop.any() => {}
     }
     // Signaling fails harmlessly if the command has just exited.
@@ -273,7 +273,7 @@ impl Sentinel {
     }
 
     async fn guard(&mut self, group: u32) {
-        let pipe = self.0.stdin.as_mut().expect("stdin is piped");
+        let pipe = self.0.stdin.as_mut().expect("stdin should be piped");
         // If the sentinel has exited, the command itself still gets the parent-death signal.
         let _ = pipe.write_all(format!("{group}\n").as_bytes()).await;
     }
@@ -312,7 +312,7 @@ async fn release(lock: Lock) {
     if let Err(error) = lock.unlock().await
         && is_held
     {
-        print_stderr(&format!("lock not released: {error}: other clients must wait until its lease expires"));
+        print_stderr(&format!("lock not released: {error}; other clients must wait until its lease expires"));
     }
 }
 

@@ -11,7 +11,7 @@ use lograft_client::v1;
 use lograft_client::v1::member_change::Change;
 
 use super::args::{ClientArgs, EXIT_CODES};
-use super::exit::{Code, Failure};
+use super::exit::{Code, Failure, print_stderr};
 use super::output::quoted;
 use super::subcommands::{client, client_endpoint, connect_to, run};
 use super::{output, render};
@@ -167,8 +167,7 @@ pub fn member(subcommand: &MemberCommand) -> Result<(), Failure> {
     }
 }
 
-const INTERRUPTED: &str =
-    "interrupted: outcome unknown: the membership may or may not change: check with `lograft member list`";
+const INTERRUPTED: &str = "interrupted: outcome unknown: the membership change may still be applied; check with `lograft member list`";
 
 fn add(name: String, peer_urls: Vec<String>, no_auto_promote: bool) -> v1::MemberChange {
     let add = v1::AddMember { name, peer_urls, no_auto_promote };
@@ -255,6 +254,11 @@ fn print_with_command(
     kind: AddKind,
 ) -> Result<(), Failure> {
     let words = start_command(&changed.members, name, kind)?;
+    if words.iter().any(|word| word.starts_with("https://")) {
+        print_stderr(
+            "the new member also needs its TLS flags: add --peer-cert-file and the others to this command",
+        );
+    }
     let command: Vec<String> = words.iter().map(|word| quoted(word)).collect();
     output::print(&render::members_changed(args.write_out, changed, Some(command.join(" "))))
 }

@@ -56,7 +56,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         }
         ActorEnd::Removed(index) => {
             let why = format!(
-                "this node was removed from the cluster, by entry {index}: delete its data directory"
+                "this node was removed from the cluster at log index {index}: delete its data directory"
             );
             Err(permanently_removed(&why).into())
         }

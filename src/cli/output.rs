@@ -84,7 +84,7 @@ pub fn visible(text: &str, except: &str) -> String {
 /// A progress bar on stderr, hidden if that is not a terminal.
 pub fn progress_bar(name: &'static str, length: u64, template: &str) -> ProgressBar {
     let bar = if std::io::stderr().is_terminal() { ProgressBar::new(length) } else { ProgressBar::hidden() };
-    let style = ProgressStyle::with_template(template).expect("the progress bar template is valid");
+    let style = ProgressStyle::with_template(template).expect("the progress bar template should be valid");
     bar.set_style(style.progress_chars("=> "));
     bar.set_prefix(name);
     bar

@@ -337,7 +337,7 @@ pub fn findings(format: Format, findings: &[Finding]) -> String {
     let grade = |finding: &Finding| match finding.grade {
         Grade::Ok => "ok",
         Grade::Warning => "warning",
-        Grade::Wrong => "WRONG",
+        Grade::Error => "ERROR",
     };
     match format {
         Format::Simple => {
@@ -476,6 +476,6 @@ pub fn table(head: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> S
 
 /// Serializes a document as one line of JSON.
 pub fn line(document: &impl Serialize) -> String {
-    let json = serde_json::to_string(document).expect("documents have string keys and always serialize");
+    let json = serde_json::to_string(document).expect("output documents should serialize to JSON");
     json + "\n"
 }

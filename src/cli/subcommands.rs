@@ -56,7 +56,7 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     let answers = query_each(args, async |client| client.statuses().await)?;
     output::print(&render::status(args.client.write_out, &answers))?;
     // The JSON output already contains the warnings.
-    let min_grade = if args.client.write_out == Format::Json { Grade::Wrong } else { Grade::Warning };
+    let min_grade = if args.client.write_out == Format::Json { Grade::Error } else { Grade::Warning };
     let findings = diagnose(&Inquiry::named(&for_diagnosis(&answers)));
     findings
         .iter()
@@ -172,7 +172,7 @@ pub fn run<T>(
 pub fn run_to_completion<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut result = None;
     block_on(pin!(async { result = Some(work.await) }))?;
-    result.expect("block_on ran the future to completion")
+    result.expect("block_on should have run the future to completion")
 }
 
 /// Runs `work` to completion on a new single-threaded runtime.

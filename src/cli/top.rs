@@ -216,7 +216,7 @@ impl View {
         let line = |finding: Finding| match finding.grade {
             Grade::Ok => None,
             Grade::Warning => Some(Line::from(finding.text).yellow()),
-            Grade::Wrong => Some(Line::from(finding.text).red()),
+            Grade::Error => Some(Line::from(finding.text).red()),
         };
         findings.filter_map(line).collect()
     }

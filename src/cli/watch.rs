@@ -134,12 +134,13 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
 fn gap(response: &v1::WatchResponse, wants_changes: bool, is_diff: bool) -> Option<&'static str> {
     if response.restart && wants_changes {
         return Some(
-            "the watch is too far behind, or the cluster was restored or replaced: the current keys follow, and \
+            "the watch is too far behind, or the cluster was restored or replaced: printing all current keys; \
              deletions since the last event are not reported",
         );
     }
-    (response.coalesced && !response.restart && !is_diff)
-        .then_some("the node has compacted some events: a diff follows, without intermediate changes")
+    (response.coalesced && !response.restart && !is_diff).then_some(
+        "the node has compacted some events: a diff follows, with only the latest change of each key",
+    )
 }
 
 async fn handle_response(args: &WatchArgs, response: v1::WatchResponse) -> Result<(), Failure> {
@@ -166,7 +167,7 @@ async fn run_for(program: &OsStr, arguments: &[OsString], event: &v1::Event) -> 
         .stdin(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let mut stdin = child.stdin.take().expect("stdin is piped");
+    let mut stdin = child.stdin.take().expect("stdin should be piped");
     let value = async move {
         if event.r#type() == Type::Set {
             // The command may exit without reading its stdin.

@@ -156,7 +156,7 @@ async fn an_operator_who_can_start_a_member_gets_access_without_a_token() {
     node.eventually_logs("authentication is now disabled").await;
     node.set("a", "2").await.expect("auth is disabled");
     let noted = fs::read_to_string(audit).expect("a log");
-    assert!(noted.contains(r#""user":null,"change":"auth disable","request":"--disable-auth""#), "{noted}");
+    assert!(noted.contains(r#""user":null,"change":"auth disable","target":"--disable-auth""#), "{noted}");
     node.terminate();
     node.flags = usual;
     node.start();

@@ -139,18 +139,20 @@ async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
     }
     // Every initial member must take part in the bootstrap, so that no other data directory can later claim its
     // identity.
-    cluster.nodes[0].eventually_logs("n3 (belongs to cluster").await;
+    cluster.nodes[0].eventually_logs("n3 (that member belongs to cluster").await;
     let asked = cluster.nodes[2].logged("restore the backup there, too");
     assert!((1..=2).contains(&asked.len()), "once for each node: {asked:?}");
     cluster.nodes[2].terminate();
     fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("removed");
     // An empty data directory is refused too. Errors to clients name the members that are still awaited.
     cluster.nodes[2].start();
-    cluster.nodes[2].eventually_logs("n1 (was restored from a backup: stop this node").await;
+    cluster.nodes[2].eventually_logs("n1 (that member was restored from a backup: stop this node").await;
     let begun = Instant::now();
     loop {
         let refused = cluster.nodes[0].get("newer").await.expect_err("bootstrap is incomplete").to_string();
-        if refused.contains("waiting for n3 (was not restored from this backup") && !refused.contains("n2") {
+        if refused.contains("waiting for n3 (that member was not restored from this backup")
+            && !refused.contains("n2")
+        {
             break;
         }
         assert!(begun.elapsed() < TIMEOUT, "{refused}");

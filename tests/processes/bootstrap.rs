@@ -48,6 +48,9 @@ async fn an_initial_member_without_its_disk_bootstraps_no_second_cluster() {
     let mut cluster = Cluster::start(3).await;
     cluster.heal("kept", "yes").await;
     cluster.converge().await;
+    for node in &cluster.nodes {
+        assert_eq!(node.logged("did not admit this node"), [""; 0], "a normal bootstrap logs no warning");
+    }
     let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("the cluster has three nodes") };
     wipe(first);
     // Restart n1 without --initial-cluster, like the first node of a cluster that grew from one.
@@ -60,7 +63,7 @@ async fn an_initial_member_without_its_disk_bootstraps_no_second_cluster() {
     let name = std::mem::replace(&mut first.name, "default".to_owned());
     first.start();
     assert_eq!(first.wait().code(), Some(1), "{}", first.log_tail());
-    assert!(!first.logged("whose name is not default").is_empty(), "{}", first.log_tail());
+    assert!(!first.logged("is not named default").is_empty(), "{}", first.log_tail());
     first.name = name;
 
     // While the other members are down, the wiped node bootstraps and serves. It exits as soon as they contact it.

@@ -24,9 +24,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::tenants::{Pool, PoolPermit, Tenant};
 
-/// The most watches that a node serves at a time.
+/// The maximum number of open watches on a node.
 ///
-/// 10,000: they take about 90 MiB with their connections.
+/// 10,000 watches and their connections use about 90 MiB of memory.
 pub const MAX_WATCHES: usize = 10_000;
 
 /// The feed of applied changes, shared by the actor and all watches.
@@ -44,7 +44,7 @@ pub struct ChangeFeed {
 
 #[derive(Debug)]
 struct State {
-    /// The node's term and revision as of the last publication.
+    /// The node's term and revision when changes were last published to the feed.
     present: Header,
     auth_state: Option<Arc<Access>>,
     window: Window,
@@ -62,11 +62,11 @@ struct State {
 /// The sleeping watches of one key range, by watch id.
 type Sleepers = BTreeMap<u64, Arc<Alarm>>;
 
-/// Wakes a watch.
+/// Wakes a watch that is waiting for changes.
 #[derive(Debug, Default)]
 struct Alarm {
     wake: Notify,
-    /// The revision up to which the watch's range was unchanged while it slept.
+    /// The revision up to which no key in the watch's range changed while the watch was waiting.
     quiet_until: AtomicU64,
 }
 
@@ -79,7 +79,7 @@ pub enum FeedError {
     Full,
 }
 
-/// A watch's registration with the change feed. Holds one of the node's watch slots.
+/// A watch's registration with the change feed. It counts against the node's watch limit until it is dropped.
 #[derive(Debug)]
 pub struct Subscription {
     feed: Arc<ChangeFeed>,
@@ -87,7 +87,7 @@ pub struct Subscription {
     alarm: Arc<Alarm>,
     /// The watch's key range and position in the change history.
     pub watcher: Watcher,
-    /// The delivery queue, shared with the tenant's other watches.
+    /// The queue in which this watch waits to send, shared by all watches of the same user or client address.
     pub queue: Arc<DeliveryQueue>,
     slot: PoolPermit,
 }
@@ -165,12 +165,12 @@ impl ChangeFeed {
         self.closing.clone().cancelled_owned()
     }
 
-    /// Returns the node's term and revision as of the last publication.
+    /// Returns the node's term and revision at the time when changes were last published to the feed.
     pub fn present(&self) -> Header {
         self.state().present
     }
 
-    /// Returns the users and roles as of the last publication; `None` if auth is disabled.
+    /// Returns the users and roles that the actor last published to the feed; `None` if auth is disabled.
     pub fn auth_state(&self) -> Option<Arc<Access>> {
         if self.is_auth_enabled.load(Ordering::Acquire) { self.state().auth_state.clone() } else { None }
     }
@@ -185,12 +185,12 @@ impl ChangeFeed {
         self.state().watches
     }
 
-    /// Returns the revision after which all changes are still in the window.
+    /// Returns the revision after which all changes are still buffered in the feed.
     pub fn start(&self) -> Revision {
         self.state().window.start()
     }
 
-    /// Returns the number of watches that `tenant` has open on this node.
+    /// Returns the number of watches that `tenant` (a user or client address) has open on this node.
     pub fn tenant_watches(&self, tenant: Tenant) -> usize {
         self.slots.taken_by(tenant)
     }
@@ -228,7 +228,7 @@ fn wake(sleepers: Sleepers, quiet_until: Revision) {
 }
 
 impl Subscription {
-    /// Reads about `max_bytes` of changes from the window. If there are none, wait with [`Self::woken`].
+    /// Reads about `max_bytes` of the feed's buffered changes. If there are none, wait with [`Self::woken`].
     ///
     /// # Errors
     /// [`FeedError::Closed`] if the node is shutting down.
@@ -257,12 +257,12 @@ impl Subscription {
         Ok(reading)
     }
 
-    /// Returns the tenant whose quota the watch counts against.
+    /// Returns the user or client address whose quota the watch counts against.
     pub const fn tenant(&self) -> Tenant {
         self.slot.tenant()
     }
 
-    /// Waits until there may be something to read.
+    /// Waits until the watch may have new changes to read.
     pub async fn woken(&self) {
         self.alarm.wake.notified().await;
     }

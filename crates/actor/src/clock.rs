@@ -20,7 +20,7 @@ impl Clock {
         Self { tick, counted: now, timer: interval_at(now + tick, tick) }
     }
 
-    /// Waits until there is a tick to be counted. Cancel safe.
+    /// Waits until the next tick is due. Cancel safe.
     pub(super) async fn tick(&mut self) {
         self.timer.tick().await;
     }

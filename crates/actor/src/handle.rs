@@ -1,4 +1,4 @@
-//! The handle through which the API reaches the actor. It is cheap to clone, and each request needs a permit.
+//! The handle through which the API sends requests to the actor. Permits limit the number and size of pending requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,16 +17,16 @@ use crate::metrics::{Metrics, Stage};
 use crate::tenants::{Pool, PoolPermit, Tenant};
 use crate::traces::Trace;
 
-/// The mailbox slots reserved for status requests and corruption reports. Further ones wait for a slot.
+/// The mailbox capacity reserved for status requests and corruption reports. When it is used up, their senders wait.
 const STATUS_SLOTS: usize = 64;
 
 /// A cloneable handle to the node's actor.
 ///
 /// # Invariants
-/// - The mailbox has a slot for every permit and separate slots for status requests, so a status request never causes
-///   another request to be refused.
-/// - A request in the mailbox holds a permit until it is answered. Without a free permit it is refused at
-///   once. [Tenants](crate::tenants) share the permits.
+/// - The mailbox has capacity for every request that holds a permit, and extra capacity for status requests. So a
+///   status request never causes another request to be refused.
+/// - A request in the mailbox holds a permit until it is answered. Without a free permit it is refused at once. The
+///   permits are shared fairly among [tenants](crate::tenants) (users or client addresses).
 /// - Every request is answered, at the latest when it times out or the actor ends.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
@@ -43,7 +43,7 @@ pub struct NodeHandle {
 /// On whose behalf a request is made, and how long it may wait. The default is a request of the node itself.
 #[derive(Clone, Debug, Default)]
 pub struct RequestOptions {
-    /// Whose share of the permits the request uses.
+    /// The user or client address whose quota of pending requests this request counts against.
     pub tenant: Tenant,
     /// The longest wait for the response. The node's own request timeout applies in any case.
     pub timeout: Option<Duration>,
@@ -71,7 +71,7 @@ pub enum ClientMessage {
     SnapshotCorrupt(CorruptionReport),
 }
 
-/// An open client request, and where its response goes: to a handler in this process.
+/// A pending client request, with the channel that returns its response to a handler in this process.
 #[derive(Debug)]
 pub struct PendingRequest {
     pub(crate) request: ClientRequest,
@@ -91,7 +91,7 @@ pub(crate) struct Responder(oneshot::Sender<Answer>);
 struct Answer {
     result: Result<ClientResponse, RequestError>,
     sent_at: Instant,
-    /// The write's batch, if this node committed it as the leader.
+    /// For a write that this node committed as the leader: the timings of the batch that contained it.
     batch: Option<Batch>,
 }
 
@@ -112,12 +112,12 @@ impl Responder {
     }
 }
 
-/// An open request of a peer, and where its response goes: to the stream that carried the request.
+/// A pending request that a peer forwarded. The response goes to the stream that carried the request.
 #[derive(Debug)]
 pub struct PendingForward {
     /// The forwarded request.
     pub request: ForwardRequest,
-    /// How long the forwarding peer still waits for the response.
+    /// How much longer the forwarding peer will wait for the response, in milliseconds.
     pub timeout_ms: u64,
     /// Sends the response back to the peer.
     pub respond: ForwardResponder,
@@ -129,7 +129,7 @@ pub struct PendingForward {
 pub struct ForwardResponder {
     /// The peer's ID for its request.
     id: u64,
-    /// Has capacity for a response to every request that may be open on the stream.
+    /// The stream's response channel. It has capacity for a response to every request in flight on the stream.
     responses: mpsc::Sender<ForwardResult>,
     pub(super) sent_at: Instant,
     trace: Option<Trace>,
@@ -158,7 +158,7 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    /// Returns the tenant that the request is charged to.
+    /// Returns the user or client address whose quota the request counts against.
     pub(super) const fn tenant(&self) -> Tenant {
         self.request.tenant()
     }
@@ -207,7 +207,7 @@ impl NodeHandle {
         (handle, mailbox)
     }
 
-    /// The node's limits, for the checks of the API.
+    /// Returns the node's configured limits, against which the API validates requests.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -244,13 +244,13 @@ impl NodeHandle {
         let RequestOptions { tenant, timeout, trace } = options;
         let (timeout_ms, is_write) = (self.timeout_ms(timeout), matches!(request, ClientRequest::Write(_)));
         let method = slow_requests::method_name(&request);
-        // An `async fn` would hold the request twice: see `docs/decisions/write-path.md`.
+        // Not an `async fn`, whose future would store the request twice: see `docs/decisions/write-path.md`.
         async move {
             let sent_at = Instant::now();
             let response = self.submit(request, tenant, timeout_ms, sent_at, trace.clone())?;
             match response.await {
                 Ok(answer) => self.measured(answer, method, sent_at, is_write, trace),
-                // The actor answers every request before it ends, so only a panic can drop one.
+                // The actor answers every request before it exits, so a missing response means that it panicked.
                 Err(_) if is_write => {
                     Err(RequestError::UnknownOutcome { reason: "the node stopped".to_owned() })
                 }
@@ -295,7 +295,7 @@ impl NodeHandle {
         let now = Instant::now();
         let waited = now.saturating_duration_since(answered_at);
         self.metrics.observe_stage(Stage::Answer, waited);
-        // The actor logs the earlier stages.
+        // Log only a slow delivery of the response. The actor logs requests that were slow in earlier stages.
         self.metrics.if_slow(waited, is_write, |others| {
             slow_requests::log(method, now - sent_at, (Stage::Answer.as_str(), waited, None), others);
         });
@@ -308,8 +308,9 @@ impl NodeHandle {
         result
     }
 
-    /// Submits a forwarded request of this tenant. The response goes to `responses`, which must have capacity for it.
-    /// `traceparent` is the request's trace context; it may be empty.
+    /// Submits a request that a peer forwarded, and counts it against the quota of `tenant` (a user or client address).
+    /// The response goes to `responses`, which must have capacity for it. `traceparent` is the request's trace context;
+    /// it may be empty.
     ///
     /// # Errors
     /// [`RequestError`] if the request was refused at once; then nothing goes to `responses`.
@@ -343,8 +344,8 @@ impl NodeHandle {
         status.await.map_err(|_| RequestError::ShuttingDown)
     }
 
-    /// Reports that one of this node's snapshots is corrupt. Later requests get its replacement, waiting for it if
-    /// necessary.
+    /// Reports that one of this node's snapshots is corrupt. Later requests for a snapshot get a replacement, and wait
+    /// for the replacement if necessary.
     ///
     /// # Errors
     /// [`RequestError::ShuttingDown`] once the actor has ended.
@@ -366,8 +367,8 @@ impl NodeHandle {
     }
 
     fn permit(&self, tenant: Tenant, size_bytes: usize) -> Result<Permit, RequestError> {
-        // A node with higher limits may forward a request that exceeds this node's whole budget. Clamp its size, so
-        // that it is admitted once it can have the budget to itself.
+        // A node with higher limits may forward a request that exceeds this node's `--max-pending-bytes`. Clamp the
+        // size, so that the request can still be admitted when no other request is pending.
         let kibibytes = size_bytes.div_ceil(KIB).clamp(1, self.limits.max_pending_bytes / KIB);
         let one = self.requests.take(tenant, 1).ok_or_else(|| self.overloaded_requests())?;
         let too_many =

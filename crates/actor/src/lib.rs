@@ -1,10 +1,11 @@
 //! The actor: the one task that owns the [`Node`]. Everything that changes state reaches it over a channel.
 //!
-//! It drains its lanes in a fixed order: log reports, peers, entries read back, time, clients. Only clients need
-//! permits: the other lanes are bounded by construction, and a full mailbox must not delay the acknowledgements that
-//! empty it. Everything waiting goes into one turn of the node.
+//! The actor works in turns: one turn passes all waiting input to the node and executes the resulting effects. The
+//! input queues are drained in a fixed order: log reports, peer messages, background job results, ticks, client
+//! requests. Only client requests need permits. The other queues are bounded by construction, and a full client
+//! mailbox must not delay the acknowledgements that complete its requests.
 //!
-//! Results from other threads, such as log reads and snapshot writes, have their own lane.
+//! Background jobs, such as log reads and snapshot writes, run on other threads.
 //!
 //! The actor never waits for a disk or a peer: the log has its own thread, and each peer has a link with an [`Outbox`].
 //! The node decides which links exist (`peer_queues`).
@@ -81,16 +82,16 @@ use crate::traces::Trace;
 /// The length of the core's tick.
 pub const TICK_MS: u64 = 10;
 
-/// The longest that a stopping node keeps running to answer open requests.
+/// How long a node that is shutting down keeps running, at most, to answer pending requests.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// How many results from other threads may wait for the actor. Few such jobs run at a time.
+/// The capacity of the queue of background job results. It is small, because few jobs run at a time.
 const JOB_QUEUE_CAPACITY: usize = 16;
 
 /// The interval between measurements of free disk space, in ticks: one second.
 const SPACE_TICKS: u32 = 1000 / TICK_MS as u32;
 
-/// The opened contents of a node's disk.
+/// A node's opened log and snapshot files, with the state recovered from them.
 #[derive(Debug)]
 pub struct OpenedDisk {
     /// The node's snapshot files.
@@ -117,7 +118,7 @@ pub enum ActorEnd {
     Halted(HaltReason),
 }
 
-/// The task that owns the node and runs its turns. See the [crate].
+/// The task that owns the node: it passes input to the node and executes the resulting effects. See the [crate].
 #[derive(Debug)]
 pub struct Actor {
     identity: Identity,
@@ -127,19 +128,19 @@ pub struct Actor {
     reader: LogReader<HostOs>,
     reports: watch::Receiver<LogReport>,
     peers: mpsc::Receiver<PeerEvent>,
-    /// Results from other threads.
+    /// The results of background jobs, such as log reads and snapshot writes.
     job_results: mpsc::Receiver<Event>,
     job_done: mpsc::Sender<Event>,
     files: SnapshotFiles,
     /// The ticks until the free space of the disk is measured again.
     space_due_in: u32,
     clients: mpsc::Receiver<ClientMessage>,
-    /// Whether the node is shutting down. Shared with the handles.
+    /// Whether the node is shutting down. Shared with every [`NodeHandle`].
     leaving: Arc<AtomicBool>,
-    /// The feed of applied changes. Shared with the handles.
+    /// The feed of applied changes. Shared with every [`NodeHandle`].
     feed: Arc<ChangeFeed>,
     peer_queues: PeerQueues,
-    /// Whether this node is the leader. Shared with the links.
+    /// Whether this node is the leader. Shared with the tasks that maintain the peer connections.
     leads: watch::Sender<bool>,
     /// Whether this node has open requests or watches. Shared with the `AppendEntries` streams.
     has_clients: Arc<AtomicBool>,
@@ -148,37 +149,37 @@ pub struct Actor {
     streams: BTreeMap<ReplyTo, PeerStream>,
     calls: BTreeMap<ReplyTo, PendingCall>,
     status_requests: Vec<StatusRequest>,
-    /// Events from the actor itself for the next turn of the node.
+    /// Events that the actor generated itself, to be passed to the node in the next event loop iteration.
     own_events: Vec<Event>,
-    /// Whether the node has work left and needs another turn even without new input.
+    /// Whether the node has work left, so that the event loop must run again even without new input.
     unfinished: bool,
     /// The index of the configuration entry that removed this node, if any.
     removed: Option<LogIndex>,
     metrics: Arc<Metrics>,
     timeline: Timeline,
     slow: SlowRequests,
-    /// The number of the current turn.
+    /// The sequence number of the current event loop iteration.
     turn: u64,
     /// The last leader counted in the leader-changes metric.
     leader: Option<NodeId>,
 }
 
-/// The input for one turn of the actor.
+/// The input for one turn, that is, one iteration of the actor's event loop.
 #[derive(Debug, Default)]
 struct Turn {
     events: Vec<Event>,
-    /// Permits that charge these events' bytes to the peer lane until the node has processed them.
+    /// Permits that count these events' bytes against the peer input queue's limit until the node has processed them.
     weights: Vec<OwnedSemaphorePermit>,
-    /// The peers to which links have broken.
+    /// The peers whose outbound connections have failed since the previous event loop iteration.
     lost_links: Vec<NodeId>,
-    /// When each client request in this turn entered the mailbox.
+    /// The time at which each client request in `events` entered the mailbox.
     sent_at: Vec<Instant>,
 }
 
 impl Actor {
     /// Creates an actor for a node whose log is open, and the handles to reach it. Nothing runs yet.
     ///
-    /// The returned receiver yields the queues of each peer that needs a link.
+    /// The returned receiver yields the outbound queues of each peer that the caller must connect to.
     pub fn new(
         config: NodeConfig,
         disk: OpenedDisk,
@@ -246,7 +247,7 @@ impl Actor {
         }
         // Terminate the watches, so that their clients resume on another node.
         self.feed.close();
-        // A removed node is not the leader, so it has nothing to hand over.
+        // A removed node is not the leader, so it needs no leadership transfer.
         if self.removed.is_none()
             && let Some(halt) = self.hand_over(&mut clock).await
         {
@@ -272,8 +273,8 @@ impl Actor {
         }
     }
 
-    /// Hands leadership to another node, if there is one, before this node stops. Until then this node serves its
-    /// clients, but reports that it is not ready. The core gives up after an election timeout.
+    /// Transfers leadership to another node, if there is one, before this node stops. During the transfer, this node
+    /// serves its clients but reports that it is not ready. The Raft core gives up after an election timeout.
     async fn hand_over(&mut self, clock: &mut Clock) -> Option<HaltReason> {
         self.leaving.store(true, Ordering::Relaxed);
         self.own_events.push(Event::Leaving);
@@ -285,12 +286,12 @@ impl Actor {
         }
     }
 
-    /// Waits until something has happened, and takes one turn with everything that is waiting.
+    /// Runs one iteration of the event loop: waits for input, then processes all input that is queued.
     ///
-    /// Cancel safe: nothing is taken from anywhere before the last await.
+    /// Cancel safe: no input is consumed before the last await.
     async fn next_turn(&mut self, clock: &mut Clock) -> Option<HaltReason> {
         if self.unfinished || self.log.holds_writes() {
-            // Yield so that the links and listeners can run between turns.
+            // Yield, so that the peer connections and listeners can run between event loop iterations.
             tokio::task::yield_now().await;
             self.log.release();
         }
@@ -343,7 +344,7 @@ impl Actor {
     }
 
     /// Records leader changes and, on the leader, write stage timings. `appended` is the last entry appended in this
-    /// turn.
+    /// event loop iteration.
     fn measure(&mut self, appended: Option<LogIndex>, began: Instant, now: Instant) {
         let raft = self.node.raft();
         self.slow.set_leader(raft.leader(), began);
@@ -360,8 +361,8 @@ impl Actor {
         self.timeline.committed(raft.commit(), self.node.last_of_majority(), began, now);
     }
 
-    /// Collects all pending input, in lane order. A lane that fills as fast as it is drained must not starve later
-    /// lanes, especially ticks.
+    /// Collects the pending input from all queues, in priority order. A queue that fills as fast as it is drained must
+    /// not starve the later queues or the ticks.
     fn drain(&mut self, turn: &mut Turn, clock: &mut Clock) {
         if self.reports.has_changed().unwrap_or(false) {
             self.take_report(turn);
@@ -375,13 +376,13 @@ impl Actor {
         }
         let before_clients = turn.events.len();
         turn.events.reserve(self.clients.len() + 1);
-        // Bounded by the permits, which are released with the responses, after this turn at the earliest.
+        // This loop is bounded: each request holds a permit, and no permit is released while the loop runs.
         while let Ok(message) = self.clients.try_recv() {
             self.on_client(message, turn);
         }
-        // Ticks go after peer messages, so that the node sees the leader's heartbeats before it counts time without
-        // them, and before client requests, whose timeouts start now. The clock is read last, so that the node never
-        // dates a lease keep-alive earlier than it was sent.
+        // Ticks go after peer messages, so that the node sees queued heartbeats before its election timer advances.
+        // Ticks go before client requests, because the timeouts of those requests start now. The clock is read last, so
+        // that the node never gives a lease keep-alive a time earlier than the time at which it was sent.
         let ticks = clock.passed();
         if ticks > 0 {
             let active = self.streams.values().filter(|stream| stream.activity.take());
@@ -435,8 +436,8 @@ impl Actor {
                 self.streams.insert(reply_to, stream);
             }
             PeerEvent::StreamEnded { reply_to, in_order } => {
-                // Only `AppendEntries` streams, which have responses, count. A liveness stream can fail while the
-                // leader is healthy.
+                // Report only a failed `AppendEntries` stream (the kind that has responses). A liveness stream can fail
+                // while the leader is healthy.
                 let ended = self.streams.remove(&reply_to).filter(|stream| stream.responses.is_some());
                 if let Some(from) = ended.and_then(|stream| stream.from).filter(|_| !in_order) {
                     self.on_stream_broken(from, reply_to, turn);
@@ -484,7 +485,7 @@ impl Actor {
         }
     }
 
-    /// Reports a broken stream of appends, unless the peer has opened another one since.
+    /// Reports a failed `AppendEntries` stream to the node, unless the peer has already opened a newer stream.
     fn on_stream_broken(&self, from: NodeId, ended: ReplyTo, turn: &mut Turn) {
         let others = || self.streams.iter().filter(|(_, stream)| stream.from == Some(from));
         if !others().any(|(id, stream)| *id > ended && stream.responses.is_some()) {
@@ -496,7 +497,7 @@ impl Actor {
     }
 
     fn execute_effects(&mut self, mut effects: Effects, now: Instant) {
-        // Update the peer set first, because this turn's messages may go to a new peer.
+        // Update the peer set first, because the messages in `effects` may be addressed to a new peer.
         if let Some(peers) = effects.peers.take() {
             let ids: Vec<_> = peers.iter().map(|peer| peer.id).collect();
             self.peer_queues.set(peers);
@@ -525,7 +526,8 @@ impl Actor {
             take(&mut effects.changes),
         );
         for (token, result) in take(&mut effects.client_responses) {
-            let request = self.requests.remove(token.0).expect("the node answers each token once");
+            let request =
+                self.requests.remove(token.0).expect("the node must respond to each request only once");
             let is_write = matches!(&result, Ok(ClientResponse { body: ResponseBody::Applied(_), .. }));
             let batch = if is_write { self.timeline.batch_for_turn(request.turn).cloned() } else { None };
             self.slow.finish(&request.timing, batch.as_ref(), &self.node, now);
@@ -533,7 +535,8 @@ impl Actor {
             request.respond.send_with(result, now, batch);
         }
         for (token, result) in take(&mut effects.forward_responses) {
-            let request = self.forwards.remove(token.0).expect("the node answers each token once");
+            let request =
+                self.forwards.remove(token.0).expect("the node must respond to each request only once");
             let is_write = matches!(result, Ok(ForwardResponse::Applied { .. }));
             let batch = self.timeline.batch_for_turn(request.turn).filter(|_| is_write);
             self.slow.finish(&request.timing, batch, &self.node, now);
@@ -557,7 +560,7 @@ impl Actor {
         self.start_background_jobs(effects, now);
     }
 
-    /// Starts this turn's disk I/O and other slow work on background threads.
+    /// Starts the disk I/O and other slow work in `effects` on background threads.
     fn start_background_jobs(&mut self, effects: Effects, now: Instant) {
         if let Some(load) = effects.load {
             self.load(load);
@@ -600,7 +603,7 @@ impl Actor {
         }
     }
 
-    /// Measures the free space of the disk on another thread, because a failing disk may not answer.
+    /// Measures the free disk space on another thread, because the call may hang on a failing disk.
     fn measure_space(&self) {
         let files = self.files.clone();
         self.spawn_job(move || {
@@ -622,13 +625,13 @@ impl Actor {
 
     fn respond_to_peer(&mut self, reply_to: ReplyTo, result: PeerResult) {
         if let Some(call) = self.calls.remove(&reply_to) {
-            // The caller may be gone.
+            // Ignore the error: the caller may have been cancelled.
             let _ = call.respond.send(result);
         } else if let Some(responses) =
             self.streams.get(&reply_to).and_then(|stream| stream.responses.as_ref()?.upgrade())
             && responses.try_send(result).is_err()
         {
-            // The stream is ending; the event for that is on its way to this actor.
+            // The stream is closing. The actor will receive a `StreamEnded` event for it.
             debug!(?reply_to, "dropped a response: its stream has ended");
         }
     }
@@ -669,7 +672,7 @@ impl Actor {
                 }
                 // Dropping the status request fails it for the caller.
                 ClientMessage::Status(_) => {}
-                // The next startup detects the corruption.
+                // Drop the report: the next startup detects the corrupt snapshot again.
                 ClientMessage::SnapshotCorrupt(_) => {}
             }
         }

@@ -6,8 +6,8 @@ use lograft_types::LogWrite;
 /// The log thread, and the writes not yet submitted to it.
 ///
 /// # Invariants
-/// - No other command overtakes a buffered write. A commit index that did would commit the entry that the write
-///   replaces.
+/// - Buffered writes reach the log thread before any later command. Otherwise a new commit index could commit an old
+///   entry that a buffered write is about to replace.
 #[derive(Debug)]
 pub(super) struct LogOutbox {
     thread: LogThread,

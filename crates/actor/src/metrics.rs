@@ -92,7 +92,7 @@ const STATUS_METRICS: [StatusMetric; 14] = [
 pub struct Metrics {
     registry: Registry,
     stages: [Histogram; Stage::ALL.len()],
-    /// The bucket counts of all stages at the last two window rotations, older first.
+    /// The bucket counts of all stages at the last two rotations of the p99 latency window, older first.
     recent: Mutex<[[Counts; Stage::ALL.len()]; 2]>,
     methods: BTreeMap<&'static str, Method>,
     requests: IntCounterVec,
@@ -107,7 +107,7 @@ pub struct Metrics {
     cpu_seconds: Counter,
     /// The threshold above which a request is logged as slow.
     slow_request: Duration,
-    /// Writes have a rate limit of their own, so that slow probes and reads do not hide them.
+    /// The log rate limit for slow writes. It is separate, so that slow probes and reads cannot hide slow writes.
     slow_writes: RateLimitedLog,
     slow_others: RateLimitedLog,
     traces: Option<Traces>,
@@ -134,7 +134,8 @@ impl Collector for PullingCounter {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let counter = Counter::new(&self.desc.fq_name, &self.desc.help).expect("the metric name is valid");
+        let counter =
+            Counter::new(&self.desc.fq_name, &self.desc.help).expect("the metric name should be valid");
         counter.inc_by((self.value)());
         counter.collect()
     }
@@ -148,20 +149,21 @@ impl Default for Metrics {
 }
 
 fn registered<M: Collector + Clone + 'static>(registry: &Registry, made: prometheus::Result<M>) -> M {
-    let metric = made.expect("the metric name and labels are valid");
-    registry.register(Box::new(metric.clone())).expect("metric names are unique");
+    let metric = made.expect("the metric name and labels should be valid");
+    registry.register(Box::new(metric.clone())).expect("metric names must be unique");
     metric
 }
 
 fn histogram(name: &str, help: &str) -> HistogramOpts {
     let (first, factor, count) = BUCKETS;
-    let buckets = prometheus::exponential_buckets(first, factor, count).expect("the bucket bounds increase");
+    let buckets =
+        prometheus::exponential_buckets(first, factor, count).expect("the bucket bounds should increase");
     HistogramOpts::new(name, help).buckets(buckets)
 }
 
 impl Metrics {
-    /// Requests that take longer than `slow_request` are logged. `methods`: the labels for [`Self::record_request`], whose series
-    /// exist from the start.
+    /// Creates a node's metrics. Requests that take longer than `slow_request` are logged. `methods` lists the method
+    /// labels for [`Self::record_request`]; their series are exported even before the first request.
     pub fn new(slow_request: Duration, methods: impl IntoIterator<Item = &'static str>) -> Self {
         let registry = Registry::new();
         let histograms =
@@ -234,8 +236,8 @@ impl Metrics {
         self.traces.as_ref()
     }
 
-    /// Calls `log` if `time` exceeds the slow-request threshold, subject to a rate limit. Its argument is the number of
-    /// slow requests that were not logged since the last call.
+    /// Calls `log` if `time` exceeds the slow-request threshold, subject to a rate limit. `log` receives the number of
+    /// slow requests that were suppressed since the last log line.
     pub(crate) fn if_slow(&self, time: Duration, is_write: bool, log: impl FnOnce(u64)) {
         if time >= self.slow_request {
             let limit = if is_write { &self.slow_writes } else { &self.slow_others };
@@ -243,21 +245,21 @@ impl Metrics {
         }
     }
 
-    /// Registers a counter that is read at each scrape. `name` must be unique and end in `_total`, and `value` must never
-    /// decrease.
+    /// Registers a counter that is read at each scrape. `name` must be unique and end in `_total`, and `value` must
+    /// never decrease.
     pub fn register_counter(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
         debug_assert!(name.ends_with("_total"), "the counter {name} must end in _total");
         let desc = Desc::new(name.to_owned(), help.to_owned(), Vec::new(), [].into());
         let counter =
-            PullingCounter { desc: desc.expect("the metric name is valid"), value: Box::new(value) };
-        self.registry.register(Box::new(counter)).expect("metric names are unique");
+            PullingCounter { desc: desc.expect("the metric name should be valid"), value: Box::new(value) };
+        self.registry.register(Box::new(counter)).expect("metric names must be unique");
     }
 
     /// Registers a gauge that is read at each scrape. `name` must be unique and must not end in `_total`.
     pub fn register_gauge(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
         debug_assert!(!name.ends_with("_total"), "the gauge {name} must not end in _total");
-        let gauge = PullingGauge::new(name, help, Box::new(value)).expect("the metric name is valid");
-        self.registry.register(Box::new(gauge)).expect("metric names are unique");
+        let gauge = PullingGauge::new(name, help, Box::new(value)).expect("the metric name should be valid");
+        self.registry.register(Box::new(gauge)).expect("metric names must be unique");
     }
 
     /// Registers a labeled gauge whose values the caller sets.
@@ -291,8 +293,8 @@ impl Metrics {
         self.round_trips.with_label_values(&[peer])
     }
 
-    /// Returns a stage's recent p99 latency, as a bucket's upper bound. The window is one to two times [`RECENT`];
-    /// returns 0 if it has no samples.
+    /// Returns a stage's recent p99 latency, rounded up to a histogram bucket bound, or 0 if there are no recent
+    /// samples. The sliding window is one to two times [`RECENT`] long.
     pub fn p99(&self, stage: Stage) -> Duration {
         let was = self.recent()[0][stage as usize].clone();
         let now = self.counts(stage);
@@ -303,7 +305,7 @@ impl Metrics {
         }
         let bucket = (0..now.len())
             .find(|bucket| since(*bucket) * 100 >= total * 99)
-            .expect("the last bucket counts all samples");
+            .expect("the last bucket should count all samples");
         let (first, factor, _) = BUCKETS;
         Duration::from_secs_f64(first * factor.powi(bucket.try_into().unwrap_or(i32::MAX)))
     }
@@ -342,7 +344,7 @@ impl Metrics {
         for (gauge, (.., value)) in self.status_gauges.iter().zip(&STATUS_METRICS) {
             gauge.set(value(status).cast_signed());
         }
-        // A concurrent scrape may have had a newer status.
+        // The subtraction saturates, because a concurrent scrape may have advanced the counter from a newer status.
         self.refused_messages.inc_by(status.refused_messages.saturating_sub(self.refused_messages.get()));
         // Reset the per-member series, so that removed members disappear.
         self.lag.reset();
@@ -356,7 +358,7 @@ impl Metrics {
         }
         let cpu_seconds = process::cpu_time().as_secs_f64();
         self.cpu_seconds.inc_by((cpu_seconds - self.cpu_seconds.get()).max(0.0));
-        TextEncoder::new().encode_to_string(&self.registry.gather()).expect("metrics encode as UTF-8")
+        TextEncoder::new().encode_to_string(&self.registry.gather()).expect("metrics should encode as UTF-8")
     }
 }
 

@@ -1,14 +1,14 @@
-//! The outbound messages for one peer: queued by the actor, sent by the peer's link.
+//! The outbound messages for one peer: queued by the actor, and sent by the link (the connection task) for that peer.
 //!
 //! # Invariants
-//! - Queueing never blocks, and the contents are bounded, however slow the peer is: one heartbeat, one vote request and
-//!   one handover (the newest is enough), twice the entries that the core allows in flight, and as many forwarded
-//!   requests as there are permits.
+//! - Queueing never blocks, and the contents are bounded, however slow the peer is. The outbox holds the newest
+//!   heartbeat, vote request and `TimeoutNow`, twice the entries that the Raft core allows in flight, and as many
+//!   forwarded requests as the pending-request limit allows.
 //! - Heartbeats and vote requests never wait for entries, which may have to be read from disk, nor for forwarded
 //!   requests, which the peer may accept slowly. Each of the three kinds has its own queue.
-//! - A peer without clients gets one commit notice immediately; further ones are coalesced until the next tick. During
-//!   a series of writes the entries carry the commit index anyway, and with few clients notices are a third of all
-//!   messages.
+//! - A commit notice is an empty `AppendEntries` that announces a new commit index. A peer without clients gets one
+//!   immediately; further notices are coalesced until the next tick. During a series of writes the entries carry the
+//!   commit index anyway, and with few clients the notices would be a third of all messages.
 //! - Nothing accumulates while the link is down: entries are dropped (the core probes again), and forwarded requests
 //!   are returned as not sent.
 //! - The actor closes an outbox once, and queues nothing afterwards. The link then exits and returns the unsent
@@ -51,11 +51,11 @@ struct Queue {
     linked: bool,
     watermark: DiskWatermark,
     heartbeat: Option<AppendEntries>,
-    /// Whether the peer's latest response on this link reported that it has no clients.
+    /// Whether the peer's latest response on this connection reported that it has no pending requests or watches.
     has_no_clients: bool,
-    /// Whether a commit notice was sent since the last tick.
+    /// Whether a commit index notification was sent to the peer since the last tick.
     has_sent_notice: bool,
-    /// A commit notice deferred to the next tick. Any later append or heartbeat supersedes it.
+    /// A commit index notification that is deferred to the next tick. Any later append or heartbeat supersedes it.
     held_notice: Option<AppendEntries>,
     vote: Option<RequestVote>,
     timeout_now: Option<TimeoutNow>,
@@ -66,10 +66,10 @@ struct Queue {
     forwards_weight: Weight,
 }
 
-/// A message that must not wait for entries.
+/// An urgent Raft message, which is sent without waiting behind queued log entries.
 #[derive(Debug)]
 pub enum OutboundMessage {
-    /// An `AppendEntries` request without entries: a heartbeat or a commit notice.
+    /// An `AppendEntries` request without entries: a heartbeat, or a notification of a new commit index.
     Heartbeat(AppendEntries),
     /// A vote request, or a pre-vote request.
     Vote(RequestVote),
@@ -97,10 +97,10 @@ impl Outbox {
         }
     }
 
-    /// Adds a message. Without a link, entries and heartbeats are dropped.
+    /// Queues a message. While the peer is disconnected, only vote requests are kept.
     ///
-    /// If the outbox holds more entries than the core allows in flight, the core already treats the older ones as lost,
-    /// so they are dropped.
+    /// If the queued entries exceed the outbox's limit, they are dropped. That limit is above the in-flight limit, so
+    /// the Raft core already treats those entries as lost.
     pub fn push(&self, message: PeerMessage) {
         let mut queue = self.lock();
         let notify = match message {
@@ -142,14 +142,14 @@ impl Outbox {
         notify.notify_one();
     }
 
-    /// Advances by one tick, releasing any deferred commit notice.
+    /// Advances by one tick, and queues any commit index notification that was deferred.
     pub fn tick(&self) {
         let mut queue = self.lock();
         queue.has_sent_notice = false;
         self.release_notice(&mut queue);
     }
 
-    /// Records whether the peer has clients waiting for commits. If so, commit notices are not deferred.
+    /// Records whether the peer has clients waiting for commits. If so, it is notified of each commit without delay.
     pub fn peer_has_clients(&self, has_clients: bool) {
         let mut queue = self.lock();
         queue.has_no_clients = !has_clients;
@@ -192,12 +192,12 @@ impl Outbox {
         let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
     }
 
-    /// Marks the link as up. The outbox starts empty, except for a pending vote request.
+    /// Marks the peer as connected. The outbox starts empty, except for a pending vote request.
     pub fn link_up(&self) {
         self.lock().linked = true;
     }
 
-    /// Marks the link as down. Empties the outbox and returns the unsent forwarded requests.
+    /// Marks the peer as disconnected. Empties the outbox and returns the unsent forwarded requests.
     pub fn link_down(&self) -> Vec<Forward> {
         let mut queue = self.lock();
         let forwards = queue.forwards.drain(..).map(|(_, forward)| forward).collect();
@@ -205,17 +205,17 @@ impl Outbox {
         forwards
     }
 
-    /// Stores the peer's known durable state, for the next handshake.
+    /// Stores the minimum state that the peer's disk must contain. The next handshake sends it to the peer.
     pub fn set_watermark(&self, watermark: DiskWatermark) {
         self.lock().watermark = watermark;
     }
 
-    /// Returns the peer's known durable state, as of the last link failure or change of the peer set.
+    /// Returns the minimum state that the peer's disk must contain, as of the last disconnect or peer set change.
     pub fn watermark(&self) -> DiskWatermark {
         self.lock().watermark
     }
 
-    /// Waits for the next urgent message. Cancel safe; one caller at a time.
+    /// Waits for the next vote request, `TimeoutNow` or heartbeat. Cancel safe; one caller at a time.
     pub async fn next_urgent(&self) -> OutboundMessage {
         self.next(&self.urgent, Queue::pop_urgent).await
     }
@@ -239,7 +239,7 @@ impl Outbox {
             if let Some(next) = pop(&mut self.lock()) {
                 return next;
             }
-            // A permit is stored if something was added since the check.
+            // No wakeup is lost: `Notify` remembers a notification that arrived after the queue was checked.
             notify.notified().await;
         }
     }
@@ -252,7 +252,8 @@ impl Outbox {
 
 impl Queue {
     fn put_heartbeat(&mut self, mut heartbeat: AppendEntries) {
-        // If this replaces a regular heartbeat, it must get a response, because the leader may be waiting for one.
+        // A commit notification gets no response. So if it replaces a queued regular heartbeat, send it as a regular
+        // heartbeat, because the leader may be waiting for the response.
         heartbeat.is_notice &= self.heartbeat.as_ref().is_none_or(|replaced| replaced.is_notice);
         self.has_sent_notice |= heartbeat.is_notice;
         (self.heartbeat, self.held_notice) = (Some(heartbeat), None);

@@ -8,8 +8,8 @@
 //! - A peer keeps its queues while the node needs it, and its connection while the connected URL is among its URLs. If
 //!   the peer is renamed, its link keeps the old name.
 //! - Nothing is added to closed queues. A peer that is needed again gets new ones.
-//! - Queues always get a link and a snapshot sender, even if they are closed before those start: the sender must report
-//!   a transfer requested in the meantime as failed.
+//! - The two tasks are started even if the queues were closed in the meantime, because the snapshot sender must report
+//!   any requested transfer as failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,16 +22,16 @@ use tokio::sync::{mpsc, watch};
 use super::outbox::Outbox;
 use super::peers::KnownPeers;
 
-/// The consuming end of one peer's queues, for its link and snapshot sender.
+/// The receiving end of one peer's outbound queues, for the tasks that send messages and snapshots to that peer.
 #[derive(Debug)]
 pub struct PeerQueueHandle {
     /// The member that the queues belong to.
     pub peer: Member,
-    /// The peer's current URLs, most likely first.
+    /// The peer's current URLs, starting with the one that is most likely to be reachable.
     pub urls: watch::Receiver<Vec<String>>,
     /// Raft messages and forwarded requests for the peer.
     pub outbox: Arc<Outbox>,
-    /// The currently requested snapshot transfer; a new one supersedes it. Closed along with the outbox.
+    /// The currently requested snapshot transfer; a new request supersedes it. The channel closes with the outbox.
     pub transfers: watch::Receiver<Option<Transfer>>,
 }
 
@@ -40,8 +40,8 @@ pub struct PeerQueueHandle {
 pub(super) struct PeerQueues {
     limits: Limits,
     peers: BTreeMap<NodeId, PeerQueue>,
-    /// Unbounded, because the actor must not wait. Each new peer causes one message, and the receiver only spawns
-    /// tasks.
+    /// Passes each new peer's queues to the supervisor. The channel is unbounded, because the actor must not wait. It
+    /// stays short: each new peer causes one message, and the supervisor only spawns tasks.
     begun: mpsc::UnboundedSender<PeerQueueHandle>,
     known: KnownPeers,
 }
@@ -55,8 +55,8 @@ struct PeerQueue {
 }
 
 impl PeerQueues {
-    /// Creates an empty set of queues. The receiver yields each added peer, so that it can be linked. The full peer
-    /// list is published to `known`.
+    /// Creates an empty set of queues. The returned receiver yields the queues of each added peer, so that the caller
+    /// can connect to that peer. The full peer list is published to `known`.
     pub(super) fn new(limits: Limits, known: KnownPeers) -> (Self, mpsc::UnboundedReceiver<PeerQueueHandle>) {
         let (begun, begins) = mpsc::unbounded_channel();
         (Self { limits, peers: BTreeMap::new(), begun, known }, begins)
@@ -86,7 +86,7 @@ impl PeerQueues {
         let (snapshot_sender, transfers) = watch::channel(None);
         let (sender, urls) = watch::channel(peer.peer_urls.clone());
         self.peers.insert(peer.id, PeerQueue { urls: sender, outbox: Arc::clone(&outbox), snapshot_sender });
-        // Ignore the error: without a supervisor, no links are started.
+        // Ignore the error: if no supervisor receives the queues, the peer is simply not connected.
         let _ = self.begun.send(PeerQueueHandle { peer, urls, outbox, transfers });
     }
 
@@ -102,7 +102,7 @@ impl PeerQueues {
         self.peers.values().for_each(|queue| queue.outbox.tick());
     }
 
-    /// Stores a peer's known durable state, which the next handshake sends to that peer.
+    /// Stores the minimum state that a peer's disk must contain. The next handshake sends it to that peer.
     pub(super) fn set_watermark(&self, peer: NodeId, watermark: DiskWatermark) {
         if let Some(queue) = self.peers.get(&peer) {
             queue.outbox.set_watermark(watermark);

@@ -1,9 +1,10 @@
-//! The interface through which links and inbound peer streams reach the actor.
+//! The interface through which outbound peer connections and inbound peer streams send input to the actor.
 //!
 //! # Invariants
-//! - Messages from peers need no client permit: acknowledgements must never wait for the requests that
-//!   they complete. They have their own bounds: messages, bytes of entries, and unanswered vote requests.
-//! - A full lane rejects nothing: it applies backpressure to the streams that fill it.
+//! - Messages from peers do not count against the pending-request limits, because an acknowledgement must never wait
+//!   behind the requests that it completes. Separate limits bound the queued messages, the bytes of queued entries,
+//!   and the unanswered unary calls.
+//! - A full input queue rejects nothing: it applies backpressure to the streams that fill it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,17 +20,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::Activity;
 
-/// The capacity of the actor's peer lane, in messages. A full lane blocks the streams that fill it. Each link keeps two
-/// slots reserved.
+/// The capacity of the actor's input queue for peer messages. A full queue blocks the streams that fill it. Each
+/// outbound peer connection keeps capacity for two messages reserved.
 pub(super) const PEER_LANE: usize = 1024;
 
-/// The maximum bytes of entries queued in the peer lane.
+/// The maximum total size of the log entries in the actor's input queue for peer messages.
 const PEER_LANE_BYTES: usize = 64 * MIB;
 
 /// The maximum number of unanswered unary calls across all peers. A response may wait for the disk.
 const PEER_CALLS: usize = 64;
 
-/// An input to the actor from a peer or a link.
+/// An input to the actor from an inbound or outbound peer connection.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "outside of this crate, only tests look at the fields")]
 pub enum PeerEvent {
@@ -37,7 +38,7 @@ pub enum PeerEvent {
     StreamOpened { reply_to: ReplyTo, stream: PeerStream },
     /// An `AppendEntries` or liveness stream has ended; `in_order` means gracefully.
     StreamEnded { reply_to: ReplyTo, in_order: bool },
-    /// A request on an open stream.
+    /// A peer's request on an open `AppendEntries` stream.
     Append { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, weight: OwnedSemaphorePermit },
     /// A unary request, such as a vote request or a snapshot install.
     Call { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, waiting: PendingCall },
@@ -48,7 +49,7 @@ pub enum PeerEvent {
         watermark: DiskWatermark,
         respond: oneshot::Sender<Result<DiskWatermark, Refusal>>,
     },
-    /// Asks whether a caller whose certificate matches no member is a removed member.
+    /// Asks whether `node` was removed from the cluster. Used when a caller's certificate matches no current member.
     Removal { node: NodeId, added_index: Option<LogIndex>, respond: oneshot::Sender<Option<Refusal>> },
     /// An event that goes to the node unchanged.
     Event(Event),
@@ -57,8 +58,8 @@ pub enum PeerEvent {
 /// An inbound `AppendEntries` or liveness stream.
 #[derive(Debug)]
 pub struct PeerStream {
-    /// The response channel of an `AppendEntries` stream, with capacity for every request in flight. Weak, so that the
-    /// response stream ends when the request reader exits, and the peer notices.
+    /// The response channel of an `AppendEntries` stream, with capacity for every request in flight. The sender is
+    /// weak, so that the response stream closes when the request reader exits. The peer then detects the failure.
     pub responses: Option<mpsc::WeakSender<PeerResult>>,
     /// The sending peer, once a message has identified it.
     pub(super) from: Option<NodeId>,
@@ -73,10 +74,10 @@ pub struct PendingCall {
     _slot: OwnedSemaphorePermit,
 }
 
-/// The peers in the node's configuration; `None` before its first turn.
+/// The peers in the node's configuration; `None` until the actor first publishes them.
 pub(super) type KnownPeers = watch::Sender<Option<Arc<[Member]>>>;
 
-/// The handle through which peer streams and links reach the actor. Its methods wait while the actor's lane is full.
+/// The handle through which peer connections send input to the actor. Its methods wait while the input queue is full.
 #[derive(Clone, Debug)]
 pub struct PeerHandle {
     lane: mpsc::Sender<PeerEvent>,
@@ -96,7 +97,7 @@ pub struct PeerHandle {
 #[error("the node is shutting down")]
 pub struct ActorGone;
 
-/// A reserved slot in the lane of a [`PeerHandle`].
+/// Reserved capacity for one message in the actor's input queue for peer messages.
 #[derive(Debug)]
 pub struct ReservedSlot<'a>(mpsc::Permit<'a, PeerEvent>);
 
@@ -140,7 +141,7 @@ impl PeerHandle {
         &self.has_clients
     }
 
-    /// Sets the known peers, in place of the actor.
+    /// Sets the known peers, for tests that run without an actor.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_members(&self, members: Vec<Member>) {
         self.known.send_replace(Some(members.into()));
@@ -166,7 +167,7 @@ impl PeerHandle {
         Envelope::between(self.identity, self.incarnation, to)
     }
 
-    /// Reports a new stream of appends. `responses` must have capacity for all requests that may be open on it.
+    /// Reports a new `AppendEntries` stream. `responses` must have capacity for all requests in flight on the stream.
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.
@@ -212,7 +213,7 @@ impl PeerHandle {
         request: PeerRequest,
     ) -> Result<(), ActorGone> {
         let kibibytes = request.size_bytes().div_ceil(KIB).clamp(1, PEER_LANE_BYTES / KIB);
-        let kibibytes = u32::try_from(kibibytes).expect("the lane's size in KiB fits in a u32");
+        let kibibytes = u32::try_from(kibibytes).expect("the peer queue limit in KiB should fit in a u32");
         let weight =
             Arc::clone(&self.kibibytes).acquire_many_owned(kibibytes).await.map_err(|_| ActorGone)?;
         self.send(PeerEvent::Append { envelope, reply_to, request, weight }).await
@@ -231,8 +232,8 @@ impl PeerHandle {
         response.await.map_err(|_| ActorGone)
     }
 
-    /// Reports an established outbound link, with the peer's handshake and its watermark for this node's disk.
-    /// [`Event::LinkLost`] must follow when the link ends.
+    /// Reports an established outbound connection to a peer. `watermark` is the minimum state that the peer expects
+    /// this node's disk to contain. The caller must report [`Event::LinkLost`] when the connection ends.
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.
@@ -247,8 +248,8 @@ impl PeerHandle {
         self.report(Event::Linked { to: from, process }).await
     }
 
-    /// Submits an inbound handshake. Returns this node's watermark for the peer's disk, or the reason for refusing the
-    /// peer.
+    /// Submits an inbound handshake. Returns the minimum state that this node expects the peer's disk to contain, or
+    /// the reason for refusing the peer.
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.
@@ -263,8 +264,8 @@ impl PeerHandle {
         response.await.map_err(|_| ActorGone)
     }
 
-    /// Returns the refusal to send to `node` if it was removed. `added_index` is the entry that added it; `None` uses
-    /// the index from its earlier handshake.
+    /// Returns the refusal to send to `node` if it was removed from the cluster. `added_index` is the index of the
+    /// entry that added `node`. If it is `None`, the index from the earlier handshake of `node` is used.
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.
@@ -294,7 +295,7 @@ impl PeerHandle {
         self.report(Event::Refused).await
     }
 
-    /// Reserves a slot in the lane, so that a report can be sent later without waiting.
+    /// Reserves capacity for one message in the actor's input queue, so that it can be sent later without waiting.
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.

@@ -40,7 +40,7 @@ impl RateLimitedLog {
 /// An identical line may be logged again after this interval.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The maximum number of distinct lines tracked. Beyond it, one new line is allowed per [`MIN_INTERVAL`].
+/// The maximum number of distinct log lines tracked. At this limit, one new line is allowed per [`MIN_INTERVAL`].
 const MAX_LINES: usize = 64;
 
 /// Recently logged lines, for suppressing duplicates.

@@ -36,7 +36,7 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
             drop(sender.send(answer.clone()));
         }))
         .await;
-        answer.await.expect("the task sends a result unless it panics, which propagates")
+        answer.await.expect("the query task should have sent a result")
     }
 }
 

@@ -1,8 +1,9 @@
 //! Logs requests that take longer than `--slow-request`: their method, their slowest stage, and the member that this
 //! stage waited for.
 //!
-//! Each node logs the stages that it can see. For a forwarded write, the follower names the leader, and the leader names
-//! the member that held up the quorum. The actor logs, so a request appears even if its client has given up.
+//! Each node logs the stages that it can observe. For a forwarded write, the follower's log line names the leader, and
+//! the leader's log line names the member that delayed the quorum. The actor writes the line, so a request is logged
+//! even if its client has stopped waiting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::metrics::Metrics;
 enum Method {
     /// A write from a client of this node.
     Write(&'static str),
-    /// A write from a follower. It is decoded only if it is logged.
+    /// A write forwarded by a follower. The payload is decoded only if the request is logged as slow.
     ForwardedWrite(Bytes),
     /// A request other than a write that needs the leader and a quorum.
     Quorum(&'static str),
@@ -30,7 +31,7 @@ enum Method {
     Local(&'static str),
 }
 
-/// The progress of one open request.
+/// The timestamps of one pending request, for the slow-request log.
 #[derive(Debug)]
 pub(super) struct Timing {
     method: Method,
@@ -75,7 +76,7 @@ impl Method {
     }
 }
 
-/// The name of a request's method in the log.
+/// Returns the method name that the slow-request log shows for `request`.
 pub(super) fn method_name(request: &ClientRequest) -> &'static str {
     Method::new(request).name()
 }
@@ -131,7 +132,7 @@ type Stage = (&'static str, Instant, Option<String>);
 #[derive(Debug)]
 pub(super) struct SlowRequests {
     metrics: Arc<Metrics>,
-    /// The current leader, and since when this node has known it.
+    /// The current leader, and the time at which this node learned of it.
     leader: Option<(NodeId, Instant)>,
 }
 
@@ -140,7 +141,7 @@ impl SlowRequests {
         Self { metrics, leader: None }
     }
 
-    /// Records the leader as of the turn that began at `now`.
+    /// Records the current leader. If the leader has changed, `now` is recorded as the time of the change.
     pub(super) fn set_leader(&mut self, leader: Option<NodeId>, now: Instant) {
         if self.leader.map(|(known, _)| known) != leader {
             self.leader = leader.map(|leader| (leader, now));
@@ -196,7 +197,7 @@ fn slowest(start: Instant, stages: Vec<Stage>) -> (&'static str, Duration, Optio
         began += took;
         (stage, took, member)
     });
-    durations.max_by_key(|(_, took, _)| *took).expect("every request passes the mailbox")
+    durations.max_by_key(|(_, took, _)| *took).expect("every request should have at least the mailbox stage")
 }
 
 #[cfg(test)]

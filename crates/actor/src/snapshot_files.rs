@@ -20,9 +20,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-/// A snapshot is read back this many times faster than it is written, because reads do not delay log flushes.
+/// The rate limit for reading a new snapshot back is this multiple of the write rate: reads do not delay log flushes.
 const READ_BACK_SPEEDUP: u64 = 3;
-/// The maximum number of threads that load a snapshot, so that the other cores keep serving.
+/// The maximum number of threads that load a snapshot, so that the other cores remain free to serve requests.
 const MAX_LOAD_THREADS: usize = 4;
 
 /// The snapshots in a data directory. Clones refer to the same files.
@@ -52,7 +52,7 @@ impl SnapshotFiles {
         })?;
         let Newest { found, refused } = newest;
         for error in refused {
-            // Startup must not fall back to an older snapshot when a newer version wrote this one.
+            // If a newer Lograft version wrote this snapshot, fail instead of falling back to an older snapshot.
             if matches!(error, SnapshotError::Newer { .. }) {
                 return Err(error);
             }
@@ -88,8 +88,8 @@ impl SnapshotFiles {
         if file.id() == id { Ok(file) } else { Err(file.corrupt("the snapshot has an unexpected checksum")) }
     }
 
-    /// Verifies a snapshot that a peer or client could not use. Returns the error if the local copy is corrupt. Blocks
-    /// while it reads the whole file.
+    /// Verifies the local copy of a snapshot after a peer or client has failed to use it. Returns the error if the copy
+    /// is corrupt. Blocks while it reads the whole file.
     pub fn find_corruption(&self, id: SnapshotId) -> Option<SnapshotError> {
         let verified = self.open_file(id).and_then(|file| lograft_node::verify(&file, 1));
         verified.err().filter(SnapshotError::is_permanent)
@@ -118,8 +118,8 @@ impl SnapshotFiles {
         loaded.map_err(|error| error.to_string())
     }
 
-    /// Deletes all snapshots except those at `indexes` and newer ones. A newer snapshot may have been received or
-    /// written after the node chose which to keep. A later call retries failed deletions.
+    /// Deletes old snapshots, keeping those at `indexes`. Newer snapshots are also kept, because they may have been
+    /// received or written after the node chose `indexes`. A later call retries failed deletions.
     pub fn keep(&self, indexes: &[LogIndex]) {
         if let Err(error) = snapshot::prune(&HostOs, &self.dir, indexes) {
             warn!(%error, "cannot remove an old snapshot");

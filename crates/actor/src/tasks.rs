@@ -21,7 +21,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     } else {
         done(tokio::task::spawn_blocking(work)).await;
     }
-    result.await.expect("the work sends a result unless it panics, which propagates")
+    result.await.expect("the blocking task should have sent a result")
 }
 
 /// Erases the type of `work`, and returns it with a receiver for its result. Thread and task code is then compiled only

@@ -1,11 +1,11 @@
-//! Fair sharing of a node's resources, so that no tenant can exhaust them.
+//! Fair sharing of a node's resources, so that no single user or client address can exhaust them.
 //!
 //! A tenant is a user or, while auth is disabled, a client address. A tenant may hold at most three times the unused
 //! part of a [`Pool`]. So a single tenant can take three quarters of the pool, and the next one still finds capacity.
-//! Shares shrink as tenants are added and converge to equal parts, without counting the tenants. The last slot of a
-//! small pool is reserved for a tenant that holds none.
+//! Shares shrink as tenants are added and converge to equal parts, without any count of the tenants. The last unit of a
+//! small pool is reserved for a tenant that holds nothing yet.
 //!
-//! Source: the dynamic thresholds of Choudhury and Hahne (1998), for the buffers of switches.
+//! Source: the dynamic thresholds of Choudhury and Hahne (1998), designed for the packet buffers of network switches.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use twox_hash::XxHash3_64;
 
-/// A tenant may hold at most this multiple of a pool's unused capacity.
+/// One tenant (a user or client address) may hold at most this multiple of a pool's unused capacity.
 const FACTOR: usize = 3;
 
 /// The unit of fair sharing on a node: a user or a client address.
@@ -25,12 +25,13 @@ const FACTOR: usize = 3;
 pub struct Tenant(u64);
 
 impl Tenant {
-    /// Returns the tenant of an authenticated user.
+    /// Returns the tenant (quota owner) for an authenticated user.
     pub fn user(name: &str) -> Self {
         Self(XxHash3_64::oneshot(name.as_bytes()))
     }
 
-    /// Returns the tenant of a client address. An IPv6 /64 is one tenant, since a host can use any address in it.
+    /// Returns the tenant (quota owner) for a client address. All addresses in an IPv6 /64 share one quota, because a
+    /// host can use any of them.
     pub fn from_address(address: IpAddr) -> Self {
         Self(match network(address) {
             IpAddr::V4(address) => XxHash3_64::oneshot(&address.octets()),
@@ -38,18 +39,20 @@ impl Tenant {
         })
     }
 
-    /// Returns the tenant of a forwarded request. If `named` is 0, the forwarding node is the tenant.
+    /// Returns the tenant (quota owner) for a forwarded request. `named` is the tenant id in the request. If it is 0,
+    /// the request counts against the quota of the forwarding node.
     pub fn forwarded(named: u64, node: NodeId) -> Self {
         Self(if named == 0 { node.get() } else { named })
     }
 
-    /// A separate tenant for one kind of this tenant's requests. Lane 0 is the tenant itself.
+    /// Derives a tenant with a separate quota for one class of this tenant's requests. `lane` identifies the class; 0
+    /// returns this tenant unchanged.
     #[must_use]
     pub const fn lane(self, lane: u64) -> Self {
         Self(self.0 ^ lane.rotate_right(8))
     }
 
-    /// Returns the tenant's id, as sent in forwarded requests.
+    /// Returns the numeric id that identifies this user or client address in forwarded requests.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -63,12 +66,12 @@ pub fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Whether a tenant may hold `own` units of a pool of `size`, when all tenants together would hold `total`.
+/// Whether one client may hold `own` units of a pool of `size` units, if all clients together then hold `total`.
 pub fn is_fair(size: usize, total: usize, own: usize) -> bool {
     size.checked_sub(total).is_some_and(|left| own == 1 || own <= FACTOR * left)
 }
 
-/// A limited resource, such as request slots or bytes, shared fairly among tenants.
+/// A limited resource, such as pending requests or bytes, shared fairly among tenants (users or client addresses).
 #[derive(Debug)]
 pub struct Pool {
     size: usize,
@@ -79,9 +82,9 @@ pub struct Pool {
 struct Occupancy {
     total: usize,
     by_tenant: BTreeMap<Tenant, usize>,
-    /// Each tenant's waiters, in arrival order.
+    /// The callers waiting for a permit, grouped by user or client address, in arrival order.
     waiting: BTreeMap<Tenant, VecDeque<Waiter>>,
-    /// The number of waiters so far, used to order them.
+    /// The total number of callers that have waited for a permit. It provides their sequence numbers.
     arrivals: u64,
 }
 
@@ -102,27 +105,27 @@ pub struct PoolPermit {
 }
 
 impl Pool {
-    /// Creates a pool from which a single tenant can take `for_one` units.
+    /// Creates a pool that is sized so that a single user or client address can take `for_one` units.
     pub fn new(for_one: usize) -> Arc<Self> {
         Arc::new(Self { size: Self::size(for_one), taken: Mutex::default() })
     }
 
-    /// Returns the total size of a pool from which a single tenant can take `for_one` units.
+    /// Returns the total size of a pool from which a single user or client address can take `for_one` units.
     pub const fn size(for_one: usize) -> usize {
         for_one + for_one.div_ceil(FACTOR)
     }
 
-    /// Returns the amount that `tenant` holds.
+    /// Returns how many units of the pool `tenant` holds.
     pub fn taken_by(&self, tenant: Tenant) -> usize {
         self.taken().by_tenant.get(&tenant).copied().unwrap_or(0)
     }
 
-    /// Acquires a permit without waiting. Returns `None` if the tenant is at its quota or the pool is exhausted.
+    /// Acquires a permit without waiting. Returns `None` if `amount` exceeds the free capacity or `tenant`'s quota.
     pub fn take(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<PoolPermit> {
         self.take_leaving(tenant, amount, 0)
     }
 
-    /// Like [`Self::take`], but succeeds only if the tenant could still acquire `more` afterwards.
+    /// Acquires `amount` units without waiting, but only if `tenant` could then still acquire `more` units.
     pub fn take_leaving(self: &Arc<Self>, tenant: Tenant, amount: usize, more: usize) -> Option<PoolPermit> {
         let mut taken = self.taken();
         let is_taken =
@@ -131,7 +134,7 @@ impl Pool {
         is_taken.then(|| PoolPermit { pool: Arc::clone(self), tenant, amount })
     }
 
-    /// Returns the amount that all tenants hold together.
+    /// Returns how many units of the pool are in use.
     pub fn used(&self) -> usize {
         self.taken().total
     }
@@ -160,8 +163,8 @@ impl Pool {
         timeout_at(until, given).await.ok()?.ok()
     }
 
-    /// Grants free capacity to waiters round-robin, starting with tenants that hold nothing. While one of those needs
-    /// more than is free, no other tenant is served.
+    /// Grants free capacity to waiters, round-robin by tenant (user or client address). Tenants that hold no permits go
+    /// first. While such a tenant needs more than is free, the tenants after it are not served.
     fn hand_out(self: &Arc<Self>) {
         let mut given = Vec::new();
         let mut taken = self.taken();
@@ -200,7 +203,7 @@ impl Pool {
 }
 
 impl PoolPermit {
-    /// Returns the amount that this permit holds.
+    /// Returns how many units of the pool this permit holds.
     pub const fn amount(&self) -> usize {
         self.amount
     }
@@ -212,13 +215,13 @@ impl PoolPermit {
         Self { pool: Arc::clone(&self.pool), tenant: self.tenant, amount }
     }
 
-    /// Merges another permit of the same pool and tenant into this one.
+    /// Merges another permit into this one. Both must have the same pool and the same owner.
     pub fn merge(&mut self, mut more: Self) {
         debug_assert!(Arc::ptr_eq(&self.pool, &more.pool) && self.tenant == more.tenant);
         self.amount += std::mem::take(&mut more.amount);
     }
 
-    /// Returns the tenant that holds this permit.
+    /// Returns the user or client address that holds this permit.
     pub const fn tenant(&self) -> Tenant {
         self.tenant
     }
@@ -231,7 +234,7 @@ impl Occupancy {
         is_fair(size, self.total + amount, own)
     }
 
-    /// Takes `amount`, unless the tenant is at its quota or the pool is exhausted.
+    /// Takes `amount` units, unless that exceeds the quota of `tenant` or the free capacity. Returns whether it did.
     fn take(&mut self, size: usize, tenant: Tenant, amount: usize) -> bool {
         let is_there = self.has_capacity(size, tenant, amount);
         if is_there {
@@ -241,7 +244,8 @@ impl Occupancy {
         is_there
     }
 
-    /// Takes `amount`, unless that would overtake a waiter of the same tenant or of a tenant that holds nothing.
+    /// Takes `amount` units, unless an earlier waiter has priority. A waiter has priority if it belongs to `tenant`, or
+    /// to a tenant (user or client address) that holds no permits.
     fn take_in_turn(&mut self, size: usize, tenant: Tenant, amount: usize) -> bool {
         !self.waiting.contains_key(&tenant)
             && !self.has_new_tenant_waiting()
@@ -253,13 +257,13 @@ impl Occupancy {
         !self.by_tenant.contains_key(&tenant)
     }
 
-    /// Whether a tenant that holds no permits is waiting.
+    /// Whether any user or client address that holds no permits is waiting for one.
     fn has_new_tenant_waiting(&self) -> bool {
         let waits = |queue: &VecDeque<Waiter>| queue.iter().any(|waiter| !waiter.give.is_closed());
         self.waiting.iter().any(|(tenant, queue)| self.is_new(*tenant) && waits(queue))
     }
 
-    /// Returns a tenant's first live waiter, discarding cancelled waiters before it.
+    /// Returns the first waiter of `tenant` that is not cancelled, and discards the cancelled waiters before it.
     fn first_waiter(&mut self, tenant: Tenant) -> Option<&Waiter> {
         let queue = self.waiting.get_mut(&tenant)?;
         while queue.front().is_some_and(|waiter| waiter.give.is_closed()) {
@@ -272,8 +276,8 @@ impl Occupancy {
     }
 
     fn pop_waiter(&mut self, tenant: Tenant) -> Waiter {
-        let queue = self.waiting.get_mut(&tenant).expect("the tenant has a waiter");
-        let first = queue.pop_front().expect("the tenant has a waiter");
+        let queue = self.waiting.get_mut(&tenant).expect("the wait queue should not be empty");
+        let first = queue.pop_front().expect("the wait queue should not be empty");
         if queue.is_empty() {
             self.waiting.remove(&tenant);
         }

@@ -10,10 +10,10 @@ use tokio::time::Instant;
 use crate::metrics::{Metrics, Stage};
 use crate::traces::Trace;
 
-/// The maximum number of batches in flight. Each turn creates at most one, and the oldest are applied first.
+/// The maximum number of uncommitted write batches whose timings are tracked. Beyond it, the oldest is discarded.
 const MAX_BATCHES: usize = 4096;
 
-/// The writes that the leader appended in one turn of the actor.
+/// The timings of the writes that the leader appended in one iteration of the actor's event loop.
 #[derive(Clone, Debug)]
 pub struct Batch {
     turn: u64,
@@ -40,7 +40,7 @@ impl Batch {
 pub(super) struct Timeline {
     metrics: Arc<Metrics>,
     under_way: VecDeque<Batch>,
-    /// The batches committed in the current turn.
+    /// The batches committed in the current iteration of the actor's event loop.
     committed: Vec<Batch>,
 }
 
@@ -58,8 +58,8 @@ impl Timeline {
         self.under_way.push_back(Batch { turn, last, left_at, majority: Duration::ZERO, completed_by });
     }
 
-    /// Records that the turn from `began` to `now` committed and applied all entries up to `commit`. `by` is the member
-    /// whose acknowledgement completed the majority.
+    /// Records that all entries up to `commit` were committed at `began` and applied by `now`. `by` is the member whose
+    /// acknowledgement completed the majority.
     pub(super) fn committed(&mut self, commit: LogIndex, by: &str, began: Instant, now: Instant) {
         self.committed.clear();
         while let Some(mut batch) = self.under_way.pop_front_if(|batch| batch.last <= commit) {
@@ -71,7 +71,7 @@ impl Timeline {
         }
     }
 
-    /// Returns the just-committed batch that contains a write received in `turn`.
+    /// Returns the just-committed batch that contains a write received in the event loop iteration numbered `turn`.
     pub(super) fn batch_for_turn(&self, turn: u64) -> Option<&Batch> {
         self.committed.iter().find(|batch| batch.turn >= turn)
     }

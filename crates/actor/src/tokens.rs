@@ -11,7 +11,7 @@ use crate::traces::Trace;
 pub(super) struct OpenRequest {
     pub(super) respond: Responder,
     pub(super) permit: Permit,
-    /// The turn in which the node received the request.
+    /// The iteration of the actor's event loop in which the node received the request.
     pub(super) turn: u64,
     pub(super) timing: Timing,
     pub(super) trace: Option<Trace>,
@@ -22,14 +22,14 @@ pub(super) struct OpenRequest {
 pub(super) struct OpenForward {
     pub(super) respond: ForwardResponder,
     pub(super) _permit: Permit,
-    /// The turn in which the node received the request.
+    /// The iteration of the actor's event loop in which the node received the request.
     pub(super) turn: u64,
     pub(super) timing: Timing,
 }
 
-/// A table with constant-time lookup: the lower 32 bits of a token are its slot index.
+/// A table of pending requests with constant-time lookup: the lower 32 bits of a token are an index into a slab.
 ///
-/// Slots are reused. The upper 32 bits count insertions, so a stale token never matches another request.
+/// Indexes are reused. The upper 32 bits count insertions, so a stale token never matches another request.
 #[derive(Debug)]
 pub(super) struct Tokens<T> {
     slots: Slab<(u64, T)>,
@@ -45,7 +45,8 @@ impl<T> Default for Tokens<T> {
 impl<T> Tokens<T> {
     /// Inserts a value and returns its token.
     pub(super) fn insert(&mut self, value: T) -> u64 {
-        let slot = u32::try_from(self.slots.vacant_key()).expect("each open request holds a permit");
+        let slot =
+            u32::try_from(self.slots.vacant_key()).expect("the pending request count should fit in a u32");
         self.inserted = self.inserted.wrapping_add(1);
         let token = u64::from(self.inserted) << 32 | u64::from(slot);
         self.slots.insert((token, value));

@@ -53,7 +53,7 @@ impl Traces {
         Self { tracer: provider.tracer("lograft"), provider, unasked: RateLimitedLog::default() }
     }
 
-    /// Begins a span for a request, if it is traced. `parent`: the header [`TRACEPARENT`], if there is one.
+    /// Begins a span for a request, if it is sampled. `parent` is the request's [`TRACEPARENT`] header, if it has one.
     pub fn begin(&self, name: &'static str, parent: Option<&str>) -> Option<Trace> {
         let parent = parent.map(|parent| TraceContextPropagator::new().extract(&Parent(parent)));
         match parent.as_ref().map(|parent| parent.span().span_context().clone()) {

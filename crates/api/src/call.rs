@@ -36,7 +36,7 @@ pub(crate) enum Audience {
 /// The admission parameters of a method.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Admit {
-    /// The value of `method` in metrics, and the name of the span.
+    /// The value of the `method` label in metrics, and the name of the trace span.
     pub(crate) label: &'static str,
     pub(crate) audience: Audience,
     pub(crate) is_stream: bool,
@@ -44,7 +44,7 @@ pub(crate) struct Admit {
     pub(crate) extra_bytes: usize,
 }
 
-/// An admitted request. The conversions in `v1` are its methods.
+/// A request that has passed admission control. The `v1` module implements the API's handlers as methods of this type.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub(crate) front_end: Arc<FrontEnd>,
@@ -115,7 +115,7 @@ impl Call {
         self.service().limits()
     }
 
-    /// Runs `work`, on another thread if its input size `bytes` is large.
+    /// Runs `work` inline, or on another thread if its input of `bytes` bytes is large.
     pub(crate) fn offload<T: Send + 'static>(
         &self,
         bytes: usize,
@@ -124,8 +124,8 @@ impl Call {
         lograft_service::offload(&self.context, bytes, work)
     }
 
-    /// Reads a whole body within `--request-timeout`. The reservation grows with the bytes received, not with the
-    /// declared length. `check` is called after each frame with the bytes received so far.
+    /// Reads a whole request body within `--request-timeout`. The memory reservation grows with the bytes received, not
+    /// with the declared length. `check` is called after each frame with the bytes received so far.
     pub(crate) async fn read_body(
         &mut self,
         body: &mut axum::body::BodyDataStream,
@@ -166,9 +166,10 @@ impl Call {
     }
 }
 
-/// The value of `code` in the request metrics.
+/// The value of the `code` label in the request metrics.
 fn outcome_label(response: &Response<Body>) -> &'static str {
-    // A gRPC error has only headers. The status of any other gRPC response is in its trailers, and is rarely an error.
+    // An immediate gRPC error has its status in the headers. Other gRPC responses have it in the trailers, which are
+    // not available yet, and count as OK.
     match response.headers().get(tonic::Status::GRPC_STATUS) {
         Some(code) => code_name(tonic::Code::from_bytes(code.as_bytes())),
         None if response.status().is_client_error() => "CLIENT_ERROR",

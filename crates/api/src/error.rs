@@ -1,4 +1,5 @@
-//! How errors appear on the wire: the one table from reasons to gRPC codes, from which HTTP derives its status.
+//! How errors appear on the wire. One table maps error reasons to gRPC codes, and the HTTP status is derived from the
+//! code.
 
 use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME};
 use lograft_service::{Detail, Error, MAX_QUOTED_BYTES, Reason};
@@ -20,7 +21,7 @@ pub(crate) const fn code(error: &Error) -> Code {
         Reason::UnknownMethod | Reason::UnsupportedEncoding => Code::Unimplemented,
         Reason::Unauthenticated | Reason::TokenExpired => Code::Unauthenticated,
         Reason::PermissionDenied | Reason::ForbiddenOrigin => Code::PermissionDenied,
-        // For a write, the key's existence is a precondition.
+        // For a write with `keep_value` or `keep_lease`, a missing key is a failed precondition.
         Reason::KeyNotFound if error.outcome.is_some() => Code::FailedPrecondition,
         Reason::NotFound
         | Reason::KeyNotFound
@@ -60,7 +61,7 @@ pub(crate) const fn code(error: &Error) -> Code {
     }
 }
 
-/// The headers that accompany an error, in both protocols.
+/// The response headers that accompany an error, in both gRPC and HTTP.
 pub(crate) fn metadata(error: &Error) -> MetadataMap {
     let mut metadata = MetadataMap::new();
     if let Some(outcome) = error.outcome {
@@ -93,7 +94,8 @@ pub(crate) fn from_status(status: &Status) -> Error {
 
 /// Truncates a parser's error message, so that it quotes at most 200 bytes of the input.
 pub(crate) fn shorten(message: &str) -> String {
-    // If a closing quote follows ", expected ", that text is part of the quoted input.
+    // Split off the parser's ", expected …" suffix. If a closing quote follows it, it belongs to the quoted input
+    // instead.
     let expected_at = message.rfind(", expected ").filter(|at| !message[*at..].contains('"'));
     let (found, expected) = message.split_at(expected_at.unwrap_or(message.len()));
     let cut = |part: &str| match part.floor_char_boundary(MAX_QUOTED_BYTES) {

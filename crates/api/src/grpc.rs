@@ -3,8 +3,8 @@
 //! `METHODS` has one row for every method. Requests may be compressed with gzip; the size limits apply after
 //! decompression.
 //!
-//! A request with a deadline is answered shortly before it, so that the client learns the outcome of a write instead of
-//! timing out by itself.
+//! A request with a deadline is answered shortly before that deadline, so that the client learns the outcome of a write
+//! instead of timing out.
 
 mod deadline;
 mod health;
@@ -32,11 +32,11 @@ use transport::Incoming;
 /// The size limit for health and reflection requests, which contain only a name or two.
 const MAX_NAME_REQUEST_BYTES: usize = 16 * KIB;
 
-/// One row of the method table.
+/// A gRPC method with its admission policy, size limit and handler.
 #[derive(Debug)]
 struct Method {
     path: &'static str,
-    /// The value of `method` in metrics.
+    /// The value of the `method` label in metrics.
     label: &'static str,
     kind: Kind,
     audience: Audience,
@@ -56,11 +56,11 @@ enum Kind {
 /// The size limit of a method's request message.
 #[derive(Clone, Copy, Debug)]
 enum SizeLimit {
-    /// `--max-request-bytes`.
+    /// The limit is `--max-request-bytes`.
     Request,
     /// Enough for a key, a name and a few numbers.
     Key,
-    /// See [`MAX_NAME_REQUEST_BYTES`].
+    /// The limit is [`MAX_NAME_REQUEST_BYTES`], for requests that contain only a name or two.
     Name,
 }
 
@@ -79,7 +79,7 @@ macro_rules! methods {
     };
 }
 
-/// Every method of the client port. A test compares this with the descriptors.
+/// Every gRPC method of the client port. A test checks this table against the protobuf descriptors.
 static METHODS: &[Method] = methods! {
     "lograft.v1" "Kv/Get": Unary, Users, Request, None => unary(Call::get);
     "lograft.v1" "Kv/Set": Unary, Users, Request, None => unary(Call::set);

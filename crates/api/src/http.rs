@@ -42,7 +42,7 @@ use body::BodyLimit::{self, Document, Empty, Request as WholeRequest, Value};
 
 pub use respond::error_response;
 
-/// The value of `method` in the metrics of all HTTP requests.
+/// The value of the `method` label in the metrics of all HTTP requests.
 pub(crate) const METRIC_LABEL: &str = "http";
 
 /// The path prefix of the data API. Even cross-origin reads are rejected here, because some (backups) are expensive.
@@ -50,7 +50,7 @@ const DATA: &str = "/v1/";
 
 type HandlerResult = Result<Response<Body>, Error>;
 
-/// One row of the route table.
+/// An HTTP route with its admission policy, body limit and handler.
 struct Route {
     path: &'static str,
     method: Method,
@@ -62,7 +62,7 @@ struct Route {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// One response. A GET also serves HEAD.
+    /// A route with a single, non-streaming response. A GET route also serves HEAD.
     Plain,
     /// A write that takes `Idempotency-Key`.
     Idempotent,
@@ -85,13 +85,13 @@ macro_rules! routes {
     };
 }
 
-/// Every route. Rows with the same path are adjacent. The router matches the raw path, so `a%2Fb`, `a/b` and `a//b`
-/// stay apart.
+/// Every HTTP route. Rows with the same path must be adjacent. The router matches the raw path, so it does not confuse
+/// `a%2Fb`, `a/b` and `a//b`.
 static ROUTES: &[Route] = &routes! {
     GET "/v1/kv/{*key}": Plain, Users, Empty => keys::get;
     PUT "/v1/kv/{*key}": Conditional, Users, Value => keys::put;
     DELETE "/v1/kv/{*key}": Conditional, Users, Empty => keys::delete;
-    // The empty key, which is invalid.
+    // These routes match the empty key, so that the handler can reject it as invalid.
     GET "/v1/kv/": Plain, Users, Empty => keys::get;
     PUT "/v1/kv/": Conditional, Users, Value => keys::put;
     DELETE "/v1/kv/": Conditional, Users, Empty => keys::delete;
@@ -153,7 +153,7 @@ pub(crate) fn serve(session: Session, mut request: Request<Body>) -> BoxFuture<'
 
 /// Serves a request, given the routes for its path. `routes` is empty for an unknown path.
 async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Response<Body> {
-    let session: Session = request.extensions_mut().remove().expect("`serve` inserts the session");
+    let session: Session = request.extensions_mut().remove().expect("`serve` should set the session");
     let routes = if routes.iter().all(|route| session.serves(route.audience)) { routes } else { &[] };
     let route = routes.iter().find(|route| route.methods().any(|method| method == request.method()));
     let (is_head, is_data) = (request.method() == Method::HEAD, request.uri().path().starts_with(DATA));
@@ -232,7 +232,7 @@ fn no_route(routes: &[Route], parts: &Parts, is_observer: bool) -> Response<Body
             format!("{} is not allowed here, only {allowed}", quote(parts.method.as_str()).trim_matches('"'));
         let mut response = error_response(&Error::rejected(Reason::UnknownMethod, message));
         *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
-        response.headers_mut().insert(ALLOW, HeaderValue::try_from(allowed).expect("method names are ASCII"));
+        response.headers_mut().insert(ALLOW, HeaderValue::try_from(allowed).expect("methods must be ASCII"));
         return response;
     }
     if grpc::is_method(path) && !is_observer {

@@ -1,8 +1,8 @@
 //! The front ends of the client port: [`grpc`] and [`http`].
 //!
 //! A front end declares a table of its methods and converts between its wire format and the domain types of
-//! [`lograft_service`]. Authentication, authorization, audit and memory limits come from there. Both front ends speak
-//! the messages of `lograft.v1`, so they share their conversions in `v1`.
+//! [`lograft_service`], which provides authentication, authorization, auditing and memory limits. Both front ends use
+//! the messages of `lograft.v1`, so they share the conversions in the `v1` module.
 
 #![forbid(unsafe_code)]
 
@@ -43,7 +43,7 @@ pub trait PeerStatus: Debug + Send + Sync {
     ) -> BoxFuture<'static, Result<lograft_proto::v1::StatusResponse, String>>;
 }
 
-/// The front ends of one port, with its own admission control.
+/// The gRPC and HTTP front ends of one port. Each port has its own admission control.
 #[derive(Debug)]
 pub struct FrontEnd {
     service: Service,
@@ -67,7 +67,8 @@ pub struct Session {
 pub struct Served {
     /// The response, whose body may still be streaming.
     pub response: Response<Body>,
-    /// Must be kept until the last byte is written or dropped. `None` if the request was not admitted.
+    /// The memory reservation, to be held until the response is fully written or dropped. `None` if the request was not
+    /// admitted.
     pub reservation: Option<Reservation>,
 }
 
@@ -105,7 +106,7 @@ impl Session {
         }
     }
 
-    /// See [`Connection::is_saturated`].
+    /// Whether the connection is at its limit of concurrent requests: see [`Connection::is_saturated`].
     pub fn is_saturated(&self) -> bool {
         self.connection.is_saturated()
     }

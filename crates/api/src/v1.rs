@@ -1,8 +1,8 @@
 //! Conversion between the messages of `lograft.v1` and the service's domain types, as methods of
 //! [`Call`](crate::call::Call).
 //!
-//! On the wire, a key or a value is text in one field or bytes in another. A request may use either, and a response
-//! uses the text field if it can.
+//! On the wire, each key or value has both a text field and a bytes field. A request may use either, and a response
+//! uses the text field if the data is valid UTF-8.
 
 mod auth;
 mod cluster;

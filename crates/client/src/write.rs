@@ -289,7 +289,7 @@ impl<'a> Attempts<'a> {
             Error::Failed(why) if self.refusal.is_some() => {
                 let all = format_rounded(self.begun.elapsed());
                 return Err(Error::Failed(Cause {
-                    message: format!("{why} (the last of several attempts in {all})"),
+                    message: format!("{why} (still failing after retrying for {all})"),
                     ..why
                 }));
             }

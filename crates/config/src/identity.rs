@@ -121,7 +121,8 @@ impl ServerConfig {
         }
         if existing.is_first && node != node_id(cluster, &self.name) {
             return Err(ConfigError::OtherDirectory(format!(
-                "{dir} belongs to node {node}, but the ID of {} in cluster {cluster} is {}: give another --data-dir",
+                "{dir} belongs to node ID {node}, but member {} of cluster {cluster} has ID {}: give another \
+                 --data-dir",
                 self.name,
                 node_id(cluster, &self.name)
             )));
@@ -154,8 +155,8 @@ impl ServerConfig {
         stored.sort_unstable();
         (existing.is_first && listed != stored).then(|| {
             format!(
-                "--initial-cluster lists {}, but the cluster was bootstrapped with {}, and only `lograft member` changes its \
-                 members",
+                "--initial-cluster lists {}, but the cluster was bootstrapped with {} (use `lograft member` to \
+                 change the membership)",
                 listed.join(", "),
                 stored.join(", ")
             )

@@ -197,7 +197,7 @@ fn from_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, SettingVa
         let text = text_of(setting.kind, value.get_ref()).ok_or_else(|| {
             let kind = value.get_ref().type_str();
             let message = format!(
-                "{} takes a string, a whole number or an array of strings, not a value of the type {kind}",
+                "{} takes a string, a whole number or an array of strings, not a value of type {kind}",
                 setting.name
             );
             error(Some(value.span()), message)

@@ -60,7 +60,8 @@ fn check_set_fits(limit: &str, limit_bytes: usize, set_bytes: usize) -> Result<(
         return Ok(());
     }
     Err(ConfigError::Contradiction(format!(
-        "--max-key-bytes and --max-value-bytes allow a Set of {set_bytes} bytes, but --{limit} is only {limit_bytes}: \
+        "--max-key-bytes and --max-value-bytes allow a Set request of {set_bytes} bytes, but --{limit} is only \
+         {limit_bytes}: \
          raise --{limit}, or lower one of them"
     )))
 }

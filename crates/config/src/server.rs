@@ -292,7 +292,7 @@ fn advertise_client_urls(layers: &Layers, listen: &[HttpUrl]) -> Result<Vec<Http
     }
     if let Some(url) = listen.iter().find(|url| url.is_unspecified()) {
         return Err(ConfigError::Contradiction(format!(
-            "clients cannot connect to {url} of --listen-client-urls: \
+            "clients cannot connect to {url}, the wildcard address in --listen-client-urls: \
              give --advertise-client-urls http://HOST:PORT"
         )));
     }
@@ -323,7 +323,8 @@ fn client_tls<'a>(
     let uses_tls = listen.any(HttpUrl::is_tls);
     let wrong = match (file(layers, "cert-file"), file(layers, "key-file")) {
         (Some(_), Some(_)) if !uses_tls => {
-            "--cert-file is given, but --listen-client-urls and --listen-metrics-urls have no https:// URL: write https://HOST:PORT there"
+            "--cert-file is given, but --listen-client-urls and --listen-metrics-urls have no https:// URL: add an \
+             https://HOST:PORT URL to one of them"
         }
         (Some(_), Some(_)) if requires_client_cert && trusted_ca.is_none() => {
             "--client-cert-auth needs --trusted-ca-file: the CAs that verify client certificates"
@@ -389,7 +390,7 @@ fn same_scheme(flag: &str, listen: &[HttpUrl], advertised: &[HttpUrl]) -> Result
     match advertised.iter().find(|url| !url.is_tls() && listen.iter().all(HttpUrl::is_tls)) {
         None => Ok(()),
         Some(url) => Err(ConfigError::Contradiction(format!(
-            "{url} is advertised, but {flag} has only https:// URLs: make the schemes equal"
+            "{url} is advertised, but {flag} has only https:// URLs: advertise an https:// URL instead"
         ))),
     }
 }

@@ -114,7 +114,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BOOL",
         kind: Kind::Switch,
         default: None,
-        help: "Disable authentication for the whole cluster, once, to recover from losing all operator tokens",
+        help: "Disable authentication for the whole cluster at startup, if all operator tokens are lost; remove it afterwards",
     },
     Setting {
         group: CLUSTER,
@@ -146,7 +146,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "STATE",
         kind: Kind::Text,
         default: Some("new"),
-        help: "Startup mode for a new data directory. new: bootstrap the cluster once all initial members confirm that none exists, or else join it; existing: only join a cluster to which this node was added (`lograft member add`)",
+        help: "Startup mode for a new data directory. new: bootstrap a cluster once all initial members confirm that it does not exist yet, or join it if it does. existing: never bootstrap, and only join a cluster to which this node was added (`lograft member add`)",
     },
     Setting {
         group: TLS,
@@ -218,7 +218,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Milliseconds,
         default: Some("100ms"),
-        help: "How often a leader sends heartbeats, and the first step of the election backoff; set it above the round trip between members (10ms to 10s; a bare number is milliseconds)",
+        help: "How often a leader sends heartbeats. Also the initial backoff between election attempts. Set it above the round-trip time between members (10ms to 10s; a bare number is milliseconds)",
     },
     Setting {
         group: TIMING,
@@ -226,7 +226,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Milliseconds,
         default: Some("1s"),
-        help: "How long a follower waits for a heartbeat before starting an election; a leader that sends no data at all is suspected after 40% of this, but at least 400ms (50ms to 50s, at least five heartbeats; a bare number is milliseconds)",
+        help: "How long a follower waits for a heartbeat before starting an election (50ms to 50s, at least five heartbeat intervals; a bare number is milliseconds). A leader that sends no data at all is suspected to have failed sooner, after 40% of this timeout but at least 400ms",
     },
     Setting {
         group: LOGGING,
@@ -258,7 +258,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "URL",
         kind: Kind::Text,
         default: None,
-        help: "Send traces to this OpenTelemetry collector over gRPC, for example http://127.0.0.1:4317. Traces requests whose traceparent header is sampled, and a small sample of the others",
+        help: "Send traces to this OpenTelemetry collector over gRPC, for example http://127.0.0.1:4317. Requests are traced if their traceparent header has the sampled flag; a small fraction of other requests is traced too",
     },
     Setting {
         group: LOGGING,
@@ -266,7 +266,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         kind: Kind::Text,
         default: None,
-        help: "Audit log of client changes through this node, backups, logins and denied requests, with user, operation, keys, time and address. The file can be rotated by renaming it",
+        help: "Audit log file. Records the changes, backups, logins and denied requests that this node handles, each with user, operation, keys, time and client address. The file can be rotated by renaming it",
     },
     Setting {
         group: LOGGING,
@@ -274,7 +274,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BOOL",
         kind: Kind::Switch,
         default: None,
-        help: "Reject changes and backups that cannot be recorded in --audit-log; each is then also recorded before it runs",
+        help: "Reject changes and backups that cannot be recorded in --audit-log. With this flag, each such request is also recorded before it is executed",
     },
     Setting {
         group: LIMITS,
@@ -346,7 +346,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "ENTRIES",
         kind: Kind::Number,
         default: Some("100000"),
-        help: "Take a snapshot after this many entries, once the log has grown by a quarter of the state size (at least 16MiB); with 64MiB of log, the entry count is ignored",
+        help: "Number of log entries between snapshots. The log must also have grown by a quarter of the state size, and by at least 16MiB. The entry count is ignored if that growth also exceeds 64MiB",
     },
     Setting {
         group: LIMITS,

@@ -295,7 +295,7 @@ fn tls_has_its_files_if_and_only_if_a_url_needs_them() {
         (&[ca], "are for TLS"),
         (&[listen, cert, key, auth], "--client-cert-auth needs --trusted-ca-file"),
         (&[listen, cert, key, ("client-cert-auth", "yes")], "neither true nor false"),
-        (&[listen, cert, key, ("advertise-client-urls", "http://h:1")], "make the schemes equal"),
+        (&[listen, cert, key, ("advertise-client-urls", "http://h:1")], "advertise an https:// URL"),
     ] {
         assert_contains(&refused(flags), &[expected]);
     }

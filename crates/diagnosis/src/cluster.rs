@@ -10,21 +10,24 @@ use crate::{Error, v1};
 use lograft_net::tls::EXPIRED;
 use lograft_types::HttpUrl;
 
-/// A member that lags by more entries may be too slow, or cut off.
+/// The replication lag above which a member is reported as possibly slow or partitioned.
 const MAX_LAG_ENTRIES: u64 = 10_000;
 
-/// Larger clock skew is reported. A node queries its peers concurrently and waits under a second, so this is not noise.
+/// Clock skew above this is reported. A node queries its peers' clocks concurrently and waits for less than a second,
+/// so query latency cannot explain a difference this large.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 
-/// Advice for members that run but cannot reach each other. Without a leader, `lograft member update` does not work.
-const ADDRESSES_CHANGED: &str = "if their addresses have changed, restart each member with the current peer URLs of all in --initial-cluster";
+/// Advice for running members that cannot reach each other. It does not suggest `lograft member update`, because that
+/// command needs a leader.
+const ADDRESSES_CHANGED: &str =
+    "if their addresses have changed, restart each member with all current peer URLs in --initial-cluster";
 
 /// The nodes of one cluster.
 #[derive(Default)]
 pub(super) struct Cluster<'a> {
     /// The endpoint and status of each node that responded.
     pub(super) answers: Vec<(&'a str, &'a v1::StatusResponse)>,
-    /// Every query that was made, including failed ones.
+    /// All status queries that were made, including failed ones and those to other clusters.
     pub(super) asked: Vec<Inquiry<'a>>,
 }
 
@@ -35,7 +38,7 @@ impl<'a> Cluster<'a> {
         own.chain(self.others().filter_map(|(_, other)| other.status.as_ref()))
     }
 
-    /// The results of members querying their peers, each with the name of the querying member.
+    /// The results of the status queries that members sent to their peers, each with the querying member's name.
     fn others(&self) -> impl Iterator<Item = (&'a str, &'a v1::OtherMember)> {
         let reported_by = |(_, status): &(&str, &'a v1::StatusResponse)| {
             let status: &'a v1::StatusResponse = status;
@@ -57,7 +60,7 @@ impl<'a> Cluster<'a> {
         self.statuses().max_by_key(|status| (status.configuration_index, status.commit_index))
     }
 
-    /// The name of a member, or its id if no node knows it.
+    /// The name of a member, or its ID if the newest configuration does not list the member.
     pub(super) fn name(&self, id: u64) -> String {
         let member = self.members().iter().find(|member| member.id == id);
         member.map_or_else(|| id.to_string(), |member| member.name.clone())
@@ -86,19 +89,19 @@ impl<'a> Cluster<'a> {
         self.members().iter().filter(is_hidden).map(|member| member.name.as_str()).collect()
     }
 
-    /// Whether this member was added, and has not run yet.
+    /// Whether the member `name` was added to the cluster but has never started.
     pub(super) fn awaits(&self, name: &str) -> bool {
         self.members().iter().any(|member| member.name == name && has_not_run(member))
     }
 
-    /// The leader's ID and term, from the latest term reported. A leader of an earlier term has been deposed.
+    /// The ID and term of the leader with the highest reported term. Leaders of earlier terms have been deposed.
     pub(super) fn leader(&self) -> Option<(u64, u64)> {
         let known = self.statuses().filter(|status| status.leader_id != 0);
         let latest = known.max_by_key(|status| (term(status), status.role == "leader"))?;
         Some((latest.leader_id, term(latest)))
     }
 
-    /// Whether the leader has a quorum and all responding members, including the leader itself, agree on it.
+    /// Whether the leader has a quorum, and all responding members, including the leader, report the same leader.
     pub(super) fn is_settled(&self) -> bool {
         let Some((leader, _)) = self.leader() else { return false };
         let leads = self.member_status(leader).is_some_and(|status| status.role == "leader");
@@ -106,8 +109,8 @@ impl<'a> Cluster<'a> {
         leads && !self.voters().is_lost() && running.all(|status| status.leader_id == leader)
     }
 
-    /// Returns the voters. During a membership change the remaining voters need their own majority; if they lack it,
-    /// only they are returned.
+    /// Returns the voters that decide whether the cluster has a quorum. During a membership change, the voters of the
+    /// new configuration need their own majority. If too many of them are down, the leaving voters are omitted.
     fn voters(&self) -> Voters<'a> {
         let staying = self.voters_among(|member| !member.leaving);
         if staying.is_lost() { staying } else { self.voters_among(|_| true) }
@@ -142,7 +145,7 @@ impl<'a> Cluster<'a> {
                 let text = format!(
                     "the disk of {name} has lost data: replace the disk, then run `lograft member replace {name}`"
                 );
-                findings.push(Finding::wrong(text).for_member(name));
+                findings.push(Finding::error(text).for_member(name));
             }
         }
         if voters.count > 0 && voters.count % 2 == 0 {
@@ -169,7 +172,7 @@ impl<'a> Cluster<'a> {
         let silent: Vec<_> = voters.silent.iter().map(|member| member.name.as_str()).collect();
         let silent = silent.join(" or ");
         if voters.is_lost() {
-            // If only its peer probes failed, the responding node may be partitioned from members that are running.
+            // If the missing voters were queried only through a peer, they may be running and that peer partitioned.
             let is_alone = voters
                 .silent
                 .iter()
@@ -187,13 +190,13 @@ impl<'a> Cluster<'a> {
                 ),
                 (None, _) => format!(
                     "quorum is lost, so there is no leader and writes fail: {majority} of {count} voters must run, \
-                     and {running} answered: bring back {silent}, and the cluster resumes without data loss; only \
+                     but {running} answered; bring back {silent}, and the cluster resumes without data loss. Only \
                      if their disks are permanently lost, save the remaining data with `lograft backup \
                      --serializable FILE`"
                 ),
             };
             let moved = if is_alone { format!("; {ADDRESSES_CHANGED}") } else { String::new() };
-            return Finding::wrong(text + &moved + &see(NO_MAJORITY));
+            return Finding::error(text + &moved + &see(NO_MAJORITY));
         }
         if let Some((leader, term)) = leader {
             return Finding::ok(format!("{} leads {count} voters in term {term}", self.name(leader)));
@@ -201,9 +204,9 @@ impl<'a> Cluster<'a> {
         if running < majority {
             let answering: BTreeSet<_> =
                 self.answers.iter().map(|(_, status)| status.name.as_str()).collect();
-            return Finding::wrong(format!(
+            return Finding::error(format!(
                 "{}: no leader is known, so writes are \
-                 rejected: {majority} of {count} voters must run and reach each other; \
+                 rejected; {majority} of {count} voters must run and reach each other: \
                  run `lograft doctor` to check all members",
                 answering.into_iter().collect::<Vec<_>>().join(" and "),
             ));
@@ -212,8 +215,9 @@ impl<'a> Cluster<'a> {
             let others = voters.running.iter();
             others.filter_map(|other| self.between(&one.name, &other.name)).collect::<Vec<_>>()
         };
-        Finding::wrong(format!(
-            "there is no leader, although {running} of {count} voters run: they must reach each other at their peer ports; \
+        Finding::error(format!(
+            "there is no leader, although {running} of {count} voters run: check that they can reach each other's \
+             peer ports; \
              {ADDRESSES_CHANGED}; see their logs for details{}",
             in_brackets(&voters.running.iter().flat_map(link_errors).collect::<Vec<_>>())
         ))
@@ -248,17 +252,17 @@ impl<'a> Cluster<'a> {
             Some((_, lag)) => format!("{text}; it is a non-voting learner, and lags by {lag} entries"),
             None => text,
         };
-        Some(Finding::wrong(text).for_member(name))
+        Some(Finding::error(text).for_member(name))
     }
 
-    /// The leader's record of a member, and the member's replication lag in entries.
+    /// The leader's member list entry for `member`, and the member's replication lag in log entries.
     fn known_to_leader(&self, member: &v1::Member) -> Option<(&'a v1::Member, u64)> {
         let leader = self.statuses().find(|status| status.role == "leader")?;
         let known = leader.members.iter().find(|known| known.id == member.id)?;
         Some((known, leader.last_index.saturating_sub(known.match_index)))
     }
 
-    /// Checks a running member. `leader` is the current leader's ID and term.
+    /// Checks a running member's reachability, version, leader, disk and lag. `leader` is the leader's ID and term.
     fn check_running(
         &self,
         member: &v1::Member,
@@ -296,8 +300,8 @@ impl<'a> Cluster<'a> {
                     "{name} is running, but is unreachable from here at {at} ({error}): check the address and any firewall"
                 )
             };
-            // A discovered address may be on a private network, so a failure there is only a warning.
-            let grade = if asked.is_named || has_expired { Grade::Wrong } else { Grade::Warning };
+            // An address from the member list may be on a private network, so failing to reach it is only a warning.
+            let grade = if asked.is_named || has_expired { Grade::Error } else { Grade::Warning };
             findings.push(Finding { grade, member: None, text });
         }
         findings
@@ -308,10 +312,9 @@ impl<'a> Cluster<'a> {
         let own = status.members.iter().find(|member| member.id == node_id(status))?.feature_level;
         let needed = self.statuses().map(|status| status.feature_level).max()?;
         (own < needed).then(|| {
-            Finding::wrong(format!(
-                "{} runs version {} with feature level {own}, and the cluster uses {needed}, so the other members \
-                 reject it: start it \
-                 with a newer version",
+            Finding::error(format!(
+                "{} runs version {} with feature level {own}, but the cluster uses {needed}, so the other members \
+                 reject it: upgrade it to a newer version",
                 status.name, status.version
             ))
         })
@@ -326,7 +329,7 @@ impl<'a> Cluster<'a> {
     ) -> Option<Finding> {
         let name = &member.name;
         match leader {
-            // A duplicate process is rejected by the cluster, and is already reported by `check_duplicate_process`.
+            // The cluster rejects a second process with the same member ID. `check_duplicate_process` reports that.
             _ if !self.copy_urls(member.id).is_empty() => None,
             Some((leader, term)) if status.leader_id != leader => {
                 let leader = self.name(leader);
@@ -335,10 +338,10 @@ impl<'a> Cluster<'a> {
                     other => format!("still follows {} as its leader", self.name(other)),
                 };
                 let reasons = [self.between(name, &leader), self.between(&leader, name)];
-                Some(Finding::wrong(format!(
-                    "{name} {knows}, so it rejects writes: \
-                     {leader} leads in term {term}, and both must reach each other at \
-                     their peer ports: check the peer URLs, the network, the peer certificates and the log of \
+                Some(Finding::error(format!(
+                    "{name} {knows} and rejects writes, although {leader} leads in term {term}. The two nodes must \
+                     be able to reach each other's peer ports: check the peer URLs, the network, the peer \
+                     certificates and the log of \
                      {name}{}{}",
                     in_brackets(&reasons.into_iter().flatten().collect::<Vec<_>>()),
                     see(NO_LEADER)
@@ -348,16 +351,16 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Checks the write blockers, warnings and flush latency that a node reports about itself.
+    /// Checks what a node reports about itself: its reasons for rejecting writes, its warnings and its flush latency.
     fn check_host(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
         let mut findings = super::write_blockers::findings(name, status);
         for warning in &status.warnings {
-            let grade = if warning.contains(EXPIRED) { Grade::Wrong } else { Grade::Warning };
+            let grade = if warning.contains(EXPIRED) { Grade::Error } else { Grade::Warning };
             findings.push(Finding { grade, member: None, text: format!("{name}: {warning}") });
         }
         let flushes = status.latencies.iter().find(|latency| latency.stage == "flush");
         let flushes = Duration::from_micros(flushes.map_or(0, |latency| latency.p99_us));
-        // Nodes round latencies up to the next power of two.
+        // Nodes round latencies up to the next power of two, so the true p99 may be half of the reported one.
         if flushes / 2 > SLOW_FLUSH {
             findings.push(Finding::warning(format!(
                 "the disk of {name} is slow, p99 flush latency is up to {flushes:?}: run `lograft doctor --data-dir \
@@ -390,7 +393,7 @@ impl<'a> Cluster<'a> {
             findings.push(if known.is_none_or(|(known, _)| known.progress == "replicate") {
                 Finding::ok(text)
             } else {
-                Finding::warning(text + "; if that takes long, check the log of the leader")
+                Finding::warning(text + "; if it does not catch up soon, check the log of the leader")
             });
         }
         findings
@@ -406,8 +409,8 @@ impl<'a> Cluster<'a> {
         Some(format!("{one} does not reach {other}{at}: {}", found.1.error))
     }
 
-    /// Reports a healthy follower that is unreachable at its configured peer URL. Its peers can reach it only while
-    /// they remember its actual address.
+    /// Reports a healthy follower that is unreachable at its configured peer URL. Replication to such a follower works
+    /// only as long as its peers remember its actual address.
     fn check_peer_address(&self, member: &v1::Member) -> Option<Finding> {
         let name = &member.name;
         let (by, _) = self.others().find(|(_, other)| other.name == *name && !other.error.is_empty())?;
@@ -428,16 +431,16 @@ impl<'a> Cluster<'a> {
         let copies = copies.into_iter().collect::<Vec<_>>().join(" and ");
         (!copies.is_empty()).then(|| {
             let text = format!(
-                "two processes run as {name}, with copies of one data directory: the cluster accepts one and \
-                 rejects the one that serves clients at {copies}: stop that one permanently and delete its \
-                 directory; if it has only just restarted, check again in a minute first"
+                "two processes run as {name}, with copies of one data directory. The cluster rejects the process \
+                 that serves clients at {copies}: stop that one permanently and delete its directory. If {name} has \
+                 only just restarted, first check again in a minute"
             );
-            Finding::wrong(text).for_member(name)
+            Finding::error(text).for_member(name)
         })
     }
 
     /// Detects a cluster that was bootstrapped or restored twice with the same flags. Both instances have the same
-    /// cluster ID, but their initial members have different incarnations.
+    /// cluster ID, but their initial members have different incarnations (the random IDs of their data directories).
     pub(super) fn check_double_bootstrap(&self) -> Option<Finding> {
         let initial_members = |status: &'a v1::StatusResponse| {
             status.members.iter().filter(|member| member.pinned && member.added_index == 0)
@@ -451,7 +454,7 @@ impl<'a> Cluster<'a> {
         let (first, other) = self
             .statuses()
             .find_map(|first| Some((first, self.statuses().find(|other| differ(first, other))?)))?;
-        Some(Finding::wrong(format!(
+        Some(Finding::error(format!(
             "{} and {} belong to two separate instances of the cluster, which was bootstrapped or restored twice \
              with the same flags: find the instance that has your keys (`lograft list --count-only \
              --serializable`), stop the nodes of the other, and check again{}",
@@ -461,8 +464,8 @@ impl<'a> Cluster<'a> {
         )))
     }
 
-    /// Checks nodes that are missing from the newest configuration: they were removed, or have not yet applied their
-    /// addition.
+    /// Checks responding nodes that the newest known configuration does not list. Such a node was either removed, or
+    /// added so recently that no responding node has applied the membership change.
     fn check_non_members(&self, leader: Option<(u64, u64)>) -> Vec<Finding> {
         let newest = self.newest().map_or(0, |status| status.configuration_index);
         let is_member = |id| self.members().iter().any(|member| member.id == id);
@@ -474,7 +477,7 @@ impl<'a> Cluster<'a> {
                     "{name} at {at} was removed from the cluster, but is still running: stop it, and remove it from \
                      your clients' endpoints"
                 );
-                return vec![Finding::wrong(text).for_member(&name)];
+                return vec![Finding::error(text).for_member(&name)];
             }
             self.check_running(&v1::Member { id: node_id(status), name, ..Default::default() }, status, leader)
         });
@@ -489,7 +492,7 @@ impl<'a> Cluster<'a> {
             let (name, hash) =
                 *states.entry(status.applied_index).or_insert((&status.name, &status.state_hash));
             if *hash != status.state_hash {
-                findings.push(Finding::wrong(format!(
+                findings.push(Finding::error(format!(
                     "{name} and {} differ in their state hash at index {}: take a backup of each, and report this as a bug",
                     status.name, status.applied_index
                 )));
@@ -532,7 +535,7 @@ impl Voters<'_> {
         self.count / 2 + 1
     }
 
-    /// Whether quorum is lost. The leader may not have noticed yet.
+    /// Whether too many voters are down for a quorum. The leader may not have stepped down yet.
     fn is_lost(&self) -> bool {
         !self.silent.is_empty() && self.count - self.silent.len() < self.majority()
     }
@@ -594,7 +597,7 @@ impl ProbeFailure<'_> {
     }
 }
 
-/// Whether a member was added, and has not run yet.
+/// Whether a member was added to an existing cluster but has never started.
 fn has_not_run(member: &v1::Member) -> bool {
     member.incarnation == 0 && member.added_index > 0
 }

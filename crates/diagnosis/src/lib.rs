@@ -23,10 +23,11 @@ use serde::Serialize;
 
 use cluster::{Cluster, ProbeFailure, failure, node_id};
 
-/// Slower flushes make every write wait, and may cost a leader its leadership.
+/// The p99 flush latency above which a disk is reported as slow. Slow flushes delay every write, and may cause a
+/// leader change.
 pub const SLOW_FLUSH: Duration = Duration::from_millis(50);
 
-/// Sections of docs/guide/troubleshooting.md that findings name.
+/// The title of the section in docs/guide/troubleshooting.md on quorum loss. The constants below name other sections.
 pub const NO_MAJORITY: &str = "Quorum is lost";
 pub const NO_LEADER: &str = "A member has no leader";
 pub const COMMIT_STALLED: &str = "Commits are stalled";
@@ -48,7 +49,7 @@ pub fn see(section: &str) -> String {
 pub enum Grade {
     Ok,
     Warning,
-    Wrong,
+    Error,
 }
 
 /// The result of one check.
@@ -71,8 +72,8 @@ impl Finding {
         Self { grade: Grade::Warning, ..Self::ok(text) }
     }
 
-    pub fn wrong(text: impl Into<String>) -> Self {
-        Self { grade: Grade::Wrong, ..Self::ok(text) }
+    pub fn error(text: impl Into<String>) -> Self {
+        Self { grade: Grade::Error, ..Self::ok(text) }
     }
 
     /// Attributes the finding to `member`.
@@ -95,12 +96,13 @@ pub enum Error {
     Failed(String),
 }
 
-/// A node that was asked for its status.
+/// A status query to one node, and its result.
 #[derive(Clone, Copy, Debug)]
 pub struct Inquiry<'a> {
     /// The endpoint or member name that was queried.
     pub at: &'a str,
-    /// Whether the user gave this address, so that a node must respond there. If false, it came from the member list.
+    /// Whether the user specified this address, which makes a failed query an error rather than a warning. If false,
+    /// the address came from the member list.
     pub is_named: bool,
     pub answer: &'a Result<v1::StatusResponse, Error>,
 }
@@ -150,15 +152,15 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
             [] => "; no member advertises this client address: check that it is correct".to_owned(),
             hidden => format!("; it may be {}", hidden.join(" or ")),
         };
-        findings.push(Finding::wrong(ProbeFailure::Direct(error).describe(at, false) + &whose));
+        findings.push(Finding::error(ProbeFailure::Direct(error).describe(at, false) + &whose));
     }
     findings.sort_by_key(|finding| Reverse(finding.grade));
     findings.dedup();
     findings
 }
 
-/// Checks that a data directory is the one its cluster has on record for the member. Returns `None` if no node
-/// responded. `added_index` is the index of the entry that added the directory's node.
+/// Checks that a data directory is the one that its cluster has on record for the member. Returns `None` if no node
+/// responded. `added_index` is the log index of the membership change that added the member.
 pub fn check_data_dir(
     asked: &[Inquiry<'_>],
     dir: &str,
@@ -182,18 +184,20 @@ pub fn check_data_dir(
     let Some(member) = cluster.members().iter().find(|member| member.id == node_id) else {
         if cluster.newest().is_none_or(|status| status.configuration_index < added_index) {
             return Some(Finding::warning(format!(
-                "the responding nodes have not yet applied the entry that added the node of {dir}: keep the directory, and \
+                "the responding nodes have not yet applied the membership change that added the node that owns \
+                 {dir}: keep the directory, and \
                  start the other members"
             )));
         }
-        let text = format!("the node of {dir} is no longer a member of its cluster: delete the directory");
-        return Some(Finding::wrong(text));
+        let text =
+            format!("the node that owns {dir} is no longer a member of its cluster: delete the directory");
+        return Some(Finding::error(text));
     };
     let name = &member.name;
     Some(if member.incarnation == 0 || member.incarnation == incarnation {
         Finding::ok(format!("{dir} is the data directory that the cluster has on record for {name}"))
     } else {
-        Finding::wrong(format!(
+        Finding::error(format!(
             "{dir} is not the data directory that the cluster has on record for {name}: start {name} with its \
              original directory"
         ))
@@ -243,9 +247,9 @@ fn multiple_clusters_finding(clusters: &BTreeMap<u64, Cluster<'_>>) -> Finding {
         let nodes = cluster.answers.iter().map(|(at, status)| format!("{} at {at}", status.name));
         format!("cluster {id} has {}", nodes.collect::<Vec<_>>().join(", "))
     });
-    Finding::wrong(format!(
-        "these nodes belong to {} clusters with separate data: {}: find the cluster that has your keys (`lograft \
-         list --count-only`), and point all clients at it; back up the other before decommissioning it{}",
+    Finding::error(format!(
+        "these nodes belong to {} clusters with separate data ({}): find the cluster that has your keys (`lograft \
+         list --count-only`), and point all clients at it; back up the other cluster before decommissioning it{}",
         clusters.len(),
         each.collect::<Vec<_>>().join("; "),
         see(TWO_CLUSTERS)

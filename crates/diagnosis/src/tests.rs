@@ -66,7 +66,7 @@ fn nodes_of_two_clusters_are_distinguished() {
     let mut other = node(1);
     other.header.as_mut().unwrap().cluster_id = 8;
     let answers = [at_home(node(1)), ("elsewhere:2379".to_owned(), Ok(other))];
-    assert_found(&answers, &["Wrong", "2 clusters", "7 has n1 at n1:2379", "8 has n1 at elsewhere:2379"]);
+    assert_found(&answers, &["Error", "2 clusters", "7 has n1 at n1:2379", "8 has n1 at elsewhere:2379"]);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_double_bootstrap_is_not_mistaken_for_a_removal() {
     let mut earlier = v1::StatusResponse { configuration_index: 9, ..without_leader(3) };
     earlier.members.remove(1);
     let answers = [with_incarnation(2, node(1)), with_incarnation(2, node(2)), with_incarnation(1, earlier)];
-    assert_found(&answers, &["Wrong n1 and n3 belong to two separate instances"]);
+    assert_found(&answers, &["Error n1 and n3 belong to two separate instances"]);
     assert!(!found(&answers).contains("removed"));
 }
 
@@ -92,7 +92,7 @@ fn a_member_that_knows_no_leader_is_named_with_the_reason() {
     let answers = [at_home(node(1)), at_home(node(2)), at_home(cut_off)];
     assert_found(
         &answers,
-        &["Wrong n3 knows no leader", "n1 leads", "n3 does not reach n1: the node's certificate"],
+        &["Error n3 knows no leader", "n1 leads", "n3 does not reach n1: the node's certificate"],
     );
     assert!(!is_settled(&Inquiry::named(&answers)), "an election looks the same");
 }
@@ -102,20 +102,20 @@ fn a_leader_that_was_replaced_and_does_not_know_it_is_cut_off() {
     let mut old = node(2);
     (old.leader_id, old.role) = (2, "leader".to_owned());
     old.header.as_mut().unwrap().term = 2;
-    assert_found(&[at_home(old), at_home(node(1))], &["Wrong n2 still follows n2", "n1 leads in term 3"]);
+    assert_found(&[at_home(old), at_home(node(1))], &["Error n2 still follows n2", "n1 leads in term 3"]);
 }
 
 #[test]
 fn a_voter_that_is_down_is_started_before_it_is_replaced() {
     let answers = [at_home(node(1)), at_home(node(2)), refused("n3:2379")];
-    assert_found(&answers, &["Wrong n3 does not answer", "start it", "`lograft member replace n3`"]);
+    assert_found(&answers, &["Error n3 does not answer", "start it", "`lograft member replace n3`"]);
     // The voter is also reported as down if only another member queried it.
     let error = "Connection refused".to_owned();
     let others = vec![v1::OtherMember { name: "n3".to_owned(), status: None, error }];
     let answers = [at_home(v1::StatusResponse { others, ..node(1) })];
     assert_found(
         &answers,
-        &["Wrong n3 does not answer n1 (Connection refused): start it, or, if it is running"],
+        &["Error n3 does not answer n1 (Connection refused): start it, or, if it is running"],
     );
     // n2 was not queried.
     assert!(!found(&answers).contains("n2"), "{}", found(&answers));
@@ -124,11 +124,11 @@ fn a_voter_that_is_down_is_started_before_it_is_replaced() {
 #[test]
 fn no_replacement_is_advised_without_a_quorum() {
     let answers = [at_home(without_leader(1)), refused("n2:2379"), refused("n3:2379")];
-    assert_found(&answers, &["Wrong quorum is lost", "there is no leader", "bring back n2 or n3"]);
+    assert_found(&answers, &["Error quorum is lost", "there is no leader", "bring back n2 or n3"]);
     assert!(!found(&answers).contains("member replace"), "the members cannot change");
     // The leader has not noticed the loss of quorum yet.
     let answers = [at_home(node(1)), refused("n2:2379"), refused("n3:2379")];
-    assert_found(&answers, &["Wrong n1 leads, but only 1 of 3 voters answered", "bring back n2 or n3"]);
+    assert_found(&answers, &["Error n1 leads, but only 1 of 3 voters answered", "bring back n2 or n3"]);
     assert!(!is_settled(&Inquiry::named(&answers)));
 }
 
@@ -143,25 +143,25 @@ fn a_node_that_reaches_no_peer_may_be_partitioned() {
     };
     cut_off.others = vec![silent("n1"), silent("n2")];
     let answers = [at_home(cut_off), refused("n1:2379")];
-    assert_found(&answers, &["Wrong n3 cannot reach a majority", "start n1 or n2, or, if they are running"]);
-    assert_found(&answers, &["Wrong n1:2379 does not answer", "it may be n1 or n2"]);
+    assert_found(&answers, &["Error n3 cannot reach a majority", "start n1 or n2, or, if they are running"]);
+    assert_found(&answers, &["Error n1:2379 does not answer", "it may be n1 or n2"]);
 }
 
 #[test]
 fn one_node_without_a_leader_does_not_know_who_else_runs() {
-    assert_found(&[at_home(without_leader(1))], &["Wrong n1: no leader is known", "2 of 3 voters must run"]);
+    assert_found(&[at_home(without_leader(1))], &["Error n1: no leader is known", "2 of 3 voters must run"]);
     let answers = [at_home(without_leader(1)), at_home(without_leader(2))];
-    assert_found(&answers, &["Wrong there is no leader, although 2 of 3 voters run"]);
+    assert_found(&answers, &["Error there is no leader, although 2 of 3 voters run"]);
 }
 
 #[test]
 fn an_expired_certificate_calls_for_renewal_and_not_for_replacement() {
     let expired = Error::BadConnection("n2:2379: the node's certificate has expired".to_owned());
     let answers = [at_home(node(1)), ("n2:2379".to_owned(), Err(expired)), at_home(node(3))];
-    assert_found(&answers, &["Wrong n2 cannot be reached", "has expired", "`lograft cert node`"]);
+    assert_found(&answers, &["Error n2 cannot be reached", "has expired", "`lograft cert node`"]);
     assert!(!found(&answers).contains("replace n2"));
     let warnings = vec!["TLS for peers: the certificate has expired: replace its file".to_owned()];
-    assert_found(&[at_home(v1::StatusResponse { warnings, ..node(1) })], &["Wrong n1: TLS for peers"]);
+    assert_found(&[at_home(v1::StatusResponse { warnings, ..node(1) })], &["Error n1: TLS for peers"]);
 }
 
 #[test]
@@ -169,14 +169,14 @@ fn an_unreachable_address_is_an_error_only_if_the_user_gave_it() {
     let others = vec![v1::OtherMember { name: "n2".to_owned(), status: Some(node(2)), error: String::new() }];
     let n1 = at_home(v1::StatusResponse { others, ..node(1) });
     let answers = [n1.clone(), refused("n2:2379")];
-    assert_found(&answers, &["Wrong n2 is running, but is unreachable from here at n2:2379"]);
+    assert_found(&answers, &["Error n2 is running, but is unreachable from here at n2:2379"]);
     let mut asked = Inquiry::named(&answers);
     asked[1].is_named = false;
     let grades: Vec<_> = diagnose(&asked).into_iter().map(|finding| finding.grade).collect();
     assert_eq!(grades.first(), Some(&Grade::Warning), "it may be in a network of its own");
     assert_found(
         &[n1, refused("mistyped:2379")],
-        &["Wrong mistyped:2379 does not answer", "no member advertises this client address"],
+        &["Error mistyped:2379 does not answer", "no member advertises this client address"],
     );
 }
 
@@ -193,7 +193,7 @@ fn a_node_that_was_removed_and_still_runs_is_named() {
     let now = v1::StatusResponse { members, configuration_index: 9, ..node(1) };
     assert_found(
         &[at_home(now), at_home(without_leader(3))],
-        &["Wrong n3 at n3:2379 was removed", "stop it"],
+        &["Error n3 at n3:2379 was removed", "stop it"],
     );
 }
 
@@ -229,26 +229,26 @@ fn a_learner_that_lags_or_does_not_run_is_named() {
     );
     assert_found(
         &[at_home(leader.clone()), refused("n4:2379")],
-        &["Wrong n4 does not answer", "start it", "a non-voting learner"],
+        &["Error n4 does not answer", "start it", "a non-voting learner"],
     );
     leader.members[3] = learner(0);
-    assert_found(&[at_home(leader), refused("n4:2379")], &["Wrong n4 was added, but has not started yet"]);
+    assert_found(&[at_home(leader), refused("n4:2379")], &["Error n4 was added, but has not started yet"]);
 }
 
 #[test]
 fn a_node_that_answers_with_a_refusal_runs() {
     let denied = ("n2:2379".to_owned(), Err(Error::Denied("permission denied".to_owned())));
-    assert_found(&[denied], &["Wrong n2:2379 runs", "as an observer or an operator"]);
+    assert_found(&[denied], &["Error n2:2379 runs", "as an observer or an operator"]);
     let new = ("n2:2379".to_owned(), Err(Error::Failed("this node is new, and waits for n1".to_owned())));
-    assert_found(&[new], &["Wrong n2:2379 runs", "waits for n1"]);
+    assert_found(&[new], &["Error n2:2379 runs", "waits for n1"]);
 }
 
 #[test]
 fn every_write_blocker_is_wrong() {
     for reason in [Reason::ShuttingDown, Reason::QuorumDiskFull, Reason::AuditLog, Reason::Unspecified] {
-        assert_found(&[at_home(blocked(1, reason))], &["Wrong n1 rejects writes: why"]);
+        assert_found(&[at_home(blocked(1, reason))], &["Error n1 rejects writes: why"]);
     }
-    assert_found(&[at_home(blocked(1, Reason::CommitStalled))], &["Wrong n1 commits no writes: why", "MTU"]);
+    assert_found(&[at_home(blocked(1, Reason::CommitStalled))], &["Error n1 commits no writes: why", "MTU"]);
 }
 
 #[test]
@@ -271,28 +271,28 @@ fn members_that_cannot_reach_each_other_are_pointed_to_initial_cluster() {
         at_home(v1::StatusResponse { others, ..without_leader(id) })
     };
     for asked in 1..=3 {
-        assert_found(&(1..=asked).map(moved).collect::<Vec<_>>(), &["Wrong", "--initial-cluster"]);
+        assert_found(&(1..=asked).map(moved).collect::<Vec<_>>(), &["Error", "--initial-cluster"]);
     }
 }
 
 #[test]
 fn problems_in_the_status_of_a_node_become_findings() {
     let full = blocked(1, Reason::DiskFull);
-    assert_found(&[at_home(full)], &["Wrong the disk of n1 is full"]);
+    assert_found(&[at_home(full)], &["Error the disk of n1 is full"]);
     let stuck = blocked(1, Reason::DiskStuck);
-    assert_found(&[at_home(stuck)], &["Wrong the disk of n1 does not finish a flush"]);
+    assert_found(&[at_home(stuck)], &["Error the disk of n1 does not finish a flush"]);
     let latencies = vec![v1::StageLatency { stage: "flush".to_owned(), p99_us: 120_000 }];
     assert_found(
         &[at_home(v1::StatusResponse { latencies, ..node(1) })],
         &["Warning the disk of n1 is slow", "120ms"],
     );
     let other = v1::StatusResponse { state_hash: "other".into(), ..node(2) };
-    assert_found(&[at_home(node(1)), at_home(other)], &["Wrong n1 and n2 differ"]);
+    assert_found(&[at_home(node(1)), at_home(other)], &["Error n1 and n2 differ"]);
     let newer = v1::StatusResponse { version: "2".to_owned(), ..node(2) };
     assert_found(&[at_home(node(1)), at_home(newer)], &["Warning the nodes run 1 and 2: finish the upgrade"]);
     let mut leader = node(1);
     leader.members[2].data_loss_count = 1;
-    assert_found(&[at_home(leader)], &["Wrong the disk of n3 has lost data", "`lograft member replace n3`"]);
+    assert_found(&[at_home(leader)], &["Error the disk of n3 has lost data", "`lograft member replace n3`"]);
     let mut even = node(1);
     even.members.pop();
     assert_found(&[at_home(even)], &["Warning 2 voters tolerate no more failures than 1"]);
@@ -329,7 +329,7 @@ fn a_member_that_is_not_where_the_cluster_looks_for_it_is_named_with_the_address
         ],
     );
     let answers = [at_home(leader), at_home(node(2)), at_home(without_leader(3))];
-    assert_found(&answers, &["Wrong n3 knows no leader", "n1 does not reach n3 at http://old:2380"]);
+    assert_found(&answers, &["Error n3 knows no leader", "n1 does not reach n3 at http://old:2380"]);
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn stopping_the_rejected_duplicate_process_is_advised() {
     let answers = [copy, at_home(leader), at_home(node(2))];
     assert_found(
         &answers,
-        &["Wrong two processes run as n3", "at http://copy:2379: stop that one permanently"],
+        &["Error two processes run as n3", "at http://copy:2379: stop that one permanently"],
     );
     assert_eq!(found(&answers).lines().count(), 1, "{}", found(&answers));
 }
@@ -358,7 +358,7 @@ fn a_data_directory_is_compared_with_what_its_cluster_knows() {
     assert_eq!(found(7, 3, 3).0, Grade::Ok);
     let (grade, text) = found(7, 3, 33);
     assert!(
-        grade == Grade::Wrong
+        grade == Grade::Error
             && text.contains(
                 "not the data directory that the cluster has on record for \
     n3"
@@ -366,7 +366,7 @@ fn a_data_directory_is_compared_with_what_its_cluster_knows() {
         "{text}"
     );
     let (grade, text) = found(7, 4, 4);
-    assert!(grade == Grade::Wrong && text.contains("no longer a member of its cluster"), "{text}");
+    assert!(grade == Grade::Error && text.contains("no longer a member of its cluster"), "{text}");
     let (grade, text) = added_at(120, 7, 4, 4);
     assert!(grade == Grade::Warning && text.contains("keep the directory"), "they may lag: {text}");
     assert!(found(8, 3, 3).1.contains("belongs to cluster 8"));
@@ -384,9 +384,9 @@ fn a_replacement_that_has_not_run_yet_is_named_once() {
     let answers = [at_home(leader), at_home(node(2)), refused("n3:2379")];
     assert_found(
         &answers,
-        &["Wrong n3 was added, but has not started yet", "`replace` printed", "a new data directory"],
+        &["Error n3 was added, but has not started yet", "`replace` printed", "a new data directory"],
     );
-    assert_eq!(found(&answers).matches("Wrong").count(), 1, "{}", found(&answers));
+    assert_eq!(found(&answers).matches("Error").count(), 1, "{}", found(&answers));
 }
 
 #[test]
@@ -416,7 +416,7 @@ fn an_upgrade_is_advised_for_a_member_downgraded_too_far() {
         at_home(status)
     };
     let answers = [at_level(1, 9), at_level(2, 9), at_level(3, 8)];
-    assert_found(&answers, &["Wrong n3 runs version 1 with feature level 8", "uses 9", "a newer version"]);
+    assert_found(&answers, &["Error n3 runs version 1 with feature level 8", "uses 9", "a newer version"]);
 }
 
 #[test]
@@ -427,6 +427,6 @@ fn in_the_middle_of_a_removal_the_voters_that_stay_need_a_majority_of_their_own(
         at_home(status)
     };
     let answers = [removing_n3(1), refused("n2:2379"), removing_n3(3)];
-    assert_found(&answers, &["Wrong quorum is lost", "2 of 2 voters must run", "bring back n2"]);
+    assert_found(&answers, &["Error quorum is lost", "2 of 2 voters must run", "bring back n2"]);
     assert!(!found(&answers).contains("member replace"), "the members cannot change");
 }

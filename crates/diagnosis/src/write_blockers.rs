@@ -4,15 +4,16 @@ use super::{AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, see};
 use crate::v1;
 use crate::v1::write_blocker::Reason;
 
-/// One finding for each write blocker that the member `name` reports.
+/// Returns one finding for each reason that the member `name` reports for rejecting writes.
 pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
     let finding = |blocker: &v1::WriteBlocker| {
         let rejects = format!("{name} rejects writes: {}", blocker.message);
-        Some(Finding::wrong(match blocker.reason() {
-            // Reported with the cause, which only the statuses of all members show.
+        Some(Finding::error(match blocker.reason() {
+            // The cluster-wide checks report a missing leader, because finding the cause needs all members' statuses.
             Reason::NoLeader => return None,
             Reason::DiskFull => format!(
-                "the disk of {name} is full, or its data directory cannot be written: {}; writes resume automatically{}",
+                "the disk of {name} is full, or its data directory cannot be written; {}; writes resume \
+                 automatically{}",
                 disk_full_advice(status),
                 see(DISK_FULL)
             ),
@@ -20,12 +21,14 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
                 format!("{rejects}: free space on the members whose disks are full{}", see(DISK_FULL))
             }
             Reason::DiskStuck => format!(
-                "the disk of {name} does not finish a flush, so {name} cannot help to commit: check that disk and its file \
+                "the disk of {name} does not finish a flush, so {name} cannot acknowledge log entries: check that \
+                 disk and its file \
                  system; writes resume automatically{}",
                 see(DISK_SLOW)
             ),
             Reason::CommitStalled => format!(
-                "{name} commits no writes: {}: check whether the network between the members drops large packets (an MTU \
+                "{name} commits no writes: {}. Check whether the network between the members drops large packets \
+                 (an MTU \
                  mismatch), and check its bandwidth and the followers' disks{}",
                 blocker.message,
                 see(COMMIT_STALLED)
@@ -39,7 +42,7 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
     status.write_blockers.iter().filter_map(finding).collect()
 }
 
-/// Deleting keys helps only if the node's own data takes most of the used space.
+/// Returns advice for a full disk. Deleting keys is suggested only if the node's data takes most of the used space.
 fn disk_full_advice(status: &v1::StatusResponse) -> String {
     let megabytes = |bytes: u64| bytes.div_ceil(1_000_000);
     let Some(v1::DiskUsage { used_bytes, data_dir_bytes }) = status.disk_usage else {

@@ -145,7 +145,7 @@ impl Effect {
     /// Whether the effect is too large to store for request deduplication.
     pub fn is_too_long(&self) -> bool {
         let Self::Txn(_) = self else { return false };
-        let json_bytes = || serde_json::to_vec(self).expect("an effect serializes to JSON").len();
+        let json_bytes = || serde_json::to_vec(self).expect("an effect should serialize to JSON").len();
         // The raw size is a cheap lower bound on the JSON size.
         self.size_bytes() > MAX_REMEMBERED_BYTES || json_bytes() > MAX_REMEMBERED_BYTES
     }

@@ -119,7 +119,7 @@ impl Command {
         }
         json.extend_from_slice(condition.as_bytes());
         json.push(b'}');
-        assert_eq!(json.len(), len, "the JSON has the computed length");
+        assert_eq!(json.len(), len, "the JSON should have the computed length");
         Bytes::from(json)
     }
 
@@ -202,7 +202,8 @@ pub(super) fn request_id_suffix(issued: Option<Revision>, user_ref: Option<&User
         return Cow::Borrowed("}");
     }
     let issued = issued.map_or_else(String::new, |issued| format!(",\"issued_revision\":{issued}"));
-    let user = user_ref.map(|user_ref| serde_json::to_string(user_ref).expect("a user serializes to JSON"));
+    let user =
+        user_ref.map(|user_ref| serde_json::to_string(user_ref).expect("a user should serialize to JSON"));
     let user = user.map_or_else(String::new, |user| format!(",\"user\":{user}"));
     format!("{issued}{user}}}").into()
 }
@@ -291,7 +292,11 @@ impl<'a> Field<'a> {
                 let start = json.len();
                 json.resize(start + base64_len(self.bytes.len()), 0);
                 let written = STANDARD.encode_slice(self.bytes, &mut json[start..]);
-                assert_eq!(written.ok(), Some(json.len() - start), "base64 has the computed length");
+                assert_eq!(
+                    written.ok(),
+                    Some(json.len() - start),
+                    "the base64 output should have the computed length"
+                );
             }
         }
         json.push(b'"');
@@ -451,7 +456,7 @@ enum Plain {
 
 impl Plain {
     fn encode(&self) -> Bytes {
-        serde_json::to_vec(self).expect("all map keys in a command are strings").into()
+        serde_json::to_vec(self).expect("all map keys in a command should be strings").into()
     }
 
     /// Converts the parsed JSON into the command and its user.

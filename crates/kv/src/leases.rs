@@ -151,7 +151,7 @@ impl Leases {
     /// Removes a lease to which no key is attached.
     pub(crate) fn remove(&mut self, id: LeaseId) {
         let keys = self.unlink(id);
-        assert_eq!(keys, 0, "attached keys are deleted before their lease");
+        assert_eq!(keys, 0, "attached keys must be deleted before their lease");
     }
 
     /// Removes a lease from `by_id` and from the totals. Returns its number of attached keys.
@@ -185,8 +185,7 @@ impl Leases {
 
     fn count(&mut self, id: LeaseId, change: impl Fn(usize) -> usize) {
         let id = id.get().to_be_bytes();
-        let LeaseRecord { lease, keys } =
-            self.by_id.get(&id).expect("keys are attached to leases that exist").clone();
+        let LeaseRecord { lease, keys } = self.by_id.get(&id).expect("a key's lease must exist").clone();
         self.by_id.insert(&id, LeaseRecord { lease, keys: change(keys) });
     }
 }
@@ -206,7 +205,11 @@ fn attachment_key(id: LeaseId, key: &[u8]) -> Vec<u8> {
 }
 
 fn first_number(attachment_key: &[u8]) -> u64 {
-    u64::from_be_bytes(attachment_key[..size_of::<u64>()].try_into().expect("the key begins with a lease id"))
+    u64::from_be_bytes(
+        attachment_key[..size_of::<u64>()]
+            .try_into()
+            .expect("a lease index key should begin with a lease id"),
+    )
 }
 
 #[cfg(test)]

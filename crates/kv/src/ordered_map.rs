@@ -219,7 +219,9 @@ impl<V: MapValue> OrderedMap<V> {
         let mut searches: Vec<_> = keys.map(|key| (key, &*self.root)).collect();
         while let Some((_, Node::Inner(_))) = searches.first() {
             for (key, node) in &mut searches {
-                let Node::Inner(children) = node else { unreachable!("all leaves are at the same depth") };
+                let Node::Inner(children) = node else {
+                    unreachable!("all leaves must be at the same depth")
+                };
                 *node = &children[child_index(children, key)].1.node;
             }
             black_box(searches.iter().map(|(_, node)| node.slots()).sum::<usize>());
@@ -507,7 +509,7 @@ fn add_slot<V: MapValue, T>(
 fn remove<V: Clone + MapValue>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
     match Arc::make_mut(node) {
         Node::Leaf(pairs) => {
-            let at = find(pairs, key).expect("the key was found before");
+            let at = find(pairs, key).expect("the subtree must contain the key to remove");
             pairs.remove(at).1
         }
         Node::Inner(children) => {
@@ -550,7 +552,7 @@ fn join<V: Clone + MapValue>(children: &mut Vec<Child<V>>, left: usize) {
             split(slots, Node::Inner)
         }
         (Node::Leaf(_), Node::Inner(_)) | (Node::Inner(_), Node::Leaf(_)) => {
-            unreachable!("all leaves are at the same depth")
+            unreachable!("all leaves must be at the same depth")
         }
     };
     branch.measure();

@@ -143,8 +143,10 @@ impl Requests {
     /// Returns the recorded outcome for this id, or an error if the id was used for a different request.
     pub(crate) fn get(&mut self, id: &str, digest: u64) -> Option<Result<Outcome, OtherRequest>> {
         let index = *self.by_id().get(&id_hash(id))?;
-        let record =
-            self.after(LogIndex::new(index.get() - 1)).next().expect("an indexed request has a record");
+        let record = self
+            .after(LogIndex::new(index.get() - 1))
+            .next()
+            .expect("an indexed request should have a record");
         Some(if record.digest == digest { Ok(record.outcome()) } else { Err(OtherRequest) })
     }
 

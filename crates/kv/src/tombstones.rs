@@ -77,7 +77,7 @@ impl Tombstones {
         self.hash_sum = self.hash_sum.wrapping_add(tombstone_hash(key, revision));
         self.size_bytes += tombstone_line_bytes(key, revision);
         while self.len() > MAX_TOMBSTONES || self.key_bytes > MAX_TOMBSTONES_BYTES {
-            let oldest = self.oldest().expect("a table over its limit is not empty").0;
+            let oldest = self.oldest().expect("a tombstone table over its limit cannot be empty").0;
             self.compact(oldest);
         }
     }

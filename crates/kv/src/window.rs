@@ -146,7 +146,7 @@ impl Window {
             self.large_bytes += size_bytes;
         }
         while self.large_bytes > self.max_bytes / 2 {
-            let oldest = self.large.pop_front().expect("a non-zero size implies a stored revision");
+            let oldest = self.large.pop_front().expect("a window of non-zero size should hold a revision");
             let index = self.revisions.partition_point(|changes| changes.revision < oldest);
             let changes = &mut self.revisions[index];
             self.large_bytes -= changes.size_bytes;
@@ -155,7 +155,7 @@ impl Window {
             self.size_bytes += changes.size_bytes;
         }
         while self.size_bytes > self.max_bytes {
-            let gone = self.revisions.pop_front().expect("a non-zero size implies a stored revision");
+            let gone = self.revisions.pop_front().expect("a window of non-zero size should hold a revision");
             self.start = gone.revision;
             self.size_bytes -= gone.size_bytes;
             if self.large.pop_front_if(|oldest| *oldest == gone.revision).is_some() {

@@ -1,8 +1,10 @@
-//! Connects to whichever address of a name responds first (Happy Eyeballs, RFC 8305). Peers and clients both dial here.
+//! Connects to whichever address of a host name responds first (Happy Eyeballs, RFC 8305). Used for both peer and
+//! client connections.
 //!
 //! An attempt includes the caller's handshake, because the kernel also accepts connections for a process that hangs.
-//! While no address responds, the name is resolved again and new attempts join the pending ones: the kernel retransmits a
-//! SYN with exponential backoff, so it would notice the end of a partition seconds late.
+//! While no address responds, the name is resolved again and new attempts start alongside the pending ones. A pending
+//! attempt alone can take seconds to notice that a partition has healed, because the kernel retransmits a SYN with
+//! exponential backoff.
 //!
 //! The tests are in `testing/dst/tests/dial.rs`, because they need a simulated clock.
 
@@ -20,13 +22,13 @@ use super::resolver::{Lookup, Resolver};
 use super::{Stream, connect};
 use crate::wording::format_rounded;
 
-/// The head start of each address over the next one (RFC 8305, section 5).
+/// The delay between starting connection attempts to successive addresses (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The delay between trying the last address and retrying all addresses.
 pub const REDIAL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A resolved name: see [`Resolver::resolve`].
+/// A host name and its resolved addresses, ready to be dialed. Created by [`Resolver::resolve`].
 #[derive(Debug)]
 pub struct Target {
     pub(super) resolver: Resolver,
@@ -38,19 +40,19 @@ pub struct Target {
 }
 
 impl Target {
-    /// Returns the result of the first `handshake` that succeeds. `tcp_timeout` limits the time for TCP connections;
-    /// `handshake` must enforce its own timeout.
+    /// Connects to the addresses and runs `handshake` on each connection. Returns the result of the first handshake
+    /// that succeeds. `tcp_timeout` limits the time for TCP connections; `handshake` must enforce its own timeout.
     ///
     /// # Errors
-    /// Every address has failed, or the timeout has passed. A failed handshake is reported in preference to a failed
-    /// connection.
+    /// Fails if every address has failed or the timeout has passed. A handshake error is reported in preference to a
+    /// connection error.
     pub async fn connect<'a, T>(
         self,
         tcp_timeout: Duration,
         handshake: impl Fn(Stream) -> BoxFuture<'a, io::Result<T>>,
     ) -> io::Result<T> {
         let Self { resolver, authority, mut addresses, mut lookup } = self;
-        // The failure of stale addresses is not final: the name may have moved.
+        // Do not give up on cached addresses while a DNS lookup is in flight: the lookup may return new ones.
         let mut is_stale = lookup.is_some();
         let mut untried = VecDeque::from(addresses.clone());
         let (mut connecting, mut handshakes) = (FuturesUnordered::new(), FuturesUnordered::new());
@@ -69,7 +71,7 @@ impl Target {
                 };
                 return Err(handshake_error.or(tcp_error).unwrap_or_else(timed_out));
             }
-            // Checked here because even a timer that is due takes up to a millisecond to fire.
+            // Compare the time directly, because even a timer that is already due takes up to a millisecond to fire.
             if !has_expired && next_attempt <= Instant::now() {
                 if untried.is_empty() {
                     lookup = Some(resolver.refresh(&authority).lookup);

@@ -43,13 +43,13 @@ pub trait Connection: Duplex {
     /// Returns the remote address.
     ///
     /// # Errors
-    /// The connection is broken.
+    /// Fails if the connection is broken.
     fn peer_addr(&self) -> io::Result<SocketAddr>;
 
     /// Reads incoming bytes without consuming them.
     ///
     /// # Errors
-    /// The connection is broken.
+    /// Fails if the connection is broken.
     fn poll_peek(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<usize>>;
 }
 
@@ -184,13 +184,13 @@ pub trait Network {
     /// Starts a lookup of `HOST:PORT`, which proceeds whether or not the future is polled.
     fn lookup(&self, authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 
-    /// See [`connect`].
+    /// Opens a simulated TCP connection to `address`. Called by [`connect`].
     fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Stream>>;
 
-    /// See [`Listener::bind`].
+    /// Binds a simulated listener to `address`. Called by [`Listener::bind`].
     ///
     /// # Errors
-    /// The address is in use.
+    /// Fails if the address is in use.
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Accept>>;
 }
 

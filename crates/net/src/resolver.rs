@@ -1,8 +1,8 @@
 //! Name resolution that survives a slow or failing name server.
 //!
-//! Every dial looks its name up again, so a name that has moved is followed. If the lookup fails or is slow, the dial uses
-//! the addresses of the last one that succeeded. A lookup outlives the dial that started it, so a caller with a short
-//! timeout finds the addresses at its next attempt.
+//! Every dial resolves its host name again, so DNS changes take effect. If the lookup fails or is slow, the dial uses
+//! the addresses from the last successful lookup. A lookup keeps running after the dial that started it has timed out,
+//! so the caller's next attempt can use the result.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -19,15 +19,16 @@ use tokio::time::{Instant, timeout_at};
 use super::dial::Target;
 use super::simulated;
 
-/// How long a dial waits for the first addresses of a name.
+/// How long a dial waits for a DNS lookup when no addresses are cached for the name.
 ///
-/// 30 s: a dead name server costs 5 s for each search domain, and a Kubernetes pod has up to five.
+/// 30 s: a dead name server costs 5 s for each search domain, and a Kubernetes pod has up to five search domains.
 const DNS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a lookup may take before dials start with the previous addresses.
+/// How long a dial waits for a DNS lookup before it falls back to the cached addresses.
 const STALE_FALLBACK_DELAY: Duration = Duration::from_millis(250);
 
-/// How many names a resolver caches. Each has at most one lookup in flight, so this also bounds the threads.
+/// How many host names a resolver caches. Each name has at most one lookup in flight, so this also bounds the number of
+/// lookup threads.
 const MAX_NAMES: usize = 128;
 
 /// A lookup that any number of dials can wait for. It yields at least one address, or an error message.
@@ -73,7 +74,7 @@ impl Resolver {
         Ok(Target { resolver: self.clone(), authority: authority.to_owned(), addresses, lookup })
     }
 
-    /// Starts a lookup unless one is in flight.
+    /// Starts a DNS lookup of `authority` unless one is in flight. Returns the lookup and the cached addresses.
     pub(super) fn refresh(&self, authority: &str) -> Name {
         let started = Instant::now();
         let uncached =
@@ -92,7 +93,9 @@ impl Resolver {
                 let idle = names.iter().filter(|(_, name)| name.result().is_some());
                 let Some(oldest) = idle.min_by_key(|(_, name)| name.started).map(|(key, _)| key.clone())
                 else {
-                    return uncached(Err(format!("{MAX_NAMES} other lookups are in flight")));
+                    return uncached(Err(format!(
+                        "too many DNS lookups in flight (the limit is {MAX_NAMES})"
+                    )));
                 };
                 names.remove(&oldest);
                 Vec::new()
@@ -111,12 +114,13 @@ fn start_lookup(authority: &str) -> Lookup {
         Ok(addresses) => Ok(interleave_families(addresses)),
         Err(error) => Err(error.to_string()),
     });
-    // `Name::result` must see a finished lookup even if its task has used up tokio's budget.
+    // Opt out of tokio's cooperative scheduling: `Name::result` polls only once, and must see a finished lookup even if
+    // the calling task has used up its budget.
     tokio::task::unconstrained(checked).boxed().shared()
 }
 
-/// Runs `getaddrinfo` on a detached thread. It cannot be cancelled, so in tokio's blocking pool it would compete with disk
-/// reads and delay the shutdown of the runtime.
+/// Runs `getaddrinfo` on a detached thread. Tokio's blocking pool is not used, because the call cannot be cancelled: a
+/// slow lookup would compete with disk reads and delay the shutdown of the runtime.
 fn system_lookup(authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
     let (authority, (sender, receiver)) = (authority.to_owned(), oneshot::channel());
     let lookup = move || drop(sender.send(authority.to_socket_addrs().map(Iterator::collect)));

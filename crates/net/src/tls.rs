@@ -19,8 +19,8 @@ pub const EXPIRED: &str = "certificate has expired";
 pub const CA_AS_LEAF: &str = "the certificate is a CA certificate (basicConstraints CA:TRUE), which a node or a client \
                               cannot use as its own: issue one with CA:FALSE, for example with `lograft cert`";
 
-/// The files for endpoints with `https://`, all in PEM. Each new connection reads them again, so they can be replaced at any
-/// time. A pipe is read only once.
+/// A client's PEM files for `https://` endpoints. Each new connection reads the files again, so they can be replaced at
+/// any time. A path that is a pipe is read only once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The CA certificates that the client trusts. Required for `https://`.
@@ -49,7 +49,7 @@ impl TlsFiles {
             Err(Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
             )) => Some(format!("{} (--cert) has expired: issue a new certificate", cert.display())),
-            // Nodes may trust other CAs than this client does.
+            // An unknown issuer is not conclusive: the nodes may trust different CAs than this client does.
             Ok(_)
             | Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
@@ -187,7 +187,7 @@ pub fn client_handshake_error(error: io::Error) -> io::Error {
     io::Error::other(message)
 }
 
-/// Rewords the error of a handshake with [`explain`], if it is about a certificate.
+/// Replaces a certificate error from a TLS handshake with the message from [`explain`]. Other errors are unchanged.
 pub fn explain_io_error(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|error| error.downcast_ref()) {
         Some(invalid @ Error::InvalidCertificate(_)) => io::Error::other(explain(invalid)),
@@ -213,7 +213,7 @@ pub fn explain(error: &Error) -> String {
         | Invalid::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             "the certificate has an unsupported signature algorithm, such as SHA-1"
         }
-        // The library does not export the type of these errors.
+        // rustls does not export the type of these errors, so match on their text.
         Invalid::Other(other) => match other.to_string().as_str() {
             "UnsupportedCertVersion" => {
                 "the certificate is X.509 version 1, and only version 3 is supported: issue it with a subjectAltName \

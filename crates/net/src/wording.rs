@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tonic::Status;
 
-/// The server's message, or the cause of an error that arose on this side of the connection.
+/// Returns the server's error message, or the root cause if the error arose locally, for example in the transport.
 pub fn status_message(status: &Status) -> String {
     match status.source() {
         Some(source) => root_cause(source),
@@ -15,17 +15,18 @@ pub fn status_message(status: &Status) -> String {
     }
 }
 
-/// The innermost cause: "Connection refused" says more than "transport error".
+/// Returns the message of the innermost cause, such as "Connection refused" instead of "transport error".
 pub fn root_cause(error: &(dyn StdError + 'static)) -> String {
     causes(error).last().map_or_else(|| error.to_string(), ToString::to_string)
 }
 
-/// The error and its causes, from the outside in.
+/// Iterates over the error and its chain of sources, outermost first.
 pub fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-/// Formats a duration for display, rounded to 100 ms (to 1 ms below that), since a remaining timeout is seldom round.
+/// Formats a duration for messages, rounded to the nearest 100 ms. Durations below 100 ms are shown in whole
+/// milliseconds.
 pub fn format_rounded(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let round = if ms < 100 { ms.max(1) } else { (ms.saturating_add(50)) / 100 * 100 };

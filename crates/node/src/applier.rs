@@ -2,9 +2,9 @@
 //!
 //! Entries come from memory or are read back from the log. Expensive entries are applied on another thread.
 //!
-//! The core decides whether a snapshot is newer than the node's state. If so, the node drops the old store before it
-//! loads the new one, because both may not fit in memory. Until the load completes, the node applies no entries and
-//! serves no reads, but it still appends and acknowledges entries.
+//! The Raft core decides whether a snapshot is newer than the node's state. If so, the node drops the old store before
+//! it loads the new one, because the two may not fit in memory together. Until the load completes, the node applies no
+//! entries and serves no reads, but it still appends and acknowledges entries.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
@@ -19,7 +19,7 @@ use crate::halt::HaltReason;
 
 /// The number of entries whose keys are prefetched together.
 ///
-/// 32: more than the cache misses that a CPU overlaps, and few enough that the keys fit in the CPU cache.
+/// 32 exceeds the number of cache misses that a CPU can overlap, and the keys of 32 entries still fit in the CPU cache.
 const PREFETCHED_ENTRIES: usize = 32;
 
 /// An expensive entry, applied on another thread so that it does not delay heartbeats.
@@ -51,7 +51,7 @@ impl LongEntry {
 }
 
 impl AppliedEntry {
-    /// Extracts the resulting store, so that the caller can drop it on another thread.
+    /// Extracts the store that the entry produced, so that the caller can drop the store on another thread.
     pub(crate) fn into_store(self) -> Option<Store> {
         self.result.ok().map(|(store, _)| *store)
     }
@@ -93,21 +93,21 @@ pub(crate) struct AppliedCommand {
 ///
 /// # Invariants
 /// - Only committed entries are applied, and the commit index never decreases.
-/// - At most one log read and one long entry are in progress. No other entry is applied meanwhile.
+/// - At most one log read and one [`LongEntry`] are in progress. No other entry is applied meanwhile.
 #[derive(Debug)]
 pub(crate) struct Applier {
     store: Store,
     commit: LogIndex,
-    /// The commit index recovered at startup. Until it is applied, the keys and the permissions may be far older than
-    /// those that this node served before the restart.
+    /// The commit index recovered at startup. Until the store has applied this index, its keys and permissions may be
+    /// far older than those that this node served before the restart.
     commit_at_start: LogIndex,
-    /// The commit index last reported to the log, for the next start.
+    /// The commit index last passed to the log, which records it for recovery after a restart.
     recorded_commit: LogIndex,
     /// Entries that recovery has read and the state machine has not applied yet.
     replay: VecDeque<Entry>,
     /// Entries that are being read back from the log for the state machine.
     loading: Option<PendingLoad>,
-    /// The entry being applied on another thread. Meanwhile the node serves the preceding state.
+    /// The expensive entry being applied on another thread. Meanwhile reads see the store as it was before that entry.
     long_entry: Option<Entry>,
     /// The installed snapshot that is being loaded. The store is empty meanwhile.
     replacing: Option<SnapshotId>,
@@ -146,7 +146,7 @@ impl Applier {
         self.commit
     }
 
-    /// The commit index recovered at startup. No read is served until it is applied.
+    /// The commit index recovered at startup. No read is served until the store has applied this index.
     pub(crate) const fn commit_at_start(&self) -> LogIndex {
         self.commit_at_start
     }
@@ -163,7 +163,8 @@ impl Applier {
 
     /// Whether the write with this request ID may already have been applied.
     pub(crate) fn may_have_done(&self, request: &RequestMark) -> bool {
-        // The request ID index is on the long entry's thread. Without it, each lookup would scan all request IDs.
+        // While an entry is applied on another thread, the request ID index is there too. Answer "maybe" rather than
+        // scan all request IDs.
         self.long_entry.is_some() || self.store.may_have_applied(request)
     }
 
@@ -182,7 +183,7 @@ impl Applier {
 
     /// Advances the commit index.
     pub(crate) fn committed(&mut self, commit: LogIndex) {
-        assert!(commit >= self.commit, "the commit index never decreases");
+        assert!(commit >= self.commit, "the commit index must not decrease");
         self.commit = commit;
     }
 
@@ -191,7 +192,7 @@ impl Applier {
         (std::mem::replace(&mut self.recorded_commit, self.commit) < self.commit).then_some(self.commit)
     }
 
-    /// The number of committed entries ready to apply; 0 while a log read or a long entry is in progress.
+    /// The number of committed entries ready to apply; 0 during a log read, or while another thread applies an entry.
     pub(crate) fn due(&self) -> usize {
         let is_free = self.loading.is_none() && self.long_entry.is_none();
         let due = self.commit.distance_from(self.store.applied()).filter(|_| is_free);
@@ -212,7 +213,7 @@ impl Applier {
         self.replay.pop_front_if(|entry| entry.id.index == index).or_else(|| cache.get(index).cloned())
     }
 
-    /// Prefetches the keys of the next few committed entries that are cached. Returns the last index of that window.
+    /// Prefetches the keys of the next few committed entries into the CPU cache. Returns the last of those indexes.
     pub(crate) fn prefetch(&self, cache: &EntryCache) -> LogIndex {
         let applied = self.store.applied();
         let count = self.due().min(PREFETCHED_ENTRIES) as u64;
@@ -251,7 +252,8 @@ impl Applier {
         }
     }
 
-    /// Applies the next entry, unless it touches more than `long_entry_keys`.
+    /// Applies the next entry. An entry that touches more than `long_entry_keys` keys is returned instead, to be
+    /// applied on another thread.
     ///
     /// # Errors
     /// Fails if `entry` is not the next entry of the log, or holds an unknown command.
@@ -262,7 +264,7 @@ impl Applier {
         long_entry_keys: usize,
     ) -> Result<Progress, HaltReason> {
         let index = entry.id.index;
-        assert!(index <= self.commit, "only committed entries are applied");
+        assert!(index <= self.commit, "only committed entries may be applied");
         if index != self.store.applied().next() || !holds(raft, entry.id) {
             let why = format!("entry {} was found instead", entry.id);
             return Err(HaltReason::UnreadableLog { first: self.store.applied().next(), why });
@@ -270,8 +272,8 @@ impl Applier {
         match entry.kind {
             EntryKind::Normal if self.store.is_long(&entry.payload, long_entry_keys) => {
                 mark!(LargeEntryOffloaded);
-                // The node serves reads from the clone. The original moves, because its request ID index is expensive
-                // to rebuild.
+                // The node serves reads from the clone. The original store goes to the other thread, because its
+                // request ID index is expensive to rebuild.
                 let clone = self.store.clone();
                 let store = std::mem::replace(&mut self.store, clone);
                 self.long_entry = Some(entry.clone());
@@ -293,12 +295,12 @@ impl Applier {
         Ok(Progress::Skipped)
     }
 
-    /// Takes the long entry that has just been applied. Returns `None` if a snapshot was installed meanwhile.
+    /// Returns the entry that another thread has just applied, or `None` if a snapshot was installed meanwhile.
     pub(crate) fn take_long_entry(&mut self, applied: &AppliedEntry) -> Option<Entry> {
         self.long_entry.take_if(|entry| entry.id == applied.id)
     }
 
-    /// Switches to the store that a long entry produced. Returns the entry's result and the previous store.
+    /// Switches to the store on which another thread applied an entry. Returns the entry's result and the old store.
     ///
     /// # Errors
     /// Fails if the entry could not be applied.
@@ -337,7 +339,7 @@ impl Applier {
     /// Switches to the store loaded from the [awaited](Self::awaits) snapshot.
     pub(crate) fn replace(&mut self, store: Store) {
         let index = self.replacing.take().map(|id| id.index);
-        assert_eq!(Some(store.applied()), index, "the loaded store matches the installed snapshot");
+        assert_eq!(Some(store.applied()), index, "the loaded store must match the installed snapshot");
         self.store = store;
     }
 }

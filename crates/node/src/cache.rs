@@ -1,4 +1,4 @@
-//! Recent entries in memory, for the peers and for the state machine, bounded in bytes.
+//! A size-bounded cache of recent log entries, which are still to be replicated or applied.
 //!
 //! An entry is evicted once it is applied and replicated to all peers. The cache of a healthy cluster is therefore
 //! almost empty, and its memory is reused while it is still in the CPU cache.
@@ -28,7 +28,8 @@ impl EntryCache {
         Self { entries: VecDeque::new(), size_bytes: 0, capacity_bytes }
     }
 
-    /// Replaces the entries from the first one's index on, and evicts the oldest durable ones.
+    /// Inserts `entries`, replacing all cached entries at or after their first index. Then evicts the oldest durable
+    /// entries if the cache is over its capacity.
     pub(crate) fn replace(&mut self, entries: &[Entry], persisted: LogIndex) {
         let Some(first) = entries.first() else { return };
         while self.entries.back().is_some_and(|last| last.id.index >= first.id.index) {

@@ -44,7 +44,7 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// The feature level of a member: the one it announced last, or else the one in the configuration.
+    /// The feature level that a member supports, from its latest handshake or else from the configuration.
     pub(crate) fn level_of(self, member: &ConfiguredMember) -> u32 {
         if member.id == self.id() {
             return self.config.feature_level;

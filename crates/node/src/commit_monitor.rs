@@ -11,16 +11,16 @@ use crate::config::NodeConfig;
 /// How many election timeouts a commit may take, on top of the time to transmit its entries.
 const STALL_TIMEOUTS: u64 = 5;
 
-/// The slowest uplink that is never reported as a stall: 2 Mbit/s, shared by all followers.
+/// The slowest leader uplink that is tolerated without reporting a commit stall: 2 Mbit/s, shared by all followers.
 const MIN_BYTES_PER_MS: u64 = 250;
 
-/// See the [module](self).
+/// Detects a leader whose commit index has stopped advancing. See the [module](self).
 #[derive(Debug, Default)]
 pub(crate) struct CommitMonitor {
     /// The term and the commit index at the last tick, if this node led and had uncommitted entries.
     waiting_at: Option<(Term, LogIndex)>,
     waited_ms: u64,
-    /// Stays set until the commit index advances, although further writes lengthen the time allowed.
+    /// Whether commits have stalled. Stays set until the commit index advances, even if new writes extend the timeout.
     is_stalled: bool,
 }
 

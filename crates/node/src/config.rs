@@ -18,7 +18,7 @@ const MIN_LEADER_TIMEOUT_MS: u64 = 400;
 pub struct NodeConfig {
     /// The cluster ID and the node ID.
     pub identity: Identity,
-    /// The incarnation of the data directory, sent with every peer message.
+    /// The data directory's incarnation: a random ID chosen when the directory is created. Sent with each peer message.
     pub incarnation: u64,
     /// The index of the configuration entry that added this node; 0 for an initial member.
     pub added_index: LogIndex,
@@ -31,22 +31,24 @@ pub struct NodeConfig {
     /// The wall-clock start time, in microseconds since the Unix epoch. Used only to choose the first revision of a
     /// restored cluster.
     pub started_us: u64,
-    /// Member names and peer URLs from the node's settings. They are a fallback if the configuration has a wrong URL.
+    /// Member names and peer URLs from this node's flags. These URLs are dialed as a fallback, in case the replicated
+    /// configuration has a wrong URL for a member.
     pub listed_peers: Vec<(String, String)>,
-    /// Whether peers authenticate with certificates. If so, a second leader in one term halts the node, because a voter
-    /// has lost its vote record. If not, any host can claim to be the leader, so the node only rejects the second one.
+    /// Whether peers authenticate with certificates. This decides how the node treats a second leader in one term. With
+    /// certificates it halts, because some voter must have voted twice. Without them, any host can claim to be the
+    /// leader, so the node only rejects the second leader's messages.
     pub peers_are_authenticated: bool,
     /// Whether the node has a peer certificate, and so can dial `https://` peer URLs.
     pub has_peer_tls: bool,
-    /// The feature level announced to peers.
+    /// The highest feature level that this node supports, which it announces to its peers.
     pub feature_level: u32,
     /// The size, count and time limits.
     pub limits: Limits,
-    /// The core's timing, in ticks.
+    /// The Raft core's settings, with timeouts in ticks.
     pub raft: raft::Config,
     /// The tick length in milliseconds; at least 1.
     pub tick_ms: u64,
-    /// Seeds the core's random numbers.
+    /// The seed of the Raft core's random number generator.
     pub seed: u64,
 }
 
@@ -76,15 +78,16 @@ impl NodeConfig {
         u64::from(self.raft.election_timeout_ticks) * self.tick_ms
     }
 
-    /// A follower suspects a leader from which nothing has arrived for this long: two fifths of the election timeout,
-    /// and at least [`MIN_LEADER_TIMEOUT_MS`]. The pre-votes that follow give the leader one more round trip.
+    /// The ticks of silence after which a follower suspects its leader: two fifths of the election timeout, and at
+    /// least [`MIN_LEADER_TIMEOUT_MS`]. The pre-vote round that follows gives the leader one more round trip.
     pub(crate) fn leader_timeout_ticks(&self) -> u32 {
-        let shortest =
-            u32::try_from(MIN_LEADER_TIMEOUT_MS / self.tick_ms).expect("the timeout is at most 400 ticks");
+        let shortest = u32::try_from(MIN_LEADER_TIMEOUT_MS / self.tick_ms)
+            .expect("the timeout must be at most 400 ticks");
         (self.raft.election_timeout_ticks * 2 / 5).max(shortest)
     }
 
-    /// The most coalesced ticks that count towards lease and request timers: half an election timeout.
+    /// When several ticks arrive at once, the most that count towards lease and request timers: half an election
+    /// timeout.
     ///
     /// A busy node must count real time. But a process that resumes from a pause has not yet read the keep-alives sent
     /// meanwhile, and must not expire leases before it does.
@@ -92,7 +95,7 @@ impl NodeConfig {
         (self.raft.election_timeout_ticks / 2).max(1)
     }
 
-    /// The most coalesced ticks passed to the core: one heartbeat interval.
+    /// When several ticks arrive at once, the most that are passed to the Raft core: one heartbeat interval.
     ///
     /// A node that missed heartbeats because it was busy must not start an election.
     pub(crate) fn max_core_ticks(&self) -> u32 {
@@ -107,7 +110,7 @@ pub struct StartState {
     pub store: Store,
     /// The membership as of the snapshot.
     pub membership: Membership,
-    /// The newest snapshot, followed by the older one that the log reaches back to. May be empty.
+    /// The newest snapshot, followed by the previous one if the log still has all entries after it. May be empty.
     pub files: Vec<SnapshotInfo>,
 }
 

@@ -6,7 +6,7 @@ use lograft_raft::Raft;
 use lograft_storage::{LogReport, record_size_bytes};
 use lograft_types::{Entry, EntryKind, LogWrite, Membership, WriteSeq, mark};
 
-/// The credit reserved for delete-only commands when the log cannot grow.
+/// The log space that only deletes may use once the disk is full and the log cannot grow.
 ///
 /// 256 KiB: a few thousand single-key deletes.
 const DELETES_BYTES: u64 = 256 << 10;
@@ -14,17 +14,17 @@ const DELETES_BYTES: u64 = 256 << 10;
 /// Tracks how many more bytes of entries the log can accept.
 ///
 /// # Invariants
-/// - Entries are handed to the log only while [`Self::available_bytes`] covers them. Hard states, a new leader's entry,
-///   and configurations that are not joint come out of a reserve that the log keeps back.
-/// - A write counts against the credit until a report covers it. The reported figure may include it already,
-///   so the credit is never too high.
-/// - An entry that needs more than the whole credit waits for a larger segment, without holding up others.
+/// - Entries are handed to the log only while [`Self::available_bytes`] covers them. Hard states, a new leader's no-op
+///   and non-joint configurations are exempt: the log keeps a separate reserve for them.
+/// - A write counts against the credit until the log reports it durable. An earlier report may already have deducted
+///   the write, so the available credit may be too low, but is never too high.
+/// - An entry that needs more than the whole credit waits for a larger segment, without holding up other entries.
 #[derive(Debug)]
 pub(crate) struct LogCredit {
     credit_bytes: u64,
     unreported: VecDeque<(WriteSeq, u64)>,
     unreported_bytes: u64,
-    /// The last unreported write with a configuration entry, which may have used the log's reserve.
+    /// The last write with a configuration entry that is not yet durable. It may have used the log's reserved space.
     reserve_used_by: Option<WriteSeq>,
     disk_full: bool,
     /// Whether the remaining disk space is reserved for the next snapshot and log segments.
@@ -35,11 +35,11 @@ pub(crate) struct LogCredit {
     segment_bytes: u64,
 }
 
-/// A request to the log for more credit.
+/// A request that the log preallocate more space for entries.
 #[derive(Clone, Copy, Debug)]
 struct CreditRequest {
     bytes: u64,
-    /// The log's denial count when the request was made.
+    /// How many requests for space the log had denied when this one was made. A higher count means it was denied too.
     denials: u64,
     /// Whether the request has yet to be sent to the log.
     is_new: bool,
@@ -48,7 +48,7 @@ struct CreditRequest {
 /// When the log can accept an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// The available credit covers the entry.
+    /// The log's preallocated space has enough capacity for the entry now.
     Now,
     /// The entry fits once the log has reported the earlier writes. Later entries must wait too, or small entries would
     /// starve a large one.
@@ -90,7 +90,7 @@ impl LogCredit {
         }
     }
 
-    /// Charges a write against the credit. Returns its cost in bytes.
+    /// Deducts a write's entries from the log's available space. Returns the bytes deducted.
     pub(crate) fn spent(&mut self, write: &LogWrite) -> u64 {
         let bytes: u64 = write.entries.iter().map(|entry| cost(entry.kind, &entry.payload)).sum();
         if write.entries.iter().any(|entry| entry.kind == EntryKind::Configuration) {
@@ -101,12 +101,12 @@ impl LogCredit {
         bytes
     }
 
-    /// The size of the log's files, as last reported.
+    /// The total size of the log's files, from the log's latest report.
     pub(crate) const fn log_size_bytes(&self) -> u64 {
         self.log_size_bytes
     }
 
-    /// The size of a segment, as last reported.
+    /// The size of a log segment, from the log's latest report.
     pub(crate) const fn segment_bytes(&self) -> u64 {
         self.segment_bytes
     }
@@ -115,8 +115,8 @@ impl LogCredit {
         self.credit_bytes.saturating_sub(self.unreported_bytes)
     }
 
-    /// Decides when the log can accept an entry of `cost` bytes. `left_bytes` is what earlier entries have left of
-    /// [`Self::available_bytes`]. Requests a larger segment if the entry needs one.
+    /// Decides when the log can accept an entry of `cost` bytes, and requests a larger segment if the entry needs one.
+    /// `left_bytes` is [`Self::available_bytes`] minus the cost of the earlier entries in the same batch.
     pub(crate) fn admit(&mut self, cost: u64, left_bytes: u64) -> Admission {
         if cost <= left_bytes {
             return Admission::Now;
@@ -143,17 +143,17 @@ impl LogCredit {
 
     /// Decides when the log can accept a joint configuration entry.
     pub(crate) fn admit_configuration(&mut self, membership: &Membership) -> Admission {
-        let payload = membership.encode().expect("the membership was validated");
+        let payload = membership.encode().expect("a validated membership must encode");
         let cost = cost(EntryKind::Configuration, &payload);
         if self.takes_commands() { self.admit(cost, self.available_bytes()) } else { Admission::Never }
     }
 
-    /// Cuts a leader's entries down to those that the credit covers. Entries that are in the log already need no
-    /// credit. Returns whether any entries were cut off.
+    /// Truncates the `entries` of a leader's append to those that fit in the log's available space. Entries that are
+    /// already in the log need no space. Returns whether any entries were cut off.
     pub(crate) fn clip(&mut self, entries: &mut Vec<Entry>, raft: &Raft) -> bool {
         let mut left_bytes = self.available_bytes();
         let mut fitting = 0;
-        // The log's reserve holds only one configuration entry at a time.
+        // The log's reserved space holds only one configuration entry at a time.
         let mut has_reserve = self.reserve_used_by.is_none();
         for entry in entries.iter() {
             if raft.term_at(entry.id.index) != Ok(entry.id.term) {
@@ -174,8 +174,8 @@ impl LogCredit {
         clipped
     }
 
-    /// Returns the credit to request from the log, if any. Called at the end of a turn, when every waiting entry has
-    /// seen any denial, so that later entries can make a new request.
+    /// Returns the bytes to ask the log to preallocate, if a new request is pending. A denied request is cleared here,
+    /// after all waiting entries have been rejected, so that later entries can make a new request.
     pub(crate) fn take_request(&mut self) -> Option<u64> {
         let wanted = self.wanted.as_mut()?;
         if self.denials > wanted.denials {
@@ -190,12 +190,13 @@ impl LogCredit {
         self.disk_full || self.space_is_short
     }
 
-    /// Whether a leader accepts all commands. False while the remaining space is reserved for the next snapshot.
+    /// Whether the leader accepts commands other than deletes. False while the remaining disk space is reserved for
+    /// the next snapshot.
     pub(crate) fn takes_commands(&self) -> bool {
         !self.space_is_short
     }
 
-    /// Whether an entry of `cost` bytes leaves the credit reserved for deletes intact. Deletes may use up all credit.
+    /// Whether an entry of `cost` bytes fits without using the log space that is reserved for deletes on a full disk.
     pub(crate) fn leaves_the_reserve(&self, cost: u64, left_bytes: u64) -> bool {
         !self.disk_full || left_bytes.saturating_sub(cost) >= DELETES_BYTES
     }
@@ -206,10 +207,10 @@ impl LogCredit {
     }
 }
 
-/// The credit that an entry consumes, in bytes; 0 if the log's reserve covers the entry.
+/// The log space that an entry consumes, in bytes; 0 for the kinds of entries that use the log's reserve.
 ///
-/// Everything that charges credit must use this function. If two places disagreed on the cost, a full disk could refuse
-/// an entry that fits.
+/// All log space accounting must use this function. If two callers computed different costs, an entry that fits could
+/// be rejected on a full disk.
 pub(crate) fn cost(kind: EntryKind, payload: &[u8]) -> u64 {
     match kind {
         EntryKind::NoOp => 0,

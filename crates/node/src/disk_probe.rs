@@ -16,17 +16,17 @@ use lograft_types::{EntryId, LogIndex, NodeId};
 use crate::cluster_view::ClusterView;
 use crate::pending::WaiterId;
 
-/// The election timeouts that a voter has to flush the probe. After one timeout, a node considers its own disk stuck.
+/// How many election timeouts a voter has to flush the probe entry. A node reports its own disk as stuck after one.
 const PROBE_ELECTION_TIMEOUTS: u64 = 2;
 
-/// The verdict of a disk probe on a membership change.
+/// The result of testing the voters' disks with a no-op entry (the probe) before a membership change.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ProbeResult {
-    /// The change may begin.
+    /// The required voters have working disks, so the membership change may begin.
     Passed,
-    /// No probe has been appended since the change was requested.
+    /// A probe entry must be appended: there has been none since the membership change was requested.
     Due,
-    /// Too few voters have flushed the probe so far.
+    /// Too few voters have flushed the probe entry so far, but the deadline has not passed.
     Open,
     /// These required voters did not flush the probe in time.
     Failed(BTreeSet<NodeId>),
@@ -48,13 +48,13 @@ pub(crate) enum ChangeCause {
     Promotion,
 }
 
-/// The probes that a leader has appended.
+/// The no-op entries (probes) that the leader has appended to test the voters' disks.
 #[derive(Debug, Default)]
 pub(crate) struct DiskProbes {
-    /// The latest probe for requested changes. It is valid for the given request and all earlier ones.
+    /// The latest disk probe for client-requested changes. It counts for the given request and all earlier ones.
     for_requests: Option<(WaiterId, DiskProbe)>,
     for_promotion: Option<DiskProbe>,
-    /// The index of the last failed probe for an automatic promotion.
+    /// The index of the last probe entry for an automatic promotion that was not flushed in time.
     failed: LogIndex,
 }
 
@@ -82,7 +82,7 @@ impl DiskProbes {
         }
     }
 
-    /// Records that the due probe was appended.
+    /// Records that a probe entry was appended for the membership change triggered by `cause`.
     pub(crate) const fn appended(&mut self, cause: ChangeCause, probe: DiskProbe) {
         match cause {
             ChangeCause::Request(request) => self.for_requests = Some((request, probe)),
@@ -90,12 +90,13 @@ impl DiskProbes {
         }
     }
 
-    /// Discards the promotion probe once no promotion is due. The next promotion needs a new probe.
+    /// Forgets the disk probe for automatic promotions, so that the next promotion tests the disks again.
     pub(crate) const fn end_promotion(&mut self) {
         self.for_promotion = None;
     }
 
-    /// Whether a learner has flushed the last failed probe. A learner that has not must not delay other promotions.
+    /// Whether `learner` has since flushed the last probe entry that timed out. Until it has, it is left out of
+    /// automatic promotions, so that it does not delay the other learners.
     pub(crate) fn has_recovered(&self, view: ClusterView<'_>, learner: NodeId) -> bool {
         // The log may have been truncated since the probe failed.
         let failed = self.failed.min(view.commit);
@@ -103,7 +104,7 @@ impl DiskProbes {
     }
 }
 
-/// On the leader: evaluates `probe`, the latest since the change was requested, for the joint configuration `next`.
+/// On the leader: checks whether the voters that the joint configuration `next` needs have flushed `probe` in time.
 fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) -> ProbeResult {
     if next.outgoing() == Some(next.incoming()) {
         return ProbeResult::Passed;

@@ -1,4 +1,4 @@
-//! The node's inputs and outputs: a turn consumes [`Event`]s and produces [`Effects`].
+//! The node's inputs and outputs: each turn (one pass of the event loop) consumes [`Event`]s and produces [`Effects`].
 
 use bytes::Bytes;
 use lograft_kv::{Change, Outcome, Store};
@@ -31,9 +31,9 @@ pub struct ForwardId(pub u64);
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The ticks elapsed on a monotonic clock since the last such event: usually one, more if the node was busy or
-    /// paused. Lease timing relies on every request of this turn having been sent before that time.
+    /// paused. Lease timing requires that the clock be read after all requests in the same batch of events were sent.
     Ticks(u32),
-    /// The log reports what is durable, and its credit.
+    /// The log reports which writes are durable, and how many more bytes of entries it can accept.
     Log(LogReport),
     /// A request from a peer.
     PeerRequest {
@@ -61,9 +61,8 @@ pub enum Event {
         /// The peer.
         to: NodeId,
     },
-    /// A link to a peer is established. This event follows the peer's handshake and holds until [`Event::LinkLost`],
-    /// which must follow soon after the peer exits: until then, another process with the same data directory is
-    /// rejected.
+    /// A link to a peer is established, after the peer's handshake. The caller must report [`Event::LinkLost`] soon
+    /// after the peer exits. Until then, the node rejects the restarted peer as a duplicate process.
     Linked {
         /// The peer.
         to: NodeId,
@@ -75,12 +74,12 @@ pub enum Event {
         /// The peer.
         to: NodeId,
     },
-    /// Bytes have arrived from a peer, though perhaps no whole request.
+    /// Bytes have arrived from a peer, which shows that it is alive even if no complete request has arrived yet.
     PeerActivity {
         /// The peer.
         from: NodeId,
     },
-    /// A node was refused because another process runs with the same data directory.
+    /// A peer's handshake was rejected because another process is running with the same data directory.
     CopyRefused {
         /// The node ID that the rejected process claims.
         from: NodeId,
@@ -107,7 +106,7 @@ pub enum Event {
         /// The request timeout.
         timeout_ms: u64,
     },
-    /// A request that a peer has forwarded: this node handles it as the leader, or refuses it.
+    /// A client request that a peer has forwarded. This node handles it if it is the leader, and rejects it otherwise.
     Forwarded {
         /// Identifies the forwarded request in the response.
         token: ForwardToken,
@@ -147,7 +146,7 @@ pub enum Event {
         /// The term of the transfer.
         term: Term,
     },
-    /// A reader found that a snapshot of this node is corrupt or missing.
+    /// Reading one of this node's snapshots failed, because the file is corrupt or missing.
     SnapshotCorrupt {
         /// The corrupt snapshot.
         id: SnapshotId,
@@ -166,7 +165,8 @@ pub enum Event {
         /// The index of the committed configuration that excludes this node.
         index: LogIndex,
     },
-    /// Another cluster has a member with this node's name and address, but a different data directory.
+    /// Another cluster reports that this node is running under the name and address of one of its members, without
+    /// that member's data directory.
     Displaced {
         /// A message that names the reporting node and suggests a remedy.
         why: String,
@@ -175,7 +175,7 @@ pub enum Event {
     Leaving,
     /// The free space on the data directory's disk, measured every second.
     Space {
-        /// The bytes written so far of the snapshot in progress.
+        /// The bytes already written of the snapshot in progress, if any.
         unfinished_bytes: u64,
         /// The free disk space in bytes.
         free_bytes: u64,
@@ -203,7 +203,7 @@ pub enum ForwardRequest {
 }
 
 impl ForwardRequest {
-    /// The bytes that the request counts for while it waits.
+    /// The size that counts against the limit on pending request bytes.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Write(payload) => payload.len(),
@@ -251,15 +251,16 @@ pub enum ForwardFailure {
     },
 }
 
-/// The outputs of a turn, which the caller must carry out. The fields are in no particular order.
+/// The outputs of one [`Node::turn`](crate::Node::turn), which the caller must carry out. The field order is arbitrary.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// The batches to append to the log, in order.
     pub writes: Vec<LogWrite>,
-    /// A waiting entry needs this much credit, more than the log's whole credit: the log must prepare a larger segment.
+    /// The size in bytes of a waiting entry that exceeds the log's preallocated space. The log must prepare a larger
+    /// segment.
     pub wanted_credit_bytes: Option<u64>,
-    /// The peers that this node needs links to, ordered by ID. Set in the first turn and whenever they change. The
-    /// caller opens missing links before it delivers this turn's messages. It closes all other links, which then report
+    /// The peers that this node needs links to, ordered by ID. Set on the first call and whenever the peers change. The
+    /// caller must open missing links before it sends `messages`. It must close all other links, which then report
     /// their undelivered messages. A node without a peer URL is unreachable.
     pub peers: Option<Vec<Member>>,
     /// Raft messages to send. Messages to the same peer are in order.
@@ -272,7 +273,7 @@ pub struct Effects {
     pub forward_responses: Vec<(ForwardToken, Result<ForwardResponse, RequestError>)>,
     /// Requests to forward to the leader.
     pub forwards: Vec<Forward>,
-    /// Entries to be read from the log and handed back as [`Event::Loaded`]. At most one such request is open.
+    /// Entries to read from the log and return as [`Event::Loaded`]. At most one such read is in progress at a time.
     pub load: Option<Load>,
     /// A snapshot that a separate thread must write and verify, one at a time. The result returns as
     /// [`Event::SnapshotWritten`].
@@ -283,8 +284,8 @@ pub struct Effects {
     pub long_entry: Option<LongEntry>,
     /// Load this installed snapshot, and return its store as [`Event::SnapshotLoaded`].
     pub load_snapshot: Option<SnapshotId>,
-    /// The store was replaced by an installed snapshot at this revision, so the intervening changes are unknown. The
-    /// replacement precedes `changes`.
+    /// The store was replaced by an installed snapshot at this revision, so watches cannot be sent the changes up to
+    /// it. The replacement happened before the changes in `changes`.
     pub replaced: Option<Revision>,
     /// The changes applied to the store, in order.
     pub changes: Vec<Change>,
@@ -293,11 +294,12 @@ pub struct Effects {
     /// Snapshot transfers to start. Each ends with the peer's response or with [`Event::TransferFailed`]. A new
     /// transfer to a peer replaces the previous one.
     pub transfers: Vec<Transfer>,
-    /// The commit index for the log to record.
+    /// The commit index for the log to record, so that recovery after a restart can apply entries up to it.
     pub committed: Option<LogIndex>,
     /// Compact the log through this index, which a snapshot covers.
     pub compact: Option<LogIndex>,
-    /// Whether the node needs another turn even without new events. New events take priority.
+    /// Whether work remains, so that the caller must run the node again even without new events. New events are handled
+    /// before the remaining work.
     pub unfinished: bool,
     /// The index of the committed configuration that removed this node. The node must shut down once its in-flight
     /// writes are answered.
@@ -306,7 +308,7 @@ pub struct Effects {
     pub halt: Option<HaltReason>,
 }
 
-/// A request for the leader.
+/// A client request to forward to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forward {
     /// The leader.
@@ -321,13 +323,13 @@ pub struct Forward {
     pub client: Option<ClientToken>,
     /// The request's trace context. The node leaves it empty for the caller to fill in.
     pub traceparent: Option<String>,
-    /// The tenant charged against the leader's request quota; 0 means this node. The node leaves it 0 for the caller to
-    /// set.
+    /// Identifies the user whose request quota the leader charges; 0 charges this node's quota. The node leaves it 0
+    /// for the caller to fill in.
     pub tenant: u64,
 }
 
 impl Forward {
-    /// Creates a forward with no client, trace context or tenant.
+    /// Creates a forwarded request with `client`, `traceparent` and `tenant` unset.
     pub const fn new(to: NodeId, id: ForwardId, request: ForwardRequest, timeout_ms: u64) -> Self {
         Self { to, id, request, timeout_ms, client: None, traceparent: None, tenant: 0 }
     }

@@ -1,4 +1,4 @@
-//! Decides whether a follower suspects its leader. The verdict is the core's only input on that ([`Input::Suspect`]).
+//! Decides whether a follower suspects that its leader has failed. The Raft core gets the verdict ([`Input::Suspect`]).
 //!
 //! The leader is suspected while any of these holds:
 //! - Its stream broke, and nothing has arrived from it since: its process has probably exited.
@@ -6,8 +6,8 @@
 //! - This node has had no link to it for an election timeout. A leader sends over links that it has dialed itself, so
 //!   it can keep leading behind a firewall or at an unknown address, where no follower can forward requests to it.
 //!
-//! A suspicion only leads to pre-votes, so the leader stays unless a majority shares it. No read and no lease relies on
-//! it.
+//! A suspicion only leads to pre-votes, so the leader stays in office unless a majority suspects it. The safety of
+//! reads and leases does not depend on the failure detector.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +16,11 @@ use lograft_types::{NodeId, Term};
 
 use crate::config::NodeConfig;
 
-/// The most coalesced ticks that the failure detector counts. A busy or paused node has not read its connections, so
-/// that time is no evidence of a leader failure.
+/// When several ticks arrive at once, the most that the failure detector counts. A busy or paused node has not read its
+/// connections, so silence during that time is no evidence of a leader failure.
 pub(crate) const MAX_COALESCED_TICKS: u32 = 4;
 
-/// See the [module](self).
+/// Detects the failure of the leader, on a follower. See the [module](self).
 #[derive(Debug, Default)]
 pub(crate) struct FailureDetector {
     /// The peers to which this node has no link.
@@ -37,10 +37,10 @@ struct Monitored {
     term: Term,
     silent_ticks: u32,
     unreachable_ticks: u32,
-    /// The verdict last reported to the core.
+    /// Whether the leader is suspected, as last reported to the Raft core.
     is_suspected: bool,
-    /// Whether the core has no trusted leader or half the timeout has passed, so other followers may already suspect
-    /// it.
+    /// Whether other followers may already suspect this leader: it has been silent for half the timeout, or the Raft
+    /// core no longer follows it.
     is_failing: bool,
 }
 
@@ -60,7 +60,7 @@ impl FailureDetector {
         }
     }
 
-    /// Makes the leader suspect immediately if it is the `peer` whose stream broke.
+    /// Handles a broken stream from `peer`. If that peer is the leader, it is suspected immediately.
     pub(crate) fn stream_lost(&mut self, peer: NodeId) {
         if let Some(leader) = self.leader.as_mut().filter(|leader| leader.id == peer) {
             leader.silent_ticks = u32::MAX;
@@ -76,7 +76,7 @@ impl FailureDetector {
         }
     }
 
-    /// Starts monitoring the core's current leader. Returns an input for the core if the verdict has changed.
+    /// Re-evaluates whether the current leader is suspected. Returns an input for the Raft core if that has changed.
     pub(crate) fn update(&mut self, raft: &Raft, config: &NodeConfig) -> Option<Input> {
         if let Some(former) = self.leader.take_if(|leader| leader.term != raft.term()) {
             self.failed = former.is_failing.then_some(former.id);

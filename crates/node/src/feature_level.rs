@@ -1,7 +1,8 @@
 //! Feature levels, which decide the commands that the cluster accepts.
 //!
 //! Newer kinds of entries and messages need a higher feature level. The cluster's level rises once every member has
-//! announced the higher one, even if some are down now. From then on, members with a lower level are refused.
+//! announced support for a higher level, even if some members have since gone down. From then on, a member that
+//! supports only a lower level is rejected.
 
 use lograft_kv::Command;
 use lograft_types::level;
@@ -47,7 +48,7 @@ pub(crate) fn check_level(view: ClusterView<'_>, command: &Command) -> Result<()
     }
     let older = committed.members.iter().filter(|member| view.level_of(member) < needed);
     let names: Vec<_> = older.map(|member| &*member.name).collect();
-    // Once every member has announced the level, the leader soon raises that of the cluster.
+    // If all members already support the level, the leader is about to raise the cluster's level.
     let members = if names.is_empty() { "every member".to_owned() } else { names.join(", ") };
     Err(RequestError::NotUnderstood { members })
 }

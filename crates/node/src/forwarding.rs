@@ -1,7 +1,7 @@
 //! Forwards requests to the leader, one hop, and interprets its responses.
 //!
-//! Writes and control requests (leases, handovers, membership changes) are forwarded individually. The reads of a turn
-//! share one read index request. While the leader rejects writes, the node probes it with one write per tick.
+//! Writes and control requests (leases, handovers, membership changes) are forwarded individually. Reads that arrive
+//! together share one read index request. While the leader rejects writes, the node probes it with one write per tick.
 //!
 //! # Invariants
 //! - A request is retried only if it had no effect, or if repeating it is harmless.
@@ -16,15 +16,15 @@ use crate::request::RequestError;
 
 /// Tracks whether the leader accepts forwarded requests.
 ///
-/// Forwarding fails while the leader is not linked yet, or has been deposed without this node noticing. Resending every
-/// waiting request at each tick would waste work on both nodes.
+/// Forwarding fails while there is no link to the leader yet, or if the leader was deposed without this node noticing.
+/// Resending every waiting request at each tick would waste work on both nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
     leader: Option<NodeId>,
     is_refused: bool,
     /// Whether a write was sent in this tick to probe a leader that rejected an earlier request.
     has_asked: bool,
-    /// Whether requests forwarded by peers may be parked here.
+    /// Whether requests that peers forwarded to this node may still be waiting for dispatch.
     peers_wait: bool,
 }
 
@@ -47,7 +47,8 @@ impl Forwarding {
         self.peers_wait = true;
     }
 
-    /// On a non-leader: returns the parked requests that peers forwarded here. They have had no effect and never will.
+    /// On a non-leader: returns the requests that peers forwarded here and that were not dispatched yet. They have had
+    /// no effect, so the caller can reject them safely.
     pub(crate) fn stranded(&mut self, pending: &Pending) -> Vec<WaiterId> {
         if !std::mem::take(&mut self.peers_wait) {
             return Vec::new();
@@ -64,7 +65,7 @@ impl Forwarding {
         }
     }
 
-    /// Marks the parked requests as forwarded to leader `to`. Returns the messages to send.
+    /// Marks the requests that await dispatch as forwarded to leader `to`. Returns the messages to send.
     pub(crate) fn forward(&mut self, to: NodeId, pending: &mut Pending) -> Vec<Forward> {
         let mut forwards = Vec::new();
         let writes: Vec<_> = pending.parked(Kind::Write).take(self.writes()).map(|(id, _)| id).collect();
@@ -83,8 +84,8 @@ impl Forwarding {
         forwards
     }
 
-    /// Handles the result of a forward. Returns the reply for the request that it completes, or `None` if none
-    /// completes.
+    /// Handles the result of a forwarded request. Returns the reply for the requester, or `None` if the request keeps
+    /// waiting or was already answered.
     pub(crate) fn done(
         &mut self,
         id: ForwardId,
@@ -117,7 +118,7 @@ impl Forwarding {
     }
 }
 
-/// Marks a parked write or control request as forwarded, and returns its message.
+/// Marks one waiting request other than a read as forwarded to leader `to`, and returns the message to send.
 fn forward_one(to: NodeId, id: WaiterId, pending: &mut Pending) -> Option<Forward> {
     let waiter = pending.get(id)?;
     let control = |request| (request, ForwardedFor::Control(id), None);

@@ -12,22 +12,22 @@ pub enum HaltReason {
     /// A Raft safety property was violated.
     #[error("{halt} ({names})")]
     Protocol {
-        /// The violation that the core detected.
+        /// The violation that the Raft core detected.
         halt: Halt,
         /// The names of the nodes in `halt`.
         names: String,
     },
     /// An entry holds a command that this version's state machine does not know. Skipping it would make the
     /// replicas diverge.
-    #[error("entry {id} cannot be applied: {why}: if it was written by a newer version, upgrade this node")]
+    #[error("entry {id} cannot be applied: {why}; if a newer version wrote it, upgrade this node")]
     UnknownCommand {
         /// The entry with the unknown command.
         id: EntryId,
         /// Why the command could not be applied.
         why: String,
     },
-    /// Entries that are to be applied, or that only this node could send, cannot be read back.
-    #[error("entry {first} is needed but cannot be read from the log: {why}: check the disk")]
+    /// The log cannot be read at an entry that this node must apply, or must replicate as the leader.
+    #[error("entry {first} is needed but cannot be read from the log: {why}; check the disk")]
     UnreadableLog {
         /// The first entry requested.
         first: LogIndex,
@@ -35,7 +35,7 @@ pub enum HaltReason {
         why: String,
     },
     /// An installed snapshot cannot be read, or does not match its header.
-    #[error("cannot load the installed snapshot at index {index}: {why}: check the disk")]
+    #[error("cannot load the installed snapshot at index {index}: {why}; check the disk")]
     UnreadableSnapshot {
         /// The last index that the snapshot covers.
         index: LogIndex,
@@ -65,7 +65,7 @@ pub enum HaltReason {
     )]
     Displaced(String),
     /// The log could not be written or flushed. Its contents are uncertain until recovery has read it.
-    #[error("the log failed: {0}: no further writes are acknowledged; repair the disk and restart the node")]
+    #[error("the log failed: {0}. No further writes are acknowledged; repair the disk and restart the node")]
     LogFailed(String),
     /// The data directory was removed or replaced while the node was running. Restarting from the current directory
     /// could serve stale state or bootstrap a new cluster.

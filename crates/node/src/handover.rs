@@ -1,7 +1,7 @@
 //! Hands leadership over to another node: on request, at shutdown, or when the disk rejects writes (thesis §3.10). The
 //! core chooses the successor and runs the protocol.
 //!
-//! During a handover, writes stay parked. They then go to the next leader, or into this node's log if the handover
+//! During a handover, new writes wait. They then go to the next leader, or into this node's log if the handover
 //! fails. Reads continue.
 
 use lograft_raft::{HandoverRefusal, Input};
@@ -10,7 +10,8 @@ use lograft_types::NodeId;
 use crate::cluster_view::ClusterView;
 use crate::request::RequestError;
 
-/// This node's eligibility to lead, as last reported to the core. An ineligible leader hands over.
+/// The conditions that make this node ineligible to lead, as last reported to the Raft core. An ineligible leader hands
+/// over leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Eligibility {
     is_loading: bool,
@@ -18,7 +19,7 @@ pub(crate) struct Eligibility {
 }
 
 impl Eligibility {
-    /// Returns the inputs that report a change in snapshot loading or disk-full state to the core.
+    /// Returns an input for the Raft core for each flag that has changed: loading a snapshot, and disk full.
     pub(crate) fn update(&mut self, loading: bool, full: bool) -> impl Iterator<Item = Input> + use<> {
         let before = std::mem::replace(self, Self { is_loading: loading, is_disk_full: full });
         let loading = (before.is_loading != loading).then_some(Input::Loading { loading });
@@ -43,7 +44,7 @@ pub(crate) fn check_result(view: ClusterView<'_>, to: NodeId, leader: NodeId) ->
     }))
 }
 
-/// Explains why the core refused a handover to `asked` (`None`: any voter), and suggests a remedy.
+/// Explains why the Raft core refused a leadership handover to `asked` (`None`: any voter), and suggests a remedy.
 pub(crate) fn describe_refusal(
     view: ClusterView<'_>,
     asked: Option<NodeId>,

@@ -1,10 +1,10 @@
 //! Checks that the sender of a message is the member that it claims to be.
 //!
-//! Only a committed configuration can refuse a node. An uncommitted one may still be replaced, and a node whose own
-//! configuration lags must obey a leader that it does not know (thesis §4.1).
+//! A node is rejected only on the basis of a committed configuration. An uncommitted one may still be replaced, and a
+//! node whose own configuration lags must obey a leader that it does not know (thesis §4.1).
 //!
-//! - A member's data directory is pinned: a configuration records its incarnation. Any other directory under that name
-//!   lacks the votes and entries that the pinned one has acknowledged.
+//! - A member is pinned to one data directory: the configuration records the directory's random ID, its incarnation.
+//!   Any other directory under that name lacks the votes and entries that the member has acknowledged.
 //! - A copy of a data directory has the same incarnation. The copy is rejected while the original is active.
 //! - A node that is missing from a committed final configuration was removed, unless a later entry added it. Each
 //!   member reports the index of the entry that added it in its handshake.
@@ -16,7 +16,8 @@ use crate::peer::{Envelope, PeerRequest, Refusal};
 use crate::peers::HandshakeInfo;
 use crate::stale_directory::DiskWatermark;
 
-/// Checks that a message is addressed to this node, and that its sender was not removed and uses its pinned directory.
+/// Checks that a message is addressed to this node, that its sender was not removed, and that the sender runs with the
+/// data directory that the configuration records for it.
 pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result<(), Refusal> {
     envelope.check(view.config.identity)?;
     let from = envelope.from;
@@ -30,7 +31,7 @@ pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result
 }
 
 /// Rejects an unauthenticated message from a second leader in the current term. With peer authentication, a second
-/// leader means that a voter has lost its vote record, and the core halts this node instead.
+/// leader means that a voter has lost its vote record, so the message passes and the Raft core halts this node.
 pub(crate) fn check_leader(
     view: ClusterView<'_>,
     from: NodeId,
@@ -47,14 +48,16 @@ pub(crate) fn check_leader(
     Err(Refusal::SecondLeader { term, first, second: from })
 }
 
-/// Validates a handshake against the committed membership. Returns this node's watermark for the sender's disk.
+/// Validates a handshake against the committed membership. Returns the term and entry that the sender's disk is known
+/// to hold, so that the sender can detect a stale data directory.
 pub(crate) fn check_handshake(
     view: ClusterView<'_>,
     from: NodeId,
     handshake_info: &HandshakeInfo,
     watermark: &DiskWatermark,
 ) -> Result<DiskWatermark, Refusal> {
-    // Check this first: a directory from another incarnation of the cluster must not report the sender as removed.
+    // Check this first. If this node's directory is left over from an earlier cluster with the same IDs, its membership
+    // must not be used to report the sender as removed.
     if watermark.incarnation != 0 && watermark.incarnation != view.config.incarnation {
         return Err(Refusal::StaleIncarnation { name: view.config.name.clone() });
     }
@@ -74,8 +77,8 @@ pub(crate) fn check_handshake(
     Ok(view.peers.watermark(from, committed))
 }
 
-/// Returns the refusal to send to `node` if it was removed. `added_index` is the entry that added the node, and
-/// defaults to the one in its handshake.
+/// Returns the error to send to `node` if it was removed from the cluster. `added_index` is the index of the entry that
+/// added the node; if `None`, the index from the node's handshake is used.
 pub(crate) fn removal_of(
     view: ClusterView<'_>,
     node: NodeId,

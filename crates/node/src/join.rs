@@ -1,7 +1,7 @@
 //! Decides whether a node with a new data directory may join the cluster.
 //!
-//! Only a committed configuration admits a node. An uncommitted one can still reject it: if the entry pins another
-//! directory, that directory exists whether or not the entry commits. A rejected node may retry later.
+//! Only a committed configuration admits a node. An uncommitted one can still reject it: if the entry records another
+//! data directory for the member, that directory exists whether or not the entry commits. A rejected node may retry.
 
 use lograft_types::{ClusterId, LogIndex, Membership};
 
@@ -10,9 +10,9 @@ use lograft_types::{ClusterId, LogIndex, Membership};
 pub struct Joiner<'a> {
     /// The joining node's name.
     pub name: &'a str,
-    /// The incarnation of the directory; never 0.
+    /// The random ID of the joining node's data directory; never 0.
     pub incarnation: u64,
-    /// The cluster ID that the node would bootstrap from its initial members; `None` if it only joins.
+    /// The cluster ID derived from the node's list of initial members; `None` if the node does not bootstrap a cluster.
     pub bootstrap_cluster: Option<ClusterId>,
 }
 
@@ -21,9 +21,9 @@ pub struct Joiner<'a> {
 pub enum JoinVerdict {
     /// The node is an initial member of this cluster, which is still bootstrapping.
     MayBootstrap,
-    /// The node's data directory is already pinned in the configuration.
+    /// The configuration already records this data directory for the member.
     Known,
-    /// The node was added as a member, and its data directory is not pinned yet.
+    /// The node was added as a member, and the configuration records no data directory for it yet.
     Awaited,
     /// The node is rejected; the message gives the reason and a remedy.
     Refused(String),

@@ -17,7 +17,7 @@
 //! all leases that it inherits. While the log has any deadline, the leader also checkpoints the clock, which takes one
 //! small entry for any number of leases.
 //!
-//! A holder can still be late: a process that was paused does not notice. `if_lease` fences its writes.
+//! A holder that was paused may not notice that its lease has expired. The `if_lease` condition fences its writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,20 +31,21 @@ use crate::limits::Limits;
 use crate::pending::Pending;
 use crate::request::LeaseTime;
 
-/// The most leases that one tick revokes, and the most deadlines in one checkpoint. The next tick continues.
+/// The most leases that one tick revokes, and the most deadlines in one checkpoint. The rest wait for the next tick.
 ///
-/// 1,000: no more work than a busy tick already does for clients.
+/// 1,000 is no more work than a busy node already does for its clients in one tick.
 const MAX_PER_TICK: usize = 1_000;
 
-/// The clock is checkpointed once the log lags it by more than the leader's time in office divided by this.
+/// The leader checkpoints the lease clock once the logged value lags by more than `time in office / this constant`.
 ///
-/// 4: at least three quarters of any term count towards expiry, and a one-hour term takes about 50 entries.
+/// With 4, at least three quarters of each term count towards lease expiry even if the leader crashes, and a one-hour
+/// term needs about 50 checkpoint entries.
 const UNLOGGED_TERM_PARTS: u64 = 4;
 
-/// The longest time that may pass on a lease or the clock without a checkpoint, and so the most that a crash adds to a
-/// lease.
+/// The longest time that a lease's deadline or the lease clock goes without a checkpoint. This bounds how much a leader
+/// crash can extend a lease.
 ///
-/// Five minutes, as in etcd. Without it, a crash could extend a lease of a day by twelve hours.
+/// Five minutes, as in etcd. Without this bound, a crash could extend a one-day lease by twelve hours.
 const MAX_UNLOGGED_MS: u64 = 300_000;
 
 /// The lease clock and the timers of all leases, on the leader.
@@ -52,7 +53,7 @@ const MAX_UNLOGGED_MS: u64 = 300_000;
 pub(crate) struct LeaseClock {
     /// Milliseconds since the node started, counted in ticks. Never runs faster than real time.
     node_ms: u64,
-    /// `None` unless this node leads and has applied an entry of its own term.
+    /// The current term's lease timers; `None` unless this node leads and has applied an entry of its own term.
     tenure: Option<Tenure>,
 }
 
@@ -64,17 +65,17 @@ pub(crate) struct LeaseClock {
 #[derive(Debug)]
 struct Tenure {
     term: Term,
-    /// The value from which this node resumed the clock.
+    /// The value of the lease clock when this leader took over.
     resumed_ms: u64,
     /// The node's own time when it resumed the lease clock.
     resumed_node_ms: u64,
     now_ms: u64,
-    /// The clock in the last checkpoint, which may be uncommitted.
+    /// The lease clock value in the last proposed checkpoint, which may be uncommitted.
     logged_ms: u64,
     timers: BTreeMap<LeaseId, Timer>,
     /// When each lease expires.
     deadlines: BTreeSet<(u64, LeaseId)>,
-    /// When each deadline that is not in the log is due for a checkpoint.
+    /// For each lease whose deadline is not in the log, the time at which to checkpoint that deadline.
     unlogged: BTreeSet<(u64, LeaseId)>,
 }
 
@@ -83,23 +84,23 @@ struct Timer {
     granted: LogIndex,
     ttl_ms: u64,
     deadline_ms: u64,
-    /// `None`: the deadline is in the log.
+    /// The checkpoint schedule of the lease's deadline; `None` if the deadline is already in the log.
     unlogged: Option<Unlogged>,
 }
 
-/// The state of a deadline that only this leader has.
+/// The state of a lease deadline that exists only in the leader's memory, and not yet in the log.
 #[derive(Clone, Copy, Debug)]
 struct Unlogged {
     /// From this entry on, the log has no deadline for the lease.
     since: LogIndex,
-    /// When to checkpoint the deadline.
+    /// When to write the lease's deadline to the log.
     due_ms: u64,
 }
 
 impl Tenure {
-    /// Resumes the clock and the timers from the store.
+    /// Restores the lease clock and the lease timers from the store, on a new leader.
     fn resume(term: Term, store: &Store, node_ms: u64, config: &NodeConfig) -> Self {
-        // Start at 1, because a checkpoint at clock 0 means a renewal.
+        // Start the lease clock at 1, because a checkpoint with clock value 0 encodes a lease renewal.
         let now_ms = store.lease_clock_ms().max(1);
         let timers = store.leases_after(LeaseId::NONE).map(|(id, lease)| {
             mark!(LeaseTakenOver);
@@ -132,7 +133,8 @@ impl Tenure {
         self.insert(id, Timer { granted, ttl_ms, deadline_ms, unlogged });
     }
 
-    /// How long the holder may still rely on a lease. A deadline computed from the result is never before the timer's.
+    /// How long the holder may still rely on a lease. Rounded up, so that a deadline recomputed from the result is
+    /// never earlier than the timer's deadline.
     fn left_ms(&self, timer: Timer, limits: &Limits) -> u64 {
         relied_on_ms(timer.deadline_ms.saturating_sub(self.now_ms), limits).min(timer.ttl_ms)
     }
@@ -152,8 +154,9 @@ impl Tenure {
         }
     }
 
-    /// Builds a checkpoint of the deadlines due by `due_ms`. If none are due, builds a clock-only checkpoint, provided
-    /// that the log has a deadline and its clock is more than `max_lag_ms` behind.
+    /// Builds a checkpoint of the lease deadlines that must be logged by `due_ms`. If there are none, builds a
+    /// checkpoint of the lease clock alone, but only if the log has some deadline and the logged clock lags by more
+    /// than `max_lag_ms`.
     fn checkpoint(&self, due_ms: u64, max_lag_ms: u64, limits: &Limits) -> Option<Checkpoint> {
         let remaining = |lease| {
             let timer = self.timers[&lease];
@@ -170,7 +173,8 @@ impl Tenure {
 pub(crate) enum LeaseAnswer {
     /// Respond with the lease's remaining time; `None` if the lease has expired, was revoked or never existed.
     Time(Option<LeaseTime>),
-    /// The log has a deadline for the lease. Propose this checkpoint to clear it, and retry once it is applied.
+    /// The lease's old deadline is in the log. Propose this checkpoint to clear the deadline, and retry the keep-alive
+    /// once the checkpoint is applied.
     Renew(Checkpoint),
     /// A checkpoint that clears the deadline is already proposed: retry once this index is applied.
     After(LogIndex),
@@ -181,14 +185,15 @@ impl LeaseClock {
     pub(crate) fn advance(&mut self, node_ms: u64, config: &NodeConfig) {
         self.node_ms = node_ms;
         if let Some(tenure) = &mut self.tenure {
-            // The first tick may come at once. Counting it would put the clock ahead by a tick in every term.
+            // Subtract one tick, because the first tick may come immediately after the takeover. Otherwise the lease
+            // clock could gain a tick on real time in every term.
             let led_ms = (node_ms - tenure.resumed_node_ms).saturating_sub(config.tick_ms);
             tenure.now_ms = tenure.resumed_ms.saturating_add(led_ms);
         }
     }
 
-    /// Starts or stops the timers, and returns whether they run: this node leads, and has applied everything that
-    /// earlier leaders committed. The methods that return leases or commands require that.
+    /// Starts or stops the lease timers, and returns whether they run. They run while this node leads and has applied
+    /// everything that earlier leaders committed. Methods that return leases or commands panic unless the timers run.
     pub(crate) fn follow_role(&mut self, raft: &Raft, applier: &Applier, config: &NodeConfig) -> bool {
         let (term, store) = (raft.term(), applier.store());
         let applied_own = raft.is_leader() && raft.term_at(store.applied()) == Ok(term);
@@ -207,7 +212,7 @@ impl LeaseClock {
         let Some(tenure) = &mut self.tenure else { return };
         match *effect {
             Effect::Granted { lease: id } => {
-                let lease = store.lease(id).expect("the lease was just granted");
+                let lease = store.lease(id).expect("a lease that was just granted must be in the store");
                 tenure.restart(id, lease.granted, lease.ttl_ms, lease.granted, config);
             }
             Effect::Revoked { lease, .. } => tenure.remove(lease),
@@ -238,14 +243,15 @@ impl LeaseClock {
         self.tenure_mut().remove(id);
     }
 
-    /// The checkpoint that is due in this tick, if any.
+    /// The lease checkpoint to propose in this tick, if one is due.
     pub(crate) fn due_checkpoint(&self, limits: &Limits) -> Option<Checkpoint> {
         let tenure = self.tenure();
         let max_lag_ms = ((tenure.now_ms - tenure.resumed_ms) / UNLOGGED_TERM_PARTS).min(MAX_UNLOGGED_MS);
         tenure.checkpoint(tenure.now_ms, max_lag_ms, limits)
     }
 
-    /// Returns the next checkpoint of all unlogged deadlines and clock progress, whether or not it is due.
+    /// Returns the next checkpoint to propose before a leadership handover, even if none is due. `None` once the log
+    /// has all lease deadlines and the current lease clock.
     pub(crate) fn final_checkpoint(&self, limits: &Limits) -> Option<Checkpoint> {
         self.tenure().checkpoint(u64::MAX, 0, limits)
     }
@@ -267,7 +273,7 @@ impl LeaseClock {
     }
 
     /// Handles a keep-alive or TTL query. Leadership must have been confirmed after the request arrived, and `applied`
-    /// must cover everything committed by then.
+    /// must be at least the commit index at the time of that confirmation.
     pub(crate) fn answer(
         &mut self,
         id: LeaseId,
@@ -294,11 +300,11 @@ impl LeaseClock {
     }
 
     fn tenure(&self) -> &Tenure {
-        self.tenure.as_ref().expect("this node runs the lease timers")
+        self.tenure.as_ref().expect("the lease timers must be running on this node")
     }
 
     fn tenure_mut(&mut self) -> &mut Tenure {
-        self.tenure.as_mut().expect("this node runs the lease timers")
+        self.tenure.as_mut().expect("the lease timers must be running on this node")
     }
 }
 
@@ -314,8 +320,8 @@ fn deadline_ms(now_ms: u64, left_ms: u64, config: &NodeConfig) -> u64 {
     now_ms.saturating_add(kept_ms).saturating_add(config.tick_ms)
 }
 
-/// For how long a holder may rely on a lease that the leader keeps for `kept_ms`.
+/// How long a holder may rely on a lease that the leader keeps for `kept_ms`, allowing for clock drift.
 fn relied_on_ms(kept_ms: u64, limits: &Limits) -> u64 {
     let percent = u128::from(100 + limits.clock_drift_percent);
-    u64::try_from((u128::from(kept_ms) * 100).div_ceil(percent)).expect("the result is at most kept_ms")
+    u64::try_from((u128::from(kept_ms) * 100).div_ceil(percent)).expect("the result must be at most kept_ms")
 }

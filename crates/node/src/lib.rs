@@ -1,12 +1,13 @@
-//! The synchronous node: it ties together the core, the state machine and the in-memory part of the log.
+//! The synchronous node: it ties together the Raft core, the state machine and the in-memory part of the log.
 //!
-//! [`Node::turn`] takes the events since the last turn and returns their effects: batches for the log, messages for the
-//! peers, responses for clients. It has no clock, no thread and no runtime. Requests carry a token ([`ClientToken`],
-//! [`ForwardToken`]). The node's owner (the actor, or a simulator) maps each token to its requester.
+//! A *turn* is one pass of the event loop. [`Node::turn`] takes the events since the last turn and returns their
+//! effects: batches for the log, messages for the peers, responses for clients. The node has no clock, no thread and no
+//! runtime. Requests carry a token ([`ClientToken`], [`ForwardToken`]). The node's owner (the actor, or a simulator)
+//! maps each token to its requester.
 //!
-//! A Set's path: parked by `on_event` → proposed with all others of its turn by `dispatch` → an entry, handed
-//! to the log and to the peers → committed by the core → applied by `apply_committed` → acknowledged by
-//! `answer_waiters`.
+//! The path of a Set: `on_event` queues ("parks") it. `dispatch` proposes all writes of the turn, whose entries go to
+//! the log and to the peers. The Raft core commits the entry, `apply_committed` applies it, and `answer_waiters`
+//! responds to the client.
 //!
 //! # Modules
 //! `node` contains the [`Node`], and its child modules wire the components together. Each component has private state,
@@ -28,10 +29,10 @@
 //! `feature_level`, `failure` and `status` hold rules. `event`, `request`, `peer` and `halt` define inputs and outputs.
 //!
 //! # Invariants
-//! - The writes of one turn form one batch; its linearizable reads share one confirmation.
+//! - The writes of one turn form one batch; its linearizable reads share one leadership confirmation.
 //! - A request is answered exactly once.
-//! - Entries enter the log only while its credit covers them; see `credit.rs`.
-//! - The core withholds each vote and acknowledgement until it is durable ([`lograft_raft`]).
+//! - Entries enter the log only while they fit in its preallocated space, the *credit*; see `credit.rs`.
+//! - The Raft core withholds each vote and acknowledgement until it is durable ([`lograft_raft`]).
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! Every limit of a node, with its unit and default. Operators set some; the others are constants with a reason, and
-//! fields so that tests and the simulator can make them small.
+//! Every limit of a node, with its unit and default. Operators set some with flags. The others are fixed in production,
+//! and are fields only so that tests and the simulator can lower them.
 //!
 //! A node applies its limits to requests from its own clients. Requests from peers were admitted under another node's
 //! limits, so they are checked only against this module's constants, which are the same on every node.
@@ -18,16 +18,16 @@ pub struct Limits {
     pub max_request_bytes: usize,
     /// How many client requests may wait for a response at a time.
     pub max_pending_requests: usize,
-    /// How many bytes of keys and values may wait for a response at a time.
+    /// The most bytes of keys and values in all pending client requests together.
     pub max_pending_bytes: usize,
     /// The longest request timeout in milliseconds, regardless of the client's deadline.
     pub request_timeout_ms: u64,
-    /// The longest time to live of a lease. Milliseconds.
+    /// The longest TTL of a lease, in milliseconds.
     pub max_lease_ttl_ms: u64,
-    /// The size at which segments of the log stop doubling. A power of two. On a small disk they stop sooner.
+    /// The largest log segment, a power of two. Each new segment doubles in size up to this, or less on a small disk.
     pub max_segment_bytes: u64,
 
-    /// The minimum number of entries between two snapshots, unless the log has grown a lot in bytes. At least 1.
+    /// The minimum number of entries between two snapshots, unless `max_log_growth_bytes` is reached first. At least 1.
     pub snapshot_count: u64,
 
     // Constants that no operator needs to change.
@@ -37,13 +37,13 @@ pub struct Limits {
     pub long_entry_keys: usize,
     /// The most leases that a single user may hold. All users together may hold a third more.
     ///
-    /// 200,000: a new leader starts the timers of all leases in one turn.
+    /// 200,000: a new leader starts the timers of all leases at once, which blocks its event loop.
     pub max_leases: usize,
-    /// The memory for recent changes, kept for watches that lag slightly. Part of it is shared with the store.
+    /// The memory for recent changes, kept for watches that lag slightly. Some of the bytes are shared with the store.
     ///
     /// 24 MiB: 20,000 changes of values of 256 bytes, or 50,000 small ones.
     pub watch_window_bytes: usize,
-    /// A watch response ends after the revision that brings it to this many bytes.
+    /// The target size of a watch response. A response ends with the first revision at which it reaches this size.
     ///
     /// 64 KiB: the chunk size of the HTTP library.
     pub watch_response_bytes: usize,
@@ -58,9 +58,9 @@ pub struct Limits {
     pub max_log_growth_bytes: u64,
     /// The size of the first segment; segments double from there. A power of two, at most `max_segment_bytes`.
     ///
-    /// 1 MiB: a new node starts at once, and a small cluster uses a small disk.
+    /// 1 MiB: a new node preallocates it quickly, and a small cluster needs little disk space.
     pub min_segment_bytes: u64,
-    /// The most keys in one response to List. A limit of 0 means this many.
+    /// The most keys in one List response. Also the page size of a request whose limit is 0.
     ///
     /// 1000: a page takes the node well under a millisecond, and clients page through more.
     pub max_list_keys: u32,
@@ -75,23 +75,23 @@ pub struct Limits {
     pub max_append_bytes: usize,
     /// The most entries in one message to a peer.
     ///
-    /// 4096: bounds the framing of small entries, 32 bytes each at the most.
+    /// 4096: bounds the framing overhead of many small entries, which is up to 32 bytes each.
     pub max_append_entries: usize,
     /// How many messages with entries may be in flight to a peer at a time.
     ///
-    /// 64: covers a round trip of tens of milliseconds with a batch leaving each millisecond.
+    /// 64: keeps the pipeline full at one batch per millisecond and a round trip of tens of milliseconds.
     pub max_inflight_messages: usize,
     /// How many bytes of entries may be in flight to a peer at a time.
     ///
-    /// 8 MiB: a gigabit link with a round trip of 60 ms stays busy; a peer that hangs costs no more than that.
+    /// 8 MiB: saturates a gigabit link with a 60 ms round trip, and bounds the memory that a hung peer ties up.
     pub max_inflight_bytes: usize,
-    /// How many requests on one stream of a peer may be unanswered; more wait in the connection.
+    /// The most unanswered requests on one peer stream. Further requests stay unread in the connection.
     ///
     /// 1024: far more appends than a leader keeps in flight, and a quarter of the requests that a node may forward.
     pub max_stream_requests: usize,
-    /// How many bytes of entries the node applies in one turn, or reads back from its log for that.
+    /// The most bytes of entries that the node applies, or reads from the log to apply, per pass of its event loop.
     ///
-    /// 1 MiB: a few milliseconds, so that heartbeats do not wait for a node that catches up.
+    /// 1 MiB takes a few milliseconds, so a node that is catching up does not delay its heartbeats.
     pub max_turn_bytes: usize,
     /// The size limit of the cache of entries that a peer or the state machine still needs.
     ///

@@ -1,14 +1,14 @@
 //! The memberships in this node's log, each in effect from its entry onward.
 //!
-//! The core (`lograft_raft`) holds the same configurations, but only with member IDs. This module adds the members'
-//! metadata. Both adopt a configuration when its entry is appended, and drop it when its entry is truncated.
+//! The Raft core (`lograft_raft`) holds the same configurations, but only with member IDs. This module adds the
+//! members' metadata. Both adopt a configuration when its entry is appended, and drop it when its entry is truncated.
 
 use std::collections::VecDeque;
 
 use lograft_raft::Configuration;
 use lograft_types::{Entry, EntryKind, LogIndex, Member, Membership, NodeId};
 
-/// The memberships by index.
+/// The memberships in the log, ordered by the index of their configuration entries.
 ///
 /// # Invariants
 /// There is at least one membership, indexes increase, and the first is in effect at the applied index.
@@ -30,7 +30,7 @@ impl Memberships {
 
     /// The latest membership, which is in effect whether or not it is committed.
     pub(crate) fn latest(&self) -> &Membership {
-        self.known.back().expect("there is at least one membership")
+        self.known.back().expect("there must be at least one membership")
     }
 
     /// The members of the latest membership, sorted by name.
@@ -45,7 +45,7 @@ impl Memberships {
     /// The membership in effect at `index`, which must not be below the applied index.
     pub(crate) fn at(&self, index: LogIndex) -> &Membership {
         let in_force = self.known.iter().rev().find(|membership| membership.index <= index);
-        in_force.expect("the oldest membership is in effect at the applied index")
+        in_force.expect("the oldest membership must be in effect at the applied index")
     }
 
     /// Whether any membership takes effect within `first..=last`.
@@ -53,7 +53,7 @@ impl Memberships {
         self.known.iter().any(|membership| (first..=last).contains(&membership.index))
     }
 
-    /// All memberships, converted to the core's configurations.
+    /// All memberships, converted to the Raft core's configurations.
     pub(crate) fn configurations(&self) -> impl Iterator<Item = (LogIndex, Configuration)> {
         self.known.iter().map(|membership| (membership.index, configuration(membership)))
     }
@@ -80,7 +80,7 @@ impl Memberships {
     }
 
     /// Adopts the `membership` of an installed snapshot that covers the log through `covered`. `is_alone` means that
-    /// the log has no later entries.
+    /// the log has no entries after the snapshot.
     pub(crate) fn install(&mut self, covered: LogIndex, membership: Membership, is_alone: bool) {
         self.known.retain(|known| known.index > covered && !is_alone);
         self.known.push_front(membership);
@@ -108,10 +108,10 @@ impl Memberships {
 
 /// Decodes the membership in a configuration entry.
 pub(crate) fn decode(entry: &Entry) -> Membership {
-    Membership::decode(&entry.payload).expect("configurations are validated on receipt")
+    Membership::decode(&entry.payload).expect("a validated configuration entry must decode")
 }
 
-/// Converts a membership to the core's configuration.
+/// Converts a membership to the Raft core's configuration, which has only the member IDs.
 pub(crate) fn configuration(membership: &Membership) -> Configuration {
     let configuration = Configuration::new(membership.voters.iter().copied());
     let configuration = configuration.with_learners(membership.learners.iter().copied());

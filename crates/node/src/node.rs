@@ -1,10 +1,10 @@
 //! The [`Node`], which owns the components and routes each event to them.
 //!
-//! The child modules are stateless wiring. They pass each component's results on to another component, to the core, or
-//! into the [`Effects`].
+//! The child modules are stateless wiring. They pass each component's results on to another component, to the Raft
+//! core, or into the [`Effects`].
 
-/// Builds a [`ClusterView`](crate::cluster_view::ClusterView) of a node. A method would borrow the whole node, so no
-/// component could be mutated while it reads the view.
+/// Builds a [`ClusterView`](crate::cluster_view::ClusterView) of a node. This is a macro so that it borrows only the
+/// fields in the view, and the node's other components can be mutated while the view exists.
 macro_rules! view {
     ($node:expr) => {
         $crate::cluster_view::ClusterView {
@@ -58,7 +58,7 @@ use crate::status::{is_pinned, member_status};
 use crate::tombstone_expiry::TombstoneExpiry;
 use crate::{failure, identity};
 
-/// A node. See the [crate].
+/// One cluster member's Raft core, store and pending requests, without any I/O. See the [crate].
 #[derive(Debug)]
 pub struct Node {
     config: NodeConfig,
@@ -81,8 +81,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a node from its snapshot state and the recovered log that follows it. The first turns apply the entries
-    /// known to be committed. The rest are applied once the node learns that they are committed.
+    /// Creates a node from its snapshot state and the recovered log that follows it. Entries known to be committed are
+    /// applied by the first calls to [`Self::turn`]; the rest once the node learns that they are committed.
     ///
     /// # Panics
     /// Panics if the log was not recovered from [`StartState::last`].
@@ -117,9 +117,9 @@ impl Node {
         }
     }
 
-    /// Handles the events since the last turn, and returns the effects that the caller must carry out.
+    /// Runs one pass of the event loop: handles `events`, and returns the effects that the caller must carry out.
     ///
-    /// After a turn with [`Effects::halt`] the node must not be used again.
+    /// Once the result has [`Effects::halt`] set, the node must not be used again.
     pub fn turn(&mut self, events: impl IntoIterator<Item = Event>) -> Effects {
         let mut effects = self.begin_turn(events);
         self.end_turn(&mut effects);
@@ -170,14 +170,14 @@ impl Node {
     fn on_event(&mut self, event: Event, effects: &mut Effects) {
         match event {
             Event::Ticks(count) => self.on_ticks(count, effects),
-            // The log has flushed, or its credit has changed.
+            // The log has flushed, or its available space has changed.
             Event::Log(report) => self.on_log(&report, effects),
-            // A peer's request is validated before the core sees its term.
+            // A peer's request is validated before the Raft core sees its term.
             Event::PeerRequest { envelope, reply_to, request } => {
                 self.on_peer_request(envelope, reply_to, request, effects);
             }
             Event::PeerResponse { envelope, response } => self.on_peer_response(envelope, response, effects),
-            // A peer is probably dead.
+            // The peer's stream broke, so its process has probably exited.
             Event::StreamLost { from } => {
                 self.peers.disconnected(from);
                 self.detector.stream_lost(from);
@@ -275,7 +275,7 @@ impl Node {
         effects
     }
 
-    /// The core, for inspection.
+    /// The Raft core, for inspection.
     pub fn raft(&self) -> &Raft {
         &self.raft
     }
@@ -315,12 +315,15 @@ impl Node {
         self.raft.handing_over_to().is_some()
     }
 
-    /// Validates a handshake against the committed membership. Returns this node's watermark for the sender's disk.
+    /// Validates a handshake against the committed membership. Returns the term and entry that the sender's disk is
+    /// known to hold, so that the sender can detect a stale data directory.
     ///
     /// # Errors
-    /// Fails if the handshake is meant for another data directory, if the sender was removed, if its feature level is
-    /// too low, or if its member is pinned to another directory. Also fails if another process with the sender's
-    /// directory is linked to this node or was active within the last election timeout.
+    /// Fails if:
+    /// - the sender expects this node to have another data directory;
+    /// - the sender was removed, or its feature level is too low;
+    /// - the configuration records another data directory for the sender;
+    /// - another process with the sender's directory is connected, or was active within the last election timeout.
     pub fn check_handshake(
         &self,
         from: NodeId,
@@ -330,14 +333,15 @@ impl Node {
         identity::check_handshake(view!(self), from, handshake_info, watermark)
     }
 
-    /// Returns the refusal to send to `node` if it was removed. `added_index` is the entry that added the node, and
-    /// defaults to the one in its handshake.
+    /// Returns the error to send to `node` if it was removed from the cluster. `added_index` is the index of the entry
+    /// that added the node; if `None`, the index from the node's handshake is used.
     pub fn removal_of(&self, node: NodeId, added_index: Option<LogIndex>) -> Option<Refusal> {
         identity::removal_of(view!(self), node, added_index)
     }
 
-    /// The watermark recorded for `node`'s disk since this node started. Without a record, the incarnation comes from
-    /// the committed configuration, so that both ends of a link can check which directory the other expects.
+    /// The term and entry that `node`'s disk must hold, judging by its messages since this node started. Without such
+    /// messages, only the data directory's ID is filled in, from the committed configuration. The peer can then check
+    /// that it has the expected directory.
     pub fn watermark_of(&self, node: NodeId) -> DiskWatermark {
         self.peers.watermark(node, self.committed_members())
     }

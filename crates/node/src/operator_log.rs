@@ -9,18 +9,18 @@ use crate::cluster_view::ClusterView;
 use crate::handover;
 use crate::memberships::names;
 
-/// An election takes one or two election timeouts. After this many without a leader, something is preventing one.
+/// Warn after this many election timeouts without a leader. A normal election takes one or two.
 const LEADERLESS_WARN_TIMEOUTS: u32 = 5;
 
-/// What was logged last, so that each state is logged once.
+/// The states that were last logged for the operator, kept to avoid repeating log messages.
 #[derive(Debug)]
 pub(crate) struct OperatorLog {
     role: (RoleName, Term),
     /// The number of consecutive ticks without a known leader.
     leaderless_ticks: u32,
-    /// The term and ID of the last node rejected as a second leader.
+    /// The term and ID of the last node that was rejected for claiming a term that already had a leader.
     second_leader: Option<(Term, NodeId)>,
-    /// The handover target at the end of the last turn.
+    /// The target of the leadership handover in progress, as of the last check.
     successor: Option<NodeId>,
     /// Whether this node is still the leader although it cannot write.
     is_ineligible_leader: bool,
@@ -151,7 +151,7 @@ pub(crate) fn level_raised(view: ClusterView<'_>, level: u32) {
     info!(node = %view.config.name, level, "raising the cluster feature level: all members support it");
 }
 
-/// The names of the nodes in a halt: the core knows only their ids.
+/// Maps the node IDs in a fatal Raft error to member names, which the Raft core does not know.
 pub(crate) fn names_in(view: ClusterView<'_>, halt: &raft::Halt) -> String {
     let ids = match halt {
         raft::Halt::CommittedConflict { from, .. } => vec![*from],

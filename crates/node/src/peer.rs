@@ -1,7 +1,7 @@
-//! Peer requests with their payloads, and the validation that they must pass before they reach the core.
+//! Peer requests with their payloads, and the validation that they must pass before they reach the Raft core.
 //!
 //! Every peer message is validated here once: its sender, its recipient, and whether its entries form a valid log
-//! sequence. An invalid message is rejected and counted, and changes no state. The core sees its term only afterwards.
+//! sequence. An invalid message is rejected and counted. It changes no state, not even the node's term.
 
 use lograft_raft as raft;
 use lograft_raft::{AppendResult, ReplyTo};
@@ -23,7 +23,7 @@ pub struct Envelope {
     pub from: NodeId,
     /// The node that the message is for.
     pub to: NodeId,
-    /// The incarnation of the sender's data directory; 0 while unknown.
+    /// The random ID of the sender's data directory; 0 while unknown.
     pub incarnation: u64,
 }
 
@@ -50,7 +50,7 @@ pub enum PeerRequest {
     },
 }
 
-/// An InstallSnapshot request, either announcing a snapshot or following its transfer.
+/// An InstallSnapshot request. The node handles it twice: before the snapshot's data is transferred, and afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallRequest {
     /// The leader's term.
@@ -90,7 +90,7 @@ impl AppendRequest {
         held.map(|entry| (entry.id.index, configuration(&decode(entry)))).collect()
     }
 
-    /// Converts the request for the core. `clipped` means that entries were cut off for lack of log credit.
+    /// Converts the request for the Raft core. `clipped` means that entries were cut off for lack of log space.
     pub(crate) fn for_core(&self, clipped: bool) -> raft::AppendEntries {
         raft::AppendEntries {
             term: self.term,
@@ -107,9 +107,9 @@ impl AppendRequest {
     }
 }
 
-/// Returns an entry's ID and size, which is all that the core stores.
+/// Returns an entry's ID and size, which is all that the Raft core stores.
 pub(crate) fn meta(entry: &Entry) -> EntryMeta {
-    let size_bytes = u32::try_from(entry.payload.len()).expect("payload sizes are validated on receipt");
+    let size_bytes = u32::try_from(entry.payload.len()).expect("a validated payload size must fit in a u32");
     EntryMeta { id: entry.id, size_bytes }
 }
 
@@ -144,7 +144,7 @@ pub enum Refusal {
         /// This node's name.
         name: String,
     },
-    /// The sender is this node itself, or node 0.
+    /// The message claims to come from the receiving node itself, or from the invalid node ID 0.
     #[error(
         "refused: {0} cannot be the sender of a message to this node: is a copy of its data directory running?"
     )]
@@ -159,7 +159,7 @@ pub enum Refusal {
         /// The index of the configuration that excludes the sender.
         index: LogIndex,
     },
-    /// The sender claims to be a member that is pinned to another data directory.
+    /// The sender claims to be a member for which the configuration records a different data directory.
     #[error(
         "refused: {name} is a member with another data directory, whose votes and log entries this directory lacks: \
          put that directory back, or replace the member with `lograft member replace {name}`"
@@ -226,7 +226,7 @@ pub enum Refusal {
         /// The sender.
         second: NodeId,
     },
-    /// The leader or candidate is not the sender.
+    /// The message names a leader or candidate other than its own sender.
     #[error(
         "refused: the message from {from} names {named} as leader or candidate: it must name its own sender"
     )]
@@ -282,7 +282,7 @@ pub enum Refusal {
 }
 
 impl Envelope {
-    /// The envelope of a message from the node with this identity and incarnation.
+    /// Creates the envelope for a message to `to`. `incarnation` is the ID of the sender's data directory.
     pub fn between(from: Identity, incarnation: u64, to: NodeId) -> Self {
         Self { cluster: from.cluster, from: from.node, to, incarnation }
     }
@@ -314,7 +314,7 @@ impl PeerRequest {
         }
     }
 
-    /// Checks that a correct node of this version could have sent this request.
+    /// Validates the request's sender, terms, indexes and entries.
     ///
     /// # Errors
     /// Returns a [`Refusal`] that names the invalid field or entry.
@@ -370,8 +370,8 @@ impl PeerRequest {
     }
 }
 
-/// Checks that a correct node could have sent this response. The core adopts any higher term, so the term must be far
-/// from overflowing.
+/// Checks that the terms and indexes in a peer's response are in range. The Raft core adopts any higher term, so it
+/// must never see one that is close to overflowing.
 ///
 /// # Errors
 /// Returns [`Refusal::ImplausibleNumber`] if a term or index is too large.
@@ -464,9 +464,9 @@ fn check_payload(entry: &Entry) -> Result<(), Refusal> {
 /// An outbound message to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// A heartbeat: the newest one makes older ones redundant.
+    /// A heartbeat. A newer heartbeat supersedes any older one that is still queued.
     Heartbeat(raft::AppendEntries),
-    /// Entries, in order.
+    /// An AppendEntries request that must be delivered in order with the other appends.
     Append {
         /// The request.
         request: raft::AppendEntries,
@@ -479,7 +479,7 @@ pub enum PeerMessage {
     TimeoutNow(raft::TimeoutNow),
 }
 
-/// Where the payloads of a message are.
+/// The source of the entry payloads for an outbound append: the cache or the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payloads {
     /// The entries were cached and are included, in order.

@@ -5,11 +5,11 @@
 //! leader's handshake supplies its peer URLs.
 //!
 //! A URL in the configuration may be wrong: an operator mistyped it, or the member has not moved there yet. A running
-//! majority must still make progress, so a peer is also dialed at its previous URLs, at the URLs that it announces
-//! (which include the one at which it was last reached), and at those in this node's settings.
+//! majority must still make progress, so a peer is also dialed at three other kinds of URLs: its previous URLs, those
+//! in its handshake (including the URL at which it was last reached), and those in this node's settings.
 //!
 //! # Invariants
-//! - The node reports its peers in the first turn, and again whenever an id, a name or a peer URL among them changes.
+//! - The list of peers is reported to the caller at startup, and again whenever a peer's ID, name or URLs change.
 //! - A member whose URL in the configuration is `https://` is never dialed without TLS.
 //! - The link to a non-member leader stays until another node leads, even while no leader is known.
 //! - The number of handshakes kept from non-members is bounded. The oldest is evicted first, but never the leader's.
@@ -29,7 +29,7 @@ use crate::stale_directory::DiskWatermark;
 /// 16: a configuration that lags lacks only the few members that were added since.
 const MAX_NON_MEMBERS: usize = 16;
 
-/// The most URLs at which a peer is dialed. Each wrong URL can cost a second.
+/// The most URLs at which a peer is dialed. Each wrong URL can delay the connection by a second.
 const MAX_PEER_URLS: usize = 8;
 
 /// The largest handshake accepted, in bytes of its name and URLs.
@@ -37,7 +37,8 @@ const MAX_PEER_URLS: usize = 8;
 /// 16 KiB: 32 URLs of the greatest length that a configuration allows.
 pub const MAX_HANDSHAKE_BYTES: usize = 16 << 10;
 
-/// How long a rejected copy of a data directory stays in the status. A running copy retries several times per second.
+/// How long the status reports a process that was rejected for running on a copy of a member's data directory. While
+/// such a process runs, it retries several times per second and so stays in the status.
 const COPY_MS: u64 = 5000;
 
 /// The metadata that a node announces in its handshake.
@@ -51,7 +52,7 @@ pub struct HandshakeInfo {
     pub peer_urls: Vec<String>,
     /// The highest feature level that the sender supports.
     pub feature_level: u32,
-    /// The incarnation of the sender's data directory.
+    /// The random ID of the sender's data directory.
     pub incarnation: u64,
     /// The index of the configuration entry that added the sender; 0 for an initial member.
     pub added_index: LogIndex,
@@ -67,8 +68,8 @@ impl HandshakeInfo {
         Process { incarnation: self.incarnation, run_id: self.run_id }
     }
 
-    /// Keeps the peer URLs from an earlier handshake of the same process. They remain valid, and handshakes on two
-    /// connections can arrive out of order.
+    /// Adds the peer URLs from an earlier handshake of the same process. Those URLs remain valid, and handshakes on
+    /// two connections can arrive out of order.
     fn keep_urls_of(&mut self, earlier: &Self) {
         if self.process() == earlier.process() {
             for url in &earlier.peer_urls {
@@ -88,10 +89,10 @@ impl HandshakeInfo {
     }
 }
 
-/// A process that runs a node.
+/// Identifies one run of a node: its data directory and its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// The incarnation of the process's data directory.
+    /// The random ID of the process's data directory.
     pub incarnation: u64,
     /// See [`HandshakeInfo::run_id`].
     pub run_id: u64,
@@ -111,7 +112,7 @@ struct RefusedProcess {
     refused_ms: u64,
 }
 
-/// See the [module](self).
+/// The peers' handshakes and links. See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Peers {
     records: BTreeMap<NodeId, PeerRecord>,
@@ -120,11 +121,11 @@ pub(crate) struct Peers {
     /// For each node, the last process rejected for running with a copy of its data directory.
     copies: BTreeMap<NodeId, RefusedProcess>,
 
-    /// Counts the handshakes.
+    /// The number of handshakes received, used as a sequence number to find the oldest record.
     handshakes: u64,
-    /// The last leader that this node knew, itself included.
+    /// The last known leader, which may be this node.
     leader: Option<NodeId>,
-    /// The peers last reported in the effects, and their directories' incarnations; `None` before the first turn.
+    /// The peers last reported to the caller, and the IDs of their data directories; `None` before the first report.
     reported: Option<(Vec<Member>, Vec<u64>)>,
     /// Whether the peers may have changed since they were last reported.
     is_due: bool,
@@ -135,7 +136,7 @@ pub(crate) struct Peers {
     last_of_majority: NodeId,
 }
 
-/// A peer's latest handshake, that handshake's sequence number, and the peer's disk watermark.
+/// What this node knows about a peer: its latest handshake, and the term and entry that its disk must hold.
 #[derive(Debug)]
 struct PeerRecord {
     handshake_info: HandshakeInfo,
@@ -174,7 +175,8 @@ impl Peers {
         memberships: &Memberships,
     ) {
         self.handshakes += 1;
-        // The rejected process was not a copy: the node had restarted before its exit was noticed here.
+        // This process was rejected earlier as a duplicate, but wrongly: the peer had restarted before this node
+        // noticed that its old process had exited.
         if self.copies.get(&id).is_some_and(|copy| copy.handshake_info.process() == handshake_info.process())
         {
             self.copies.remove(&id);
@@ -191,8 +193,9 @@ impl Peers {
         self.members_changed(memberships);
     }
 
-    /// The watermark recorded for node `id`'s disk. Without a record, the incarnation comes from the committed
-    /// configuration, so that both ends of a link can check which directory the other expects.
+    /// The term and entry that node `id`'s disk must hold, judging by its messages. Without such messages, only the
+    /// data directory's ID is filled in, from the committed configuration. The peer can then check that it has the
+    /// expected directory.
     pub(crate) fn watermark(&self, id: NodeId, committed: &Membership) -> DiskWatermark {
         let watermark = self.records.get(&id).map(|known| known.watermark).unwrap_or_default();
         let pinned = committed.member(id).map_or(0, |member| member.incarnation);
@@ -240,7 +243,7 @@ impl Peers {
     }
 
     /// Whether another process with the same data directory has sent a message after `since_ms`, or is linked to this
-    /// node. Followers send each other no messages, but they do have links to each other.
+    /// node. Links count too, because followers exchange no messages with each other.
     pub(crate) fn is_duplicate_process(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
         let linked = self.links.get(&id).copied();
         let known = self.records.get(&id).filter(|known| known.last_contact_ms > Some(since_ms));
@@ -308,7 +311,7 @@ impl Peers {
         }
     }
 
-    /// At the end of a turn: the nodes to link with, if they have changed.
+    /// Returns the nodes that this node needs links to, or `None` if they are unchanged since the last call.
     pub(crate) fn changed_links(
         &mut self,
         config: &NodeConfig,

@@ -4,7 +4,7 @@
 //! - Every pending request is answered exactly once: when the event that it waits for occurs, or when it times out.
 //! - A write that entered the log waits for its entry, not for its leader. It does not fail when this node stops
 //!   leading, because another leader may commit it.
-//! - Known and unknown outcomes stay distinct: a request whose stage is [`Stage::Parked`] has had no effect.
+//! - A request that is not dispatched yet ([`Stage::Parked`]) has had no effect, so its outcome is always known.
 //! - Each list holds exactly the requests in the corresponding stage. An answered request is removed from its list
 //!   immediately, because the event that the list waits for may never occur.
 
@@ -32,10 +32,10 @@ pub(crate) struct Waiter {
 /// The operation that a request asks for, and its requester.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
-    /// A command, encoded.
+    /// A write, with its encoded command.
     Write { payload: Bytes, origin: Origin },
     /// A forwarded write that the leader has applied. The response is held until this node has applied the write too,
-    /// so that the client can read its own write here. It is released early if the disk rejects writes or on timeout.
+    /// so that the client can read its own write here. It is sent early on timeout or if the local disk fails.
     Answered { response: Box<ClientResponse>, token: ClientToken },
     /// A client's read of the local store.
     Read { read: Read, token: ClientToken },
@@ -49,7 +49,7 @@ pub(crate) enum Operation {
     Change { changes: Vec<MemberChange>, origin: Origin },
 }
 
-/// The kinds of requests, each of which is parked in a list of its own.
+/// The kinds of requests. Each kind has its own queue of requests that await dispatch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Write,
@@ -109,20 +109,20 @@ pub(crate) enum Origin {
 pub(crate) struct WaiterId {
     /// A unique sequence number in order of arrival.
     arrival: u64,
-    /// The request's slot in the table, which a later request may reuse.
+    /// The request's key in the slab, which a later request may reuse.
     slot: usize,
 }
 
 /// What a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Waiting for a leader, for log credit, or for the end of the turn.
+    /// Not dispatched yet: waiting for a leader, for log space, or for the rest of the current batch of events.
     Parked,
     /// Waiting to be retried at the next tick.
     Delayed,
     /// Waiting for this entry to be applied or replaced.
     Proposed(EntryId),
-    /// Waiting for the leader's response to this forward.
+    /// Forwarded to the leader under this ID, and waiting for its response.
     Forwarded(ForwardId),
     /// Waiting for a quorum to confirm this node's leadership.
     Confirming(ReadId),
@@ -161,7 +161,7 @@ pub(crate) struct Pending {
     handing_over: BTreeSet<WaiterId>,
     changing: BTreeSet<WaiterId>,
     next_waiter: u64,
-    /// The next forward ID. Never 0, which marks a keepalive on the wire.
+    /// The ID of the next forwarded request. Never 0, which the peer protocol uses for keepalive messages.
     next_forward: u64,
     next_read: u64,
 }
@@ -175,14 +175,14 @@ impl Pending {
         self.requests.len()
     }
 
-    /// Adds a request; it is parked until the end of the turn.
+    /// Queues a new request, to be dispatched after the current batch of events.
     pub(crate) fn park(&mut self, operation: Operation, timeout_ms: u64) {
         let kind = operation.kind();
         let id = self.insert(operation, Stage::Parked, timeout_ms);
         self.parked.entry(kind).or_default().insert(id);
     }
 
-    /// Adds a read that is served at the end of the first turn in which `index` is applied.
+    /// Adds a read that is served once the store has applied `index`.
     pub(crate) fn read_at(&mut self, index: LogIndex, operation: Operation, timeout_ms: u64) {
         let id = self.insert(operation, Stage::Applying(index), timeout_ms);
         self.applying.entry(index).or_default().insert(id);
@@ -197,7 +197,7 @@ impl Pending {
         id
     }
 
-    /// Advances the clock by one tick and parks the delayed requests again. Returns the requests that have timed out.
+    /// Advances the clock by one tick and requeues the delayed requests. Returns the requests that have timed out.
     pub(crate) fn tick(&mut self) -> Vec<Waiter> {
         self.now_tick += 1;
         for id in std::mem::take(&mut self.delayed) {
@@ -247,17 +247,17 @@ impl Pending {
         ids.into_iter().filter_map(|id| self.finish(id)).collect()
     }
 
-    /// The parked requests of one kind, in order of arrival.
+    /// The requests of one kind that await dispatch, in order of arrival.
     pub(crate) fn parked(&self, kind: Kind) -> impl Iterator<Item = (WaiterId, &Waiter)> {
         self.parked.get(&kind).into_iter().flatten().map(|id| (*id, &self.requests[id.slot]))
     }
 
-    /// All parked requests.
+    /// All requests that await dispatch.
     pub(crate) fn all_parked(&self) -> impl Iterator<Item = (WaiterId, &Waiter)> {
         self.parked.values().flatten().map(|id| (*id, &self.requests[id.slot]))
     }
 
-    /// The milliseconds until a request times out, which is how long the leader has to handle it.
+    /// The milliseconds until a request times out. A forwarded request passes this to the leader as its timeout.
     pub(crate) fn left_ms(&self, waiter: &Waiter) -> u64 {
         (waiter.deadline_tick - self.now_tick) * self.tick_ms
     }
@@ -284,7 +284,7 @@ impl Pending {
         self.requests.iter().map(|(_, waiter)| waiter)
     }
 
-    /// Records that a parked request was proposed as `entry`.
+    /// Records that a queued request was proposed as `entry`.
     pub(crate) fn proposed(&mut self, id: WaiterId, entry: EntryId) {
         self.unpark(id, Stage::Proposed(entry));
         self.proposed.insert((entry.index, id));
@@ -305,7 +305,7 @@ impl Pending {
         self.now_tick * self.tick_ms
     }
 
-    /// Marks parked requests as forwarded to the leader. Returns the ID of the forward.
+    /// Marks queued requests as forwarded to the leader. Returns the ID of the forwarded message.
     pub(crate) fn forward(&mut self, purpose: ForwardedFor) -> ForwardId {
         let id = ForwardId(self.next_forward);
         self.next_forward += 1;
@@ -341,7 +341,7 @@ impl Pending {
         self.forwarded.remove(&id)
     }
 
-    /// Parked reads wait for this node's leadership to be confirmed.
+    /// Makes queued requests wait for a quorum to confirm this node's leadership. Returns the confirmation's ID.
     pub(crate) fn confirm(&mut self, waiters: BTreeSet<WaiterId>) -> ReadId {
         let id = ReadId(self.next_read);
         self.next_read += 1;
@@ -356,7 +356,7 @@ impl Pending {
         self.confirming.remove(&id).unwrap_or_default()
     }
 
-    /// Makes requests wait for `index` to be applied. They must already have been removed from their previous list.
+    /// Makes requests wait for `index` to be applied. The caller must have removed them from their previous wait list.
     pub(crate) fn apply_first(&mut self, waiters: BTreeSet<WaiterId>, index: LogIndex) {
         for waiter in &waiters {
             self.set_stage(*waiter, Stage::Applying(index));
@@ -364,8 +364,8 @@ impl Pending {
         self.applying.entry(index).or_default().extend(waiters);
     }
 
-    /// Holds the leader's response to a forwarded write until `index` is applied locally. The write must not be in a
-    /// list.
+    /// Holds the leader's response to a forwarded write until `index` is applied locally. The caller must have removed
+    /// the write from its previous wait list.
     pub(crate) fn answered(&mut self, id: WaiterId, response: ClientResponse, index: LogIndex) {
         let Some(waiter) = self.get_mut(id) else { return };
         if let Origin::Client(token) = waiter.operation.origin() {
@@ -391,7 +391,7 @@ impl Pending {
         waiter
     }
 
-    /// Makes a parked request wait for the outcome of the handover to `to`.
+    /// Makes a queued request wait for the outcome of the leadership handover to `to`.
     pub(crate) fn hand_over(&mut self, id: WaiterId, to: NodeId) {
         self.unpark(id, Stage::HandingOver(to));
         self.handing_over.insert(id);
@@ -402,25 +402,26 @@ impl Pending {
         self.handing_over.iter().copied().collect()
     }
 
-    /// Makes a request whose joint configuration was applied wait for the final one. The request must not be in a list.
+    /// Makes a membership change whose joint configuration was applied wait for the final configuration. The caller
+    /// must have removed the request from its previous wait list.
     pub(crate) fn change(&mut self, id: WaiterId, joint: LogIndex) {
         self.set_stage(id, Stage::Changing(joint));
         self.changing.insert(id);
     }
 
-    /// The requests that wait for a final configuration.
+    /// The membership change requests that wait for their final (non-joint) configuration to be applied.
     pub(crate) fn changing(&self) -> Vec<WaiterId> {
         self.changing.iter().copied().collect()
     }
 
-    /// Schedules a retry after the next tick for a request that the leader did not accept. Without the delay, the node
-    /// would retry an unreachable leader in a tight loop. The request must not be in a list.
+    /// Schedules a retry after the next tick for a request that the leader did not accept. The delay avoids retrying an
+    /// unreachable leader in a tight loop. The caller must have removed the request from its previous wait list.
     pub(crate) fn delay(&mut self, id: WaiterId) {
         self.set_stage(id, Stage::Delayed);
         self.delayed.insert(id);
     }
 
-    /// Whether the table and all lists are empty, which shows that no request has leaked.
+    /// Whether the request table and all wait lists are empty, which shows that no request has leaked.
     pub(crate) fn is_idle(&self) -> bool {
         self.requests.is_empty()
             && self.parked.is_empty()
@@ -440,14 +441,14 @@ impl Pending {
 
     /// Sets a request's stage, and returns the request's kind.
     fn set_stage(&mut self, id: WaiterId, stage: Stage) -> Kind {
-        let waiter = self.get_mut(id).expect("only pending requests are in a list");
+        let waiter = self.get_mut(id).expect("a request in a wait list must be pending");
         waiter.stage = stage;
         waiter.operation.kind()
     }
 }
 
-/// Calls `take_out` on the list for `key`, and removes the list if `take_out` reports it empty. The list may be missing
-/// if the event that it waited for has just occurred.
+/// Calls `take_out` on the wait list for `key`, and removes the list if `take_out` returns true (the list is empty).
+/// The list may already have been removed, if the event that its requests waited for has just occurred.
 fn remove_from_list<K: Ord, L>(lists: &mut BTreeMap<K, L>, key: K, take_out: impl FnOnce(&mut L) -> bool) {
     if let Some(list) = lists.get_mut(&key)
         && take_out(list)

@@ -1,10 +1,10 @@
-//! Plans membership changes, on request or when the core reports that a configuration is due.
+//! Plans membership changes, on request or when the Raft core reports that a configuration must be appended.
 //!
-//! A request becomes a joint configuration if this node leads and the core allows it. It is answered once the final
-//! configuration has been applied: from then on, nothing depends on the removed members.
+//! A request becomes a joint configuration if this node leads and the Raft core allows the change. It is answered once
+//! the final configuration has been applied: from then on, nothing depends on the removed members.
 //!
-//! The leader appends the first configuration of a cluster only once it knows every member's incarnation and
-//! feature level. Until then, the members cannot change.
+//! The leader appends the first configuration of a cluster only once it knows every member's data directory ID
+//! (incarnation) and feature level. Until then, the members cannot change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,14 +21,15 @@ use crate::disk_probe::{self, ChangeCause, DiskProbe, DiskProbes, ProbeResult};
 use crate::memberships::configuration;
 use crate::peer::Refusal;
 
-/// If the clock is implausible, a restored cluster starts between one and two times this many revisions after its
-/// backup.
+/// A restored cluster normally takes its first revision from the wall clock. If the clock is implausible, it adds a
+/// random gap of one to two times this constant to the backup's revision.
 ///
-/// 2^40: no cluster writes that much after its last backup. Even after a thousand restores, revisions remain exact as
-/// floating-point JSON numbers.
+/// 2^40: no cluster makes that many writes after its last backup. Even after a thousand restores, revisions remain
+/// exact as floating-point JSON numbers.
 const REVISION_GAP: u64 = 1 << 40;
 
-/// The latest plausible clock value. A later one would use up the revisions that are exact in JSON.
+/// The latest wall-clock time, in microseconds, that a restored cluster accepts as its first revision. A later time
+/// leaves too few revisions that JSON numbers can represent exactly.
 ///
 /// 2^52: the year 2112.
 const MAX_CLOCK_US: u64 = 1 << 52;
@@ -46,7 +47,7 @@ pub(crate) enum Plan {
     Change(Membership),
 }
 
-/// See the [module](self).
+/// The leader's state for planning membership changes and promotions. See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Reconfiguration {
     /// Generates the IDs of new members, and the fallback revision of a restored cluster.
@@ -76,7 +77,8 @@ impl Reconfiguration {
         self.role_since_ms = now_ms;
     }
 
-    /// On a leader: the configuration that is due, if there is one.
+    /// On a leader: returns the configuration that must be appended without a request, if any. That is the cluster's
+    /// first configuration, or the final configuration after a joint one.
     pub(crate) fn due(&self, view: ClusterView<'_>) -> Option<Membership> {
         let due = view.raft.due_configuration()?;
         let index = view.raft.last().index.next();
@@ -85,8 +87,8 @@ impl Reconfiguration {
             let members = latest.members.iter().filter(|member| due.contains(member.id)).cloned().collect();
             return Some(Membership { index, outgoing: Vec::new(), members, ..latest.clone() });
         }
-        // The first configuration marks the cluster as started, so a restored cluster must raise its revision before
-        // that.
+        // A restored cluster raises its revision only while its log has no configuration, so the first configuration
+        // must wait until the revision is raised.
         first_membership(view, index).filter(|_| !self.must_raise_revision(view))
     }
 
@@ -94,9 +96,9 @@ impl Reconfiguration {
     /// before any other command.
     ///
     /// Clients may still hold revisions from the lost cluster: in conditions, as watch positions, and as fencing
-    /// tokens. They may also hold revisions from an earlier restore of the same backup, which only the clock can
-    /// account for. So the new revision is the wall-clock time in microseconds, which no cluster can outpace by
-    /// writing. It is replicated through the log so that all members agree.
+    /// tokens. They may also hold revisions from an earlier restore of the same backup. The new revision must exceed
+    /// all of these, so it is the wall-clock time in microseconds: no cluster writes faster than that clock advances.
+    /// The revision is replicated through the log so that all members agree.
     pub(crate) fn revision_bump(&mut self, view: ClusterView<'_>, revision: Revision) -> Option<Command> {
         self.must_raise_revision(view).then(|| {
             let now_us = view.config.started_us + view.now_ms * 1000;
@@ -150,7 +152,7 @@ impl Reconfiguration {
         if next.members.len() > MAX_MEMBERS {
             return Err(format!("a cluster has at most {MAX_MEMBERS} members: remove one first"));
         }
-        // Changes applied on top of an unfinished change may give an invalid membership.
+        // If an earlier change is unfinished, it may be why the new membership is invalid, so report that instead.
         next.encode().map_err(|error| if is_settled { error.to_string() } else { under_way(view, index) })?;
         match view.raft.may_configure(&configuration(&next)) {
             Ok(()) => {}
@@ -176,7 +178,8 @@ impl Reconfiguration {
         let result = self.probes.result(cause, view, &configuration(next));
         match (cause, &result) {
             (ChangeCause::Promotion, ProbeResult::Passed) => self.caught_up_ticks.clear(),
-            // Restart the wait only for the slow learners, so that the others are promoted without them.
+            // Restart the promotion delay only for the learners that failed the disk probe, so that the others are
+            // promoted without them.
             (ChangeCause::Promotion, ProbeResult::Failed(missing)) => {
                 self.caught_up_ticks.retain(|id, _| !missing.contains(id));
             }
@@ -186,7 +189,7 @@ impl Reconfiguration {
         result
     }
 
-    /// Records that the due probe was appended.
+    /// Records that a no-op entry was appended to test the voters' disks.
     pub(crate) const fn probed(&mut self, cause: ChangeCause, probe: DiskProbe) {
         self.probes.appended(cause, probe);
     }
@@ -231,7 +234,7 @@ impl Reconfiguration {
                 let member = member_named(next, member)?;
                 next.learners.retain(|id| *id != member.id);
                 next.voters.retain(|id| *id != member.id);
-                // A voter stays in the list until the final configuration.
+                // A removed voter stays in `members` as an outgoing voter until the final configuration.
                 if !next.outgoing.contains(&member.id) {
                     next.members.retain(|known| known.id != member.id);
                 }
@@ -240,7 +243,7 @@ impl Reconfiguration {
             MemberChange::Pin { name, incarnation, feature_level } => {
                 let id = member_named(next, name)?.id;
                 let needed = next.feature_level;
-                let member = next.member_mut(id).expect("the member was just looked up");
+                let member = next.member_mut(id).expect("the member that was just found must exist");
                 if member.incarnation == *incarnation {
                     return Ok(false);
                 }
@@ -257,7 +260,7 @@ impl Reconfiguration {
             MemberChange::Update { member, peer_urls } => {
                 let member = member_named(next, member)?;
                 reachable(view, next, &member.name, peer_urls)?;
-                let member = next.member_mut(member.id).expect("the member was just looked up");
+                let member = next.member_mut(member.id).expect("the member that was just found must exist");
                 let before = std::mem::replace(&mut member.peer_urls, peer_urls.clone());
                 Ok(before != *peer_urls)
             }
@@ -306,8 +309,8 @@ impl Reconfiguration {
         mut has_credit_for: impl FnMut(&Membership) -> bool,
     ) -> Option<Membership> {
         let changes = self.due_promotions(view);
-        // If promoting all learners at once could lose the quorum, try each one alone. On failure, the next tick
-        // retries.
+        // Try to promote all learners at once. If that could lose the quorum, try each learner alone. If none can be
+        // promoted, the next tick retries.
         for changes in changes.chunks(MAX_MEMBERS).chain(changes.chunks(1)) {
             if let Ok(Plan::Change(membership)) = self.plan(view, changes)
                 && missing_for(view, &membership).is_none()
@@ -320,8 +323,8 @@ impl Reconfiguration {
         None
     }
 
-    /// Counts a tick for the learners that have caught up. Once one has waited long enough, returns the promotions of
-    /// all.
+    /// Counts a tick for each learner that has caught up. Once any of them has been caught up for `promote_after_ms`,
+    /// returns a promotion for each of them.
     fn due_promotions(&mut self, view: ClusterView<'_>) -> Vec<MemberChange> {
         if !view.raft.takes_changes() {
             self.caught_up_ticks.clear();
@@ -350,7 +353,8 @@ impl Reconfiguration {
     }
 }
 
-/// Builds the first configuration from the initial members' handshakes. `None` until all incarnations are known.
+/// Builds the first configuration from the initial members' handshakes. `None` until the ID of every member's data
+/// directory is known.
 fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership> {
     let mut membership = Membership { index, ..view.latest().clone() };
     for member in &mut membership.members {
@@ -362,7 +366,7 @@ fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership
             Some(announced) => {
                 (member.incarnation, member.feature_level) = (announced.incarnation, announced.feature_level)
             }
-            // This member's incarnation was recorded during bootstrap.
+            // No handshake is needed: the ID of this member's data directory was recorded during bootstrap.
             None if member.incarnation != 0 => {}
             None => return None,
         }
@@ -386,8 +390,8 @@ fn joint_membership(view: ClusterView<'_>) -> Membership {
     Membership { index: view.raft.last().index.next(), outgoing: latest.voters.clone(), ..latest }
 }
 
-/// Returns the configuration that raises the feature level, if every member supports a higher one and the core allows a
-/// change now. Called again at every tick.
+/// Returns the configuration that raises the feature level, if every member supports a higher level and the Raft core
+/// allows a membership change now. Called at every tick.
 pub(crate) fn higher_level(view: ClusterView<'_>) -> Option<Membership> {
     let latest = view.latest();
     let lowest = latest.members.iter().map(|member| view.level_of(member)).min().unwrap_or_default();
@@ -424,14 +428,18 @@ fn reachable(
         member.name != name && (next.voters.contains(&member.id) || next.learners.contains(&member.id))
     };
     let others = || next.members.iter().filter(stays);
-    // A member that has never started is no evidence that TLS is in use.
+    // A member that has never started does not show that the cluster uses TLS, even if its URL is `https://`.
     let has_run = |member: &ConfiguredMember| member.incarnation != 0 || member.added_index == LogIndex::ZERO;
     let has_tls = |member: &&ConfiguredMember| has_run(member) && member.peer_urls.iter().any(is_secure);
-    // Any host at a plaintext URL would receive the whole log without presenting a certificate.
+    // A TLS cluster accepts no plaintext peer URL: any host there could receive the whole log without a certificate.
     if let Some(plain) = peer_urls.iter().find(|url| !is_secure(url))
         && let Some(secure) = others().find(has_tls)
     {
-        let why = format!("{plain} has no TLS, and {} is at {}", secure.name, secure.peer_urls.join(", "));
+        let why = format!(
+            "{plain} does not use TLS, but member {} does ({})",
+            secure.name,
+            secure.peer_urls.join(", ")
+        );
         return Err(format!("{why}: give an address that begins with https://"));
     }
     // Once one member uses TLS, all others need certificates to reach it.
@@ -518,7 +526,7 @@ fn refusal_reason(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
             )
         }
         ChangeRefusal::InProgress { index } => under_way(view, index),
-        ChangeRefusal::NotNext => unreachable!("every plan starts from the current voters"),
+        ChangeRefusal::NotNext => unreachable!("a planned change must start from the current voters"),
         ChangeRefusal::Behind { node, match_index, last_index } => format!(
             "{} is too far behind to vote ({match_index} of {last_index} entries): promote it when it has caught up",
             view.name_of(node)
@@ -530,7 +538,7 @@ fn refusal_reason(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
 /// The error message for a membership change whose disk probe failed.
 pub(crate) fn not_flushed(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
     format!(
-        "the change needs members that have not flushed an entry in time: {}: check their disks, or remove them \
+        "the change needs members that have not flushed an entry in time ({}); check their disks, or remove them \
          first",
         names_of(view, missing)
     )
@@ -539,8 +547,8 @@ pub(crate) fn not_flushed(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> S
 /// The error message for a membership change that cannot reach a quorum without the `missing` voters.
 fn no_majority(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
     format!(
-        "no majority could commit the change; down, too far behind, or unable to write: {}: start them, check their \
-         disks, or remove them first",
+        "no majority could commit the change. These voters are down, too far behind, or unable to write: {}. \
+         Start them, check their disks, or remove them first",
         names_of(view, missing)
     )
 }
@@ -549,7 +557,10 @@ fn under_way(view: ClusterView<'_>, index: LogIndex) -> String {
     let advice = match view.raft.can_commit() {
         Ok(()) => "try again in a moment".to_owned(),
         Err(missing) => {
-            format!("it waits for {}: start them, or check their disks", names_of(view, missing))
+            format!(
+                "it is waiting for {}; start those members, or check their disks",
+                names_of(view, missing)
+            )
         }
     };
     format!("another change is still in progress (entry {index}): {advice}")

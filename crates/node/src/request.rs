@@ -30,7 +30,7 @@ pub enum ClientRequest {
     },
     /// Lists keys in order.
     List {
-        /// The keys to list. Searches are slow, so a caller may instead run them itself on a [`ClientRequest::View`].
+        /// The keys to list. The caller can instead run a slow search on the store from a [`ClientRequest::View`].
         /// Boxed to keep the other variants small.
         selection: Box<Selection>,
         /// How fresh the response must be.
@@ -71,7 +71,7 @@ pub enum ClientRequest {
 }
 
 impl ClientRequest {
-    /// What the request counts for while it waits: the bytes of its keys and values.
+    /// The size that counts against the limit on pending request bytes: the request's keys and values.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::Write(command) => command.size_bytes(),
@@ -107,8 +107,8 @@ pub struct ClientResponse {
     pub header: Header,
     /// The result of the request.
     pub body: ResponseBody,
-    /// The users and roles in the state that this response was read from; `None` if auth is disabled. The caller must
-    /// check permissions against it before it returns any data.
+    /// The users and roles at the time that this response was read; `None` if auth is disabled. The caller must check
+    /// the client's permissions against them before it returns any data.
     pub auth_state: Option<Arc<Access>>,
 }
 
@@ -230,14 +230,14 @@ pub enum RequestError {
     },
     /// The command needs a feature level that the cluster has not reached.
     #[error(
-        "not applied: this request needs a newer version on {members}: upgrade it, or try again in a moment"
+        "not applied: this request needs a newer version on {members}; upgrade lograft there, or try again in a moment"
     )]
     NotUnderstood {
         /// The names of the members that must be upgraded.
         members: String,
     },
     /// The request's entry was overwritten by a new leader's entry.
-    #[error("not applied: the entry was overwritten by a new leader: the request can be retried")]
+    #[error("not applied: the entry was overwritten by a new leader; the request can be retried")]
     Replaced,
     /// The leader rejected the forwarded request.
     #[error("not applied: the leader rejected the request: {0}")]
@@ -308,7 +308,7 @@ pub struct Status {
     pub commit_index: LogIndex,
     /// The last index that was applied to the store.
     pub applied_index: LogIndex,
-    /// The state's hash at `applied_index`.
+    /// The hash of the store's contents at `applied_index`.
     pub state_hash: u128,
     /// The number of keys in the store.
     pub keys: u64,
@@ -328,10 +328,10 @@ pub struct Status {
     pub disk_full: bool,
     /// Why the node rejects writes or cannot store them; empty if it is healthy.
     pub write_blockers: Vec<WriteBlocker>,
-    /// Whether the committed configuration pins the data directory of every member.
+    /// Whether the committed configuration records the data directory ID of every member.
     pub all_pinned: bool,
-    /// The feature level that the cluster uses. It rises to the lowest of the members' levels soon after they have
-    /// announced them.
+    /// The cluster's feature level. It rises to the highest level that all members support, soon after they have
+    /// announced their levels.
     pub feature_level: u32,
     /// The index of the latest configuration known to be committed; 0 for the initial members.
     pub configuration_index: LogIndex,
@@ -358,9 +358,9 @@ pub struct MemberStatus {
     pub learner: bool,
     /// Whether the member is being removed. It keeps its vote until the removal is complete.
     pub leaving: bool,
-    /// The incarnation of the member's data directory; 0 until a configuration records one.
+    /// The random ID of the member's data directory; 0 until a configuration records it.
     pub incarnation: u64,
-    /// Whether a committed configuration records the member's incarnation.
+    /// Whether a committed configuration records the ID of the member's data directory, so that no other is accepted.
     pub pinned: bool,
     /// The index of the entry that added the member; 0 for an initial member.
     pub added_index: LogIndex,
@@ -368,7 +368,7 @@ pub struct MemberStatus {
     pub feature_level: u32,
     /// Whether the learner is promoted only on request.
     pub no_auto_promote: bool,
-    /// How often this node, as the leader, has found that the member had lost entries that it had acknowledged.
+    /// How often this node, as the leader, has detected that the member lost acknowledged entries.
     pub losses: u64,
     /// On the leader: why a learner has not been promoted yet, and a remedy.
     pub waits_for: Option<String>,

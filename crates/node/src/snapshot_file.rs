@@ -29,7 +29,7 @@ impl<O: Os> From<&SnapshotFile<O>> for SnapshotInfo {
     }
 }
 
-/// Adapts a store's lines to the input of a snapshot writer.
+/// Adapts a store's serialized lines to the callback from which a snapshot writer reads its input.
 pub fn snapshot_lines(mut lines: StoreLines) -> Lines {
     Box::new(move |out| {
         lines.next(out);
@@ -64,7 +64,7 @@ pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), Snaps
 }
 
 /// Creates a snapshot writer that reads the file back and runs the checks of [`load`]. The log is compacted once the
-/// file has its final name, so any lost line must be detected before then.
+/// file has its final name, so missing data must be detected before then.
 ///
 /// # Panics
 /// Panics in the same cases as [`SnapshotWriter::new`].
@@ -99,7 +99,7 @@ fn check<O: Os>(file: &SnapshotFile<O>, keys: u64, state_hash: u128) -> Result<(
     Ok(())
 }
 
-/// Parses the lines of a block, and returns their key count with the result.
+/// Parses the lines of a snapshot block. Returns the number of keys in the block, and the parsed block.
 type Parser<T> = fn(&[u8]) -> Result<(u64, T), LineError>;
 
 const WITH_PAIRS: Parser<StoreBlock> = |lines| StoreBlock::parse(lines).map(|block| (block.keys(), block));

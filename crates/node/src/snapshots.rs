@@ -1,12 +1,12 @@
 //! Decides when to write a snapshot and how far to compact the log, and starts snapshot transfers to peers.
 //!
 //! A snapshot is due once the log has grown by both a fraction of the state size and a number of entries. The node
-//! clones its store at exactly that entry. Replicas with the same snapshots therefore write identical next ones, and a
-//! transfer can resume under another leader. A separate thread writes the clone once its last entry is durable locally.
-//! Replicas may share a disk, so they stagger their writes, with the leader last, but never wait so long that the next
-//! snapshot would be late.
+//! clones its store at exactly that entry. Replicas whose last snapshots match therefore also write identical next
+//! snapshots, so a transfer can resume under another leader. A separate thread writes the clone once its last entry is
+//! durable locally. Replicas may share a disk, so they stagger their writes, with the leader last. The stagger delay is
+//! capped so that it does not delay the following snapshot.
 //!
-//! The node keeps two snapshots. The log reaches back to the older one, plus a short tail for lagging peers.
+//! The node keeps two snapshots. The log keeps all entries after the older one, and a few before it for lagging peers.
 //!
 //! A snapshot may turn out to be corrupt when it is sent to a peer or read for a backup. The node still has the state
 //! in memory, so it writes a new snapshot immediately. A new snapshot also replaces an unreadable log entry: the log is
@@ -14,8 +14,8 @@
 //!
 //! # Invariants
 //! - One snapshot is written at a time. If another becomes due meanwhile, it waits.
-//! - `files` are durable under their names, newest first, at most [`RETAINED_SNAPSHOTS`], and the log reaches back to
-//!   each.
+//! - `files` lists at most [`RETAINED_SNAPSHOTS`] durable snapshots, newest first. The log has all entries after each
+//!   of them.
 //! - Every requested transfer ends: the peer responds, or the transfer is reported as failed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,11 +38,11 @@ use crate::snapshot_file::SnapshotInfo;
 
 /// The number of snapshots kept. The older one is a fallback in case the newest is unreadable.
 pub const RETAINED_SNAPSHOTS: usize = 2;
-/// A snapshot is due when the log has grown by the state size divided by this. The log since the older snapshot is then
-/// half the size of the state.
+/// A snapshot is due when the log has grown by the state size divided by this constant. With two snapshots retained,
+/// the log then holds about half the state size.
 const STATE_DIVISOR: u64 = 4;
-/// The log keeps a tail for slow peers: the state size divided by this, minus the log's growth while the newest
-/// snapshot was written, because it will grow by as much again before the next compaction.
+/// For slow peers, compaction keeps extra entries of up to the state size divided by this constant. The log's growth
+/// during the last snapshot write is subtracted, because the log will grow as much again before the next compaction.
 const TAIL_DIVISOR: u64 = 5;
 /// The lowest rate limit for writing a snapshot, in bytes per second: a fraction of a modest disk's throughput.
 const MIN_FILE_BYTES_PER_S: u64 = 32 << 20;
@@ -53,7 +53,7 @@ const FILE_SPEEDUP: u64 = 6;
 const RETRY_MS: u64 = 10_000;
 /// The lowest rate limit for a transfer. Bytes per second.
 const MIN_TRANSFER_BYTES_PER_S: u64 = 64 << 20;
-/// A transfer is this many times faster than the log grows, or its peer would never catch up.
+/// A snapshot transfer may run this many times faster than the log grows, so that the receiving peer can catch up.
 const TRANSFER_SPEEDUP: u64 = 4;
 /// The most log bytes retained for snapshot transfers in progress. The state size applies instead if it is larger.
 const MAX_HELD_BYTES: u64 = 1 << 30;
@@ -82,7 +82,7 @@ pub struct Transfer {
     pub bytes_per_second: u64,
 }
 
-/// See the [module](self).
+/// The state of snapshot writing, log compaction and snapshot transfers. See the [module](self).
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     files: Vec<SnapshotInfo>,
@@ -110,7 +110,7 @@ pub(crate) struct Snapshots {
     appended_bytes: (u64, u64),
 }
 
-/// The entries applied since the newest snapshot or clone.
+/// The entries applied since the store was last cloned for a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Growth {
     entries: u64,
@@ -122,9 +122,10 @@ struct Growth {
 enum SnapshotStage {
     #[default]
     Idle,
-    /// The store is cloned. Writing waits for the stagger delay and for the last entry to be durable.
+    /// The store is cloned. The write starts once the clone's last entry is durable and `delay_ticks` have passed. The
+    /// delay keeps replicas from writing at the same time.
     Taken { order: Box<SnapshotOrder>, delay_ticks: u64, before: Growth },
-    /// The snapshot is being written. If that fails, `before` counts towards the next snapshot again.
+    /// The snapshot is being written. `before` is the log growth that triggered it, restored if the write fails.
     Writing { last: EntryId, before: Growth },
 }
 
@@ -225,8 +226,8 @@ impl Snapshots {
         }
     }
 
-    /// Clones the store for a snapshot. Writing is delayed until `turn` other replicas should have written theirs, but
-    /// not so long that the next snapshot would be late.
+    /// Clones the store for a snapshot. `turn` is the number of replicas that write their snapshots first. The write is
+    /// delayed until they should have finished, unless that would delay the following snapshot.
     fn take(&mut self, turn: u64, view: ClusterView<'_>, store: &Store) {
         let header = snapshot_header(view, store);
         let growth = self.growth_per_second();
@@ -235,13 +236,13 @@ impl Snapshots {
         let file_ms = state_bytes * 1000 / bytes_per_second;
         let interval_ms =
             growth_threshold_bytes(state_bytes, &view.config.limits).saturating_mul(1000) / growth.max(1);
-        // The log retains all entries since the older snapshot until this one is complete, so aim to finish halfway to
-        // the next. Verification reads the file back, which doubles the write time.
+        // The log cannot be compacted until this snapshot is complete, so aim to finish within half the interval
+        // between snapshots. Verification reads the file back, which doubles the write time.
         let spare_ms = (interval_ms / 2).saturating_sub(2 * file_ms);
         let delay_ticks = (turn * file_ms).min(spare_ms) / view.config.tick_ms;
         let order = Box::new(SnapshotOrder { header, lines: store.lines(), bytes_per_second });
-        // Entries applied from now on count towards the next snapshot, however long this one takes, so that all
-        // replicas also take their next clone at the same index.
+        // Reset the growth counter now, and not when the write finishes, so that all replicas take their next snapshot
+        // at the same index however long their writes take.
         let before = std::mem::take(&mut self.since);
         self.stage = SnapshotStage::Taken { order, delay_ticks, before };
         mark!(SnapshotTaken);
@@ -263,7 +264,7 @@ impl Snapshots {
     ) -> Vec<(ClientToken, SnapshotInfo)> {
         let mut served = Vec::new();
         if applier.is_replacing() {
-            // The permissions in an installed snapshot are unknown until it is loaded.
+            // Responses need the auth state, which is unavailable until the installed snapshot is loaded.
             return served;
         }
         if let Some(newest) = self.newest().copied() {
@@ -284,7 +285,7 @@ impl Snapshots {
         self.pending.drain(..).map(|(token, _)| token).collect()
     }
 
-    /// Returns the snapshot to write now, once its stagger delay has passed and its last entry is durable.
+    /// Returns the snapshot to write now, if its start delay has passed and its last entry is durable.
     pub(crate) fn start_writing(&mut self, persisted: LogIndex) -> Option<SnapshotOrder> {
         match std::mem::replace(&mut self.stage, SnapshotStage::Idle) {
             SnapshotStage::Taken { order, delay_ticks: 0, before }
@@ -300,10 +301,10 @@ impl Snapshots {
         }
     }
 
-    /// Records a snapshot that is durable under its final name. It is retained if the log reaches back to it.
+    /// Records a snapshot that is durable under its final name. It is retained if the log has all entries after it.
     pub(crate) fn written(&mut self, info: SnapshotInfo, view: ClusterView<'_>, credit: &LogCredit) {
         let (last, _) = self.end_writing();
-        assert_eq!(info.last, last, "the written snapshot is the one that was ordered");
+        assert_eq!(info.last, last, "the written snapshot must be the requested one");
         info!(
             node = %view.config.name,
             index = info.last.index.get(),
@@ -332,7 +333,7 @@ impl Snapshots {
     fn end_writing(&mut self) -> (EntryId, Growth) {
         let SnapshotStage::Writing { last, before } = std::mem::replace(&mut self.stage, SnapshotStage::Idle)
         else {
-            unreachable!("one snapshot is written at a time")
+            unreachable!("a snapshot write finished, but none was in progress")
         };
         (last, before)
     }
@@ -400,8 +401,8 @@ impl Snapshots {
         }
     }
 
-    /// Whether to look for entries to drop from the log now: first [`Self::unreadable_prefix`], then
-    /// [`Self::covered_prefix`].
+    /// Returns whether log compaction is due, and clears that flag. If so, the caller compacts through
+    /// [`Self::unreadable_prefix`] and then through [`Self::covered_prefix`].
     pub(crate) const fn start_compaction(&mut self) -> bool {
         std::mem::replace(&mut self.compaction_is_due, false)
     }
@@ -409,8 +410,8 @@ impl Snapshots {
     /// The index through which to compact the log because of an entry that cannot be read.
     ///
     /// Once a snapshot covers that entry, the log is compacted through the snapshot, and peers that need those entries
-    /// receive the snapshot. The corrupt segment is deleted as early as possible, because startup would reject it. The
-    /// older snapshot is dropped too, because the log no longer reaches back to it.
+    /// receive the snapshot. The corrupt segment is deleted as early as possible, because it would prevent a restart.
+    /// The older snapshot is dropped too, because the entries after it are no longer in the log.
     pub(crate) fn unreadable_prefix(&mut self, raft: &Raft) -> Option<LogIndex> {
         let newest = self.newest()?.last.index;
         if !(raft.first_index()..=newest).contains(&self.unreadable) || newest > raft.persisted_index() {
@@ -421,8 +422,8 @@ impl Snapshots {
         Some(newest)
     }
 
-    /// The index through which to compact the log: that of the older snapshot, minus a tail for lagging peers and the
-    /// entries retained for snapshot transfers.
+    /// The index through which to compact the log. This is the older snapshot's index, lowered to keep some entries for
+    /// lagging peers and for snapshot transfers in progress.
     pub(crate) fn covered_prefix(
         &mut self,
         view: ClusterView<'_>,
@@ -450,8 +451,8 @@ impl Snapshots {
         Some(through)
     }
 
-    /// The lowest index after which the log must hold entries for a peer, if any. Peers that need more than `max_bytes`
-    /// of entries do not count.
+    /// The lowest index after which the log must keep entries for a peer that is receiving or has just installed a
+    /// snapshot. Peers that need more than `max_bytes` of entries are ignored.
     fn held_index(&mut self, view: ClusterView<'_>, older: LogIndex, max_bytes: u64) -> Option<LogIndex> {
         let raft = view.raft;
         // A peer that has installed a snapshot needs the entries after it. Two newer snapshots may have been written
@@ -463,12 +464,12 @@ impl Snapshots {
         let caught_up_to = |id: &NodeId| raft.progress(*id).map_or(LogIndex::ZERO, |(index, _)| index);
         let catching_up_indexes = self.catching_up.iter().map(caught_up_to);
         let sent = self.transfers.values().map(|(_, index)| *index);
-        // Stop retaining entries only for the peers that are too far behind.
+        // A peer that is too far behind is ignored, but entries are still retained for the other peers.
         let held = sent.chain(catching_up_indexes);
         held.filter(|index| raft.log_bytes_after(*index) <= max_bytes).min()
     }
 
-    /// The snapshot to send to a peer; `None` if no snapshot connects to the log, as during a local install.
+    /// The snapshot to send to a peer. `None` if the log does not continue from any snapshot, as during an install.
     pub(crate) fn snapshot_to_send(&self, raft: &Raft) -> Option<SnapshotInfo> {
         self.newest().copied().filter(|file| file.last.index >= raft.first_index().prev().unwrap_or_default())
     }
@@ -501,7 +502,7 @@ impl Snapshots {
 
     /// Handles a snapshot transfer that ended without a response.
     pub(crate) fn transfer_failed(&mut self, to: NodeId, term: Term) {
-        // A transfer that was requested in a later term may be under way.
+        // Compare terms, so that a late failure does not end a newer transfer to the same peer.
         if self.transfers.get(&to).is_some_and(|(asked_in, _)| *asked_in == term) {
             self.transfer_ended(to);
         }
@@ -513,7 +514,7 @@ impl Snapshots {
         self.compaction_is_due = true;
     }
 
-    /// Records an installed snapshot. Older snapshots are kept only if the log still reaches back to them.
+    /// Records an installed snapshot. An older snapshot is kept only if the log still has all entries after it.
     pub(crate) fn installed(&mut self, info: SnapshotInfo, view: ClusterView<'_>, credit: &LogCredit) {
         let (index, keys) = (info.last.index.get(), info.keys);
         info!(node = %view.config.name, index, keys, "installing a snapshot");
@@ -529,7 +530,8 @@ impl Snapshots {
         }
     }
 
-    /// Handles a free-space measurement, and updates whether `credit` must reserve the rest for the next snapshot.
+    /// Handles a measurement of free disk space. If the next snapshot barely fits, restricts the log to deletes;
+    /// otherwise lifts that restriction.
     pub(crate) fn space_measured(
         &mut self,
         free_bytes: u64,
@@ -572,8 +574,9 @@ fn retention_count(credit: &LogCredit) -> usize {
     if credit.takes_commands() { RETAINED_SNAPSHOTS } else { 1 }
 }
 
-/// Whether the store and the membership correspond to the same index. A joining node starts with the membership from
-/// its join response, which belongs to a later index until the node has applied its first configuration.
+/// Whether a consistent snapshot can be taken: the store is loaded, and the membership at its applied index is known.
+/// A joining node does not know that membership until it has applied a configuration, because the membership in its
+/// join response belongs to a later index.
 fn may_take_snapshot(view: ClusterView<'_>, applier: &Applier) -> bool {
     !applier.is_replacing()
         && (view.config.added_index == LogIndex::ZERO
@@ -593,7 +596,7 @@ pub(crate) fn turn_among_replicas(raft: &Raft, me: NodeId) -> u64 {
 /// The header of a snapshot that covers everything applied.
 pub(crate) fn snapshot_header(view: ClusterView<'_>, store: &Store) -> SnapshotHeader {
     let index = store.applied();
-    let term = view.raft.term_at(index).expect("the log holds the last entry applied, or begins after it");
+    let term = view.raft.term_at(index).expect("the term of the last applied entry must be known");
     SnapshotHeader {
         cluster: view.config.identity.cluster,
         last: EntryId::new(term, index),

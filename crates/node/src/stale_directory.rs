@@ -1,4 +1,4 @@
-//! Detects a stale data directory from the watermarks that nodes keep of each other's disks.
+//! Detects a stale data directory. Each node keeps a watermark for every peer: the term and entry on that peer's disk.
 //!
 //! A node sends only terms that are durable (except in pre-votes), and acknowledges only durable entries. Its peers
 //! therefore know what its data directory must contain. They keep this watermark in memory and report it in each
@@ -15,7 +15,7 @@ use crate::peer::PeerRequest;
 /// The minimum state that a peer's disk must contain, judging by the messages received from that peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskWatermark {
-    /// The incarnation of the peer's data directory; 0 if unknown.
+    /// The random ID of the peer's data directory; 0 if unknown.
     pub incarnation: u64,
     /// The highest term in the peer's messages, excluding pre-votes.
     pub term: Term,
@@ -24,14 +24,14 @@ pub struct DiskWatermark {
 }
 
 impl DiskWatermark {
-    /// Whether the terms and the index are small enough for a real cluster.
+    /// Whether the terms and the index are below [`MAX_COUNTER`], which no real cluster reaches.
     pub(crate) fn is_plausible(&self) -> bool {
         let EntryId { term, index } = self.acknowledged;
         [self.term.get(), term.get(), index.get()].iter().all(|number| *number < MAX_COUNTER)
     }
 
-    /// Whether this watermark shows that the local directory, with state `raft` and `incarnation`, has lost a term or
-    /// entry.
+    /// Whether this peer-reported watermark shows that the local data directory has lost a term or an acknowledged
+    /// entry. `incarnation` is the local directory's ID; a watermark for another directory proves nothing.
     pub(crate) fn proves_stale(&self, raft: &Raft, incarnation: u64) -> bool {
         let holds = match raft.term_at(self.acknowledged.index) {
             Ok(term) => term == self.acknowledged.term,

@@ -42,7 +42,7 @@ pub(crate) fn member_status(
     }
 }
 
-/// Whether the configuration pins the member's data directory.
+/// Whether the configuration records the ID of the member's data directory.
 pub(crate) fn is_pinned(member: &ConfiguredMember) -> bool {
     member.incarnation != 0
 }

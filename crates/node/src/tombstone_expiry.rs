@@ -1,7 +1,7 @@
 //! Expires old tombstones. The state machine has no clock, so the leader proposes an entry to compact them.
 //!
-//! Every node periodically samples its store's revision. A new leader can therefore tell the age of a tombstone, as far
-//! back as its own process has been running.
+//! Every node periodically samples its store's revision. A new leader can therefore determine the age of each tombstone
+//! that was created since its own process started.
 
 use std::collections::VecDeque;
 

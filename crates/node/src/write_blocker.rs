@@ -1,8 +1,8 @@
 //! The conditions under which a node rejects all writes or cannot store them.
 //!
 //! The status, the health checks and the doctor report these conditions. [`RequestError::write_blocker`] ties them to
-//! the write path: a new error does not compile until it is mapped to its condition, or declared to have none. Limits
-//! that depend on the caller or the request, such as quotas and overload, have none.
+//! the write path: a new error does not compile until it is mapped to a condition or to `None`. Errors that depend on
+//! the caller or the request, such as quotas and overload, map to `None`.
 //!
 //! `Node::write_blockers` detects the conditions within the node. The server adds `ShuttingDown` and `AuditLog`.
 
@@ -12,13 +12,13 @@ use crate::request::RequestError;
 /// return them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteBlocker {
-    /// Writes wait for a leader until they time out.
+    /// No leader is known, so writes wait until one is elected or they time out.
     #[error("no leader is known")]
     NoLeader,
-    /// The node hands over leadership, and then rejects all requests.
+    /// The node is shutting down: it hands over leadership, and then rejects all requests.
     #[error("the node is shutting down")]
     ShuttingDown,
-    /// A leader accepts only deletes, and a follower falls behind.
+    /// This node's disk is full. As the leader it accepts only deletes; as a follower it falls behind.
     #[error("the disk is full, or the data directory cannot be written")]
     DiskFull,
     /// The leader has disk space, but accepts only deletes because too few voters have space to form a quorum.
@@ -28,13 +28,13 @@ pub enum WriteBlocker {
         nodes: String,
     },
     /// A flush of the log has not finished within an election timeout.
-    #[error("the disk does not finish a flush")]
+    #[error("the disk is stalled: a log flush has not completed")]
     DiskStuck,
     /// This leader has uncommitted entries, and its commit index has not advanced for several election timeouts.
     #[error("a quorum responds to heartbeats, but does not acknowledge new entries")]
     CommitStalled,
     /// `--audit-log-required` is set, and the last attempt to write to the audit log failed.
-    #[error("the audit log cannot be written, and --audit-log-required is given: {error}")]
+    #[error("the audit log cannot be written, and --audit-log-required is set: {error}")]
     AuditLog {
         /// The error of the operating system.
         error: String,
@@ -42,12 +42,13 @@ pub enum WriteBlocker {
 }
 
 impl RequestError {
-    /// The condition that health checks report while writes fail with this error; `None`: other writes may succeed.
+    /// The condition that health checks report while writes fail with this error. `None` if the error is specific to
+    /// one request, so that other writes may succeed.
     pub const fn write_blocker(&self) -> Option<WriteBlocker> {
         match self {
             Self::NoLeader { .. } => Some(WriteBlocker::NoLeader),
             Self::ShuttingDown => Some(WriteBlocker::ShuttingDown),
-            // The blocker may also be `QuorumDiskFull`: the error does not distinguish the two.
+            // The cause may also be `QuorumDiskFull`: the error does not distinguish a full local disk from full peers.
             Self::DiskFull { .. } => Some(WriteBlocker::DiskFull),
             // These errors depend on the load, the request or the timing. A stuck disk and a stalled commit have no
             // error of their own: writes time out.

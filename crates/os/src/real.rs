@@ -100,8 +100,7 @@ impl Os for RealOs {
         }
         let file = options.open(path)?;
         file.try_lock()?;
-        // Closing the file releases the lock.
-        Ok(Box::new(file))
+        Ok(Box::new(FileLock(file)))
     }
 
     fn prepare(&self, path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
@@ -201,6 +200,18 @@ fn make_dir(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<(
 fn overwrite_in_place(path: &Path) {
     // File systems without copy-on-write reject the flag.
     let _ = File::open(path).map(|dir| ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW));
+}
+
+/// An exclusive lock, which is released explicitly: closing the file is not enough while a forked child that has not
+/// called `exec` yet holds a copy of the descriptor.
+#[derive(Debug)]
+struct FileLock(File);
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        // If this fails, closing the file still releases the lock.
+        let _ = self.0.unlock();
+    }
 }
 
 /// Takes a shared lock for as long as the file is open, so that [`free`] does not truncate it.

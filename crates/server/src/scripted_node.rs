@@ -1,4 +1,4 @@
-//! For tests of the ports and of the client: a node that responds by script, and a port for it.
+//! A mock node with scripted responses, and a port that serves it. Used to test the ports and the client.
 
 pub use lograft_actor::testing::*;
 

@@ -1,8 +1,8 @@
 //! Admission control: bounds the memory and the work that the clients of one port can cause.
 //!
-//! Each request holds one [`Reservation`] from its first byte until its last response byte is written or dropped, also while
-//! it waits for a leader, and also if it fails. Reservations draw on pools of bytes. Each pool is shared fairly among
-//! [tenants](lograft_actor::tenants):
+//! Each request holds one [`Reservation`] from its first byte until its last response byte is written or dropped, also
+//! while it waits for a leader, and also if it fails. Reservations draw on memory pools. Each pool is shared fairly
+//! among [tenants](lograft_actor::tenants), which are users or client addresses:
 //!
 //! | Pool | Holds | When it is exhausted |
 //! |---|---|---|
@@ -10,14 +10,15 @@
 //! | responses | larger responses, from before they are encoded | the request waits |
 //! | anonymous | all of the above for unauthenticated clients | as above |
 //!
-//! Requests wait for response memory while they hold request memory, so these two cannot be one pool. Streams never have to
-//! end and must not crowd out calls, so they have their own three pools. One more pool bounds work instead of bytes.
+//! Requests wait for response memory while they hold request memory, so a single pool for both could deadlock. Streams
+//! may stay open indefinitely and must not starve unary calls, so streams have their own three pools. One more pool
+//! bounds concurrent work instead of memory.
 //!
-//! A stream reserves each of its responses separately, so a response of any size can be sent in pieces, and any number of
-//! watches can share one stream.
+//! A stream reserves each of its responses separately, so a response of any size can be sent in pieces, and any number
+//! of watches can share one stream.
 //!
-//! Caveats: a response counts with its keys, its values and a fixed amount per pair, but JSON can take six times as much if
-//! every character needs an escape. The HTTP library buffers up to 64 KiB of small messages per stream.
+//! Caveats: a response's size is estimated from its keys, its values and a fixed amount per pair, but JSON can be six
+//! times as large if every character is escaped. The HTTP library buffers up to 64 KiB of small messages per stream.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,50 +33,53 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{Error, Remote};
 
-/// The memory of a request beside its head and its body: the HTTP stream, buffers and futures.
+/// The fixed memory overhead of a request, in addition to its headers and body: the HTTP stream, buffers and futures.
 const REQUEST_OVERHEAD_BYTES: usize = 8 * KIB;
 
 /// A body or a response up to this size is covered by the request's fixed overhead.
 const SMALL_BYTES: usize = 4 * KIB;
 
-/// The longest head of a request.
+/// The maximum size of a request's head: its request line and headers.
 pub const MAX_HEAD_BYTES: usize = 64 * KIB;
 
-/// How many requests of one connection the node executes at a time. The others wait.
+/// How many requests of one connection the node executes concurrently. Further requests wait.
 ///
-/// 256: a sixteenth of the default of `--max-pending-requests`, so that one client cannot take all of it at once.
+/// 256 is a sixteenth of the default `--max-pending-requests`, so that one connection cannot exhaust that limit.
 pub const MAX_EXECUTING: usize = 256;
 
-/// A connection with at most this many open calls may use [`HEADROOM_BYTES`].
+/// A connection with at most this many open unary calls may use the memory set aside by [`HEADROOM_BYTES`].
 const FEW_CALLS: usize = 8;
 
-/// The part of the request pool that busy connections leave to quiet ones. 4 MiB: the heads of 500 requests.
+/// Request memory that is set aside for connections with few open calls. 4 MiB is enough to admit 500 small requests.
 const HEADROOM_BYTES: usize = 4 * MIB;
 
-/// One tenant's limit in the request pool of streams. 192 MiB: 10,000 watches and as many keep-alive streams.
+/// The request memory that the streams of one user or client address may hold. 192 MiB is enough for 10,000 watches
+/// and as many keep-alive streams.
 const STREAM_POOL_BYTES: usize = 192 * MIB;
 
-/// One address's limit in each anonymous pool. 16 MiB: 2,000 health checks, or 80 reflection streams.
+/// The memory that one client address may hold in each pool for unauthenticated requests. 16 MiB is enough for 2,000
+/// health checks, or 80 reflection streams.
 const ANONYMOUS_POOL_BYTES: usize = 16 * MIB;
 
-/// One tenant's limit in the work pool, in keys: two of the largest transactions. Every node applies them one after another,
-/// and all other writes wait meanwhile.
+/// How many keys the pending writes of one user or client address may touch: enough for two maximum-size transactions.
+/// Every node applies transactions serially, so large ones delay all other writes.
 const WORK_POOL_KEYS: usize = 2 * MAX_TOUCHED_KEYS;
 
-/// The pools of one port. See the [module](self).
+/// Admission control for one port: its memory pools and its limit on concurrent work. See the [module](self).
 #[derive(Debug)]
 pub struct Admission {
     calls: Pools,
     streams: Pools,
     work: Arc<Pool>,
-    /// One tenant's limit in the request pool.
+    /// The request memory that one user or client address may hold.
     request_pool_bytes: usize,
-    /// One connection's limit in the response pool: a quarter, so that a client that stops reading blocks itself first.
+    /// The response memory that one connection may hold: a quarter of its user's limit, so that a client that stops
+    /// reading blocks its own connection before it blocks others.
     connection_response_bytes: usize,
     max_pending_bytes: usize,
 }
 
-/// The pools for calls, or those for streams.
+/// One set of memory pools. Unary calls and streams each have their own set.
 #[derive(Debug)]
 struct Pools {
     requests: Arc<Pool>,
@@ -83,18 +87,18 @@ struct Pools {
     anonymous: Arc<Pool>,
 }
 
-/// One client connection, and its limits within the pools.
+/// One client connection, with its limits on response memory and concurrent requests.
 #[derive(Debug)]
 pub struct Connection {
     admission: Arc<Admission>,
     pub(crate) remote: Remote,
     response_bytes: Arc<Semaphore>,
     executing: Arc<Semaphore>,
-    /// Open requests other than streams.
+    /// The number of open requests, excluding streams.
     calls: AtomicUsize,
 }
 
-/// The memory of one request and its response. Clones share it, and the last one releases it.
+/// The memory reserved for one request and its response. It is released when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Reservation(Arc<ReservationState>);
 
@@ -105,7 +109,7 @@ struct ReservationState {
     held: Mutex<Held>,
 }
 
-/// Who pays for a request, and from which pools.
+/// The user or client address that a request's memory is charged to, and the flags that select the memory pool.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Account {
     pub(crate) tenant: Tenant,
@@ -117,15 +121,15 @@ pub(crate) struct Account {
 struct Held {
     request: PoolPermit,
     body_bytes: usize,
-    /// The permit for the next bytes of the response.
+    /// The memory reserved for the next part of the response.
     response: ResponsePermit,
 }
 
-/// Memory for response bytes, until it is dropped. Empty for a small response.
+/// Memory reserved for response bytes, released on drop. Small responses need none, so their permit is empty.
 #[derive(Debug, Default)]
 pub struct ResponsePermit(Option<(OwnedSemaphorePermit, PoolPermit)>);
 
-/// A kind of work. Each kind has its own queue per tenant, so that it cannot stall the other kinds.
+/// A kind of work with limited concurrency. Each kind has its own queue per user, so that it cannot stall other kinds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Work {
     /// A write that touches this many keys.
@@ -137,9 +141,9 @@ pub(crate) enum Work {
 }
 
 impl Admission {
-    /// Creates the pools, whose sizes follow from `--max-pending-bytes` and `--max-pending-requests`.
+    /// Creates the memory pools, sized from `--max-pending-bytes` and `--max-pending-requests`.
     pub fn new(limits: &Limits) -> Arc<Self> {
-        // The pool holds as much as may be pending in the node, plus one maximum-size request.
+        // The pool covers all requests that may be pending in the node, plus one maximum-size request.
         let request_pool_bytes = limits.max_pending_bytes
             + limits.max_pending_requests * REQUEST_OVERHEAD_BYTES
             + limits.max_request_bytes
@@ -173,7 +177,7 @@ impl Admission {
         })
     }
 
-    /// The bytes that all reservations hold.
+    /// The total memory that is currently reserved for requests and responses, in bytes.
     pub fn reserved_bytes(&self) -> usize {
         let used = |pools: &Pools| pools.requests.used() + pools.responses.used() + pools.anonymous.used();
         used(&self.calls) + used(&self.streams)
@@ -200,7 +204,7 @@ impl Connection {
         self.calls.load(Ordering::Relaxed) >= MAX_EXECUTING
     }
 
-    /// Reserves memory for a request whose head takes `head_bytes`.
+    /// Reserves memory for a new request whose path and headers take `head_bytes`.
     pub(crate) fn reserve(
         self: &Arc<Self>,
         account: Account,
@@ -217,14 +221,14 @@ impl Connection {
         let pools = admission.pools(account);
         if account.is_anonymous {
             let exhausted =
-                || Error::overloaded("the memory for unauthenticated requests", ANONYMOUS_POOL_BYTES);
+                || Error::overloaded("the memory limit for unauthenticated requests", ANONYMOUS_POOL_BYTES);
             return pools.anonymous.take(tenant, bytes).ok_or_else(exhausted);
         }
         if account.is_stream {
-            let exhausted = || Error::overloaded("the memory for streams", STREAM_POOL_BYTES);
+            let exhausted = || Error::overloaded("the stream memory limit", STREAM_POOL_BYTES);
             return pools.requests.take(tenant, bytes).ok_or_else(exhausted);
         }
-        // The busier a connection is, the more it leaves to the other connections of its tenant.
+        // The more calls a connection has open, the more memory it must leave for its user's other connections.
         let headroom_bytes = match self.calls.load(Ordering::Relaxed) {
             ..=FEW_CALLS => 0,
             calls if calls <= MAX_EXECUTING => HEADROOM_BYTES,
@@ -235,7 +239,7 @@ impl Connection {
 }
 
 impl Reservation {
-    /// Takes the permit for the next `bytes` of the response. The caller keeps it until they are written.
+    /// Takes the memory permit for the next `bytes` of the response. The caller must hold it until they are written.
     pub fn take_response_permit(&self, bytes: usize) -> ResponsePermit {
         let mut permit = std::mem::take(&mut self.held().response);
         permit.shrink_to(bytes);
@@ -245,13 +249,14 @@ impl Reservation {
     /// Reserves memory for bytes that a stream has received and not decoded yet.
     ///
     /// # Errors
-    /// [`crate::Reason::Overloaded`] if the tenant's memory pool is exhausted.
+    /// Fails with [`crate::Reason::Overloaded`] if the user or client address has reached its memory limit.
     pub fn reserve_queued(&self, bytes: usize) -> Result<PoolPermit, Error> {
         self.0.connection.take(self.0.account, bytes)
     }
 
-    /// Reserves memory to execute one more of a stream's messages concurrently. `None` once the tenant holds half of its
-    /// limit: the rest is for new streams, and this one continues with one message at a time.
+    /// Reserves memory to execute one more message of a stream concurrently. Returns `None` once the user holds half of
+    /// the stream memory limit, because the other half is kept for new streams. The stream then executes one message at
+    /// a time.
     pub(crate) fn reserve_in_flight(&self) -> Option<PoolPermit> {
         let pool = &self.0.connection.admission.streams.requests;
         pool.take_leaving(self.tenant(), REQUEST_OVERHEAD_BYTES, STREAM_POOL_BYTES / 2)
@@ -279,7 +284,8 @@ impl Reservation {
         Ok(())
     }
 
-    /// Releases the memory of a stream whose principal has lost access, and may never read the error.
+    /// Releases the request memory of a stream whose caller has lost permission. The client may never read the error,
+    /// so the release cannot wait for the stream to close.
     pub(crate) fn revoke(&self) {
         drop(self.held().request.split(usize::MAX));
     }
@@ -292,7 +298,8 @@ impl Reservation {
         Some(ResponsePermit(Some((own, pool.take_in_turn(self.tenant(), bytes)?))))
     }
 
-    /// Waits until `deadline` for memory for a response. The caller must hold no other permit meanwhile.
+    /// Reserves memory for a response, waiting at most until `deadline`. The caller must hold no other permit
+    /// meanwhile.
     pub(crate) async fn reserve_response(
         &self,
         bytes: usize,
@@ -304,7 +311,7 @@ impl Reservation {
             let own = Arc::clone(&connection.response_bytes).acquire_many_owned(permits(bytes)).await.ok()?;
             Some(ResponsePermit(Some((own, pool.wait(self.tenant(), bytes, deadline).await?))))
         };
-        // Boxed, because most responses are small and their futures should be, too.
+        // Boxed to keep the enclosing future small, because most responses never reach this point.
         let permit = Box::pin(timeout_at(deadline, permit)).await;
         permit.ok().flatten().ok_or_else(|| connection.admission.exhausted())
     }
@@ -314,15 +321,16 @@ impl Reservation {
         self.response_cost(bytes).is_none_or(|(_, bytes)| bytes <= permit.bytes())
     }
 
-    /// Grows `permit` to cover a response of `bytes`, if the memory is available now. This overtakes waiting requests,
-    /// because the response already exists.
+    /// Grows `permit` to cover a response of `bytes`, if the memory is available now. This bypasses the queue of
+    /// waiting requests, because the response is already in memory.
     pub(crate) fn grow(&self, mut permit: ResponsePermit, bytes: usize) -> Option<ResponsePermit> {
         let Some((pool, bytes)) = self.response_cost(bytes).filter(|(_, bytes)| *bytes > permit.bytes())
         else {
             return Some(permit);
         };
         let missing = bytes - permit.bytes();
-        // The connection's limit only orders its own requests. The pool bounds the memory.
+        // The per-connection limit may be exceeded here: it only paces the connection, while the pool bounds total
+        // memory.
         let own =
             |bytes| Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes));
         let own = own(missing).or_else(|_| own(0)).ok()?;
@@ -330,12 +338,12 @@ impl Reservation {
         Some(permit)
     }
 
-    /// Attaches `permit` to the next bytes of the response.
+    /// Stores `permit` in the reservation, to be held until the next part of the response is written.
     pub(crate) fn attach(&self, permit: ResponsePermit) {
         self.held().response.merge(permit);
     }
 
-    /// Waits until fewer than [`MAX_EXECUTING`] requests of this connection are in the node.
+    /// Waits until the node is executing fewer than [`MAX_EXECUTING`] requests of this connection.
     pub(crate) async fn execution_slot(
         &self,
         deadline: Instant,
@@ -349,22 +357,21 @@ impl Reservation {
         slot.ok().and_then(Result::ok).ok_or(RequestError::Overloaded { what, limit: MAX_EXECUTING })
     }
 
-    /// Waits until the tenant may start this work.
+    /// Waits until the user's concurrency limit for this kind of work allows it to start.
     pub(crate) async fn reserve_work(&self, work: Work, deadline: Instant) -> Result<PoolPermit, Error> {
         let (lane, keys, what, limit) = match work {
-            Work::Write(keys) => {
-                (0, keys, "the quota of keys for a user's pending transactions", WORK_POOL_KEYS)
-            }
-            // Each read builds a page of up to 100 KiB before it has its response permit.
+            Work::Write(keys) => (0, keys, "the per-user quota of keys in pending writes", WORK_POOL_KEYS),
+            // Reads are limited because each builds a page of up to 100 KiB before it reserves response memory.
             Work::Read => (1, WORK_POOL_KEYS / 128, "the quota of concurrent range reads", 128),
-            // 512 keep-alives take tens of milliseconds, which bounds how long they can delay another lease holder.
+            // 512 keep-alives take tens of milliseconds, so one user cannot delay another user's renewals for longer.
             Work::KeepAlive => (2, WORK_POOL_KEYS / 512, "the quota of concurrent keep-alives per user", 512),
         };
         let pooled = self.0.connection.admission.work.wait(self.tenant().lane(lane), keys, deadline).await;
         pooled.ok_or_else(|| Error::overloaded(what, limit))
     }
 
-    /// The pool that pays for a response, and how much; `None` if the request's overhead covers it.
+    /// The memory pool that a response is charged to, and the bytes to charge; `None` if the response is small enough
+    /// for the request's fixed overhead.
     fn response_cost(&self, bytes: usize) -> Option<(&Arc<Pool>, usize)> {
         let admission = &self.0.connection.admission;
         let pools = admission.pools(self.0.account);

@@ -42,18 +42,18 @@ impl Audit {
         self.denials.total()
     }
 
-    /// How many lines could not be written.
+    /// How many lines could not be written to the audit log.
     pub(crate) fn failures(&self) -> u64 {
         self.log.as_ref().map_or(0, |log| log.missing())
     }
 
-    /// Whether changes are rejected because the required log cannot be written.
+    /// The reason to reject writes, if the audit log is required and cannot currently be written.
     pub(crate) fn write_blocker(&self) -> Option<WriteBlocker> {
         self.log.as_ref()?.write_blocker()
     }
 
-    /// Submits a change to the node and records it: afterwards, and also beforehand if the log is required. `describe` gets
-    /// the change's effect, or `None` while that is unknown.
+    /// Submits a change to the node and then records it in the audit log. With `--audit-log-required`, the change is
+    /// also recorded beforehand. `describe` builds the event from the change's effect, or from `None` if it is unknown.
     pub(crate) fn submit(
         &self,
         context: &RequestContext,
@@ -86,7 +86,7 @@ impl Audit {
         }))
     }
 
-    /// Records a backup of the state in `response`.
+    /// Records a backup in the audit log, with the revision in `response`.
     pub(crate) fn backup(&self, context: &RequestContext, response: &ClientResponse) -> Result<(), Error> {
         let Some(log) = &self.log else { return Ok(()) };
         let event = self.attribute(context, response.auth_state.as_deref(), AuditEvent::backup());
@@ -95,14 +95,14 @@ impl Audit {
         Ok(())
     }
 
-    /// Counts and records a denied request, and returns its error. `event`: what the request would have done.
+    /// Counts and audits a denied request, and returns `error`. `event` describes the action that was attempted.
     pub(crate) fn denied(&self, context: &RequestContext, error: Error, event: Option<AuditEvent>) -> Error {
         self.denials.record(|others| tracing::warn!(others, reason = %error.reason, "request denied"));
         self.record_denial(context, event);
         error
     }
 
-    /// Records a denial if `lease` belongs to another user. The client only learns that there is no such lease.
+    /// Audits a denial if `lease` belongs to another user. The client itself only receives "lease not found".
     pub(crate) fn foreign_lease(
         &self,
         context: &RequestContext,
@@ -125,8 +125,8 @@ impl Audit {
         event.by(|| self.user(context, auth))
     }
 
-    /// The user name under which a request is recorded. It falls back to the certificate's common name, even if that is
-    /// not a user or the request has an invalid token.
+    /// The user name under which a request is audited. If authentication fails, this falls back to the user at
+    /// admission, and then to the client certificate's common name, whether or not such a user exists.
     fn user(&self, context: &RequestContext, auth: Option<&Access>) -> Option<String> {
         let local = self.node.auth();
         match auth.or(local.as_deref()).map(|access| context.principal.user(access)) {
@@ -149,8 +149,8 @@ fn announce(log: &AuditLog, context: &RequestContext, event: &AuditEvent) -> Res
     })
 }
 
-/// Records its event when it is dropped. A change is made even if its client disconnects, and is then recorded without a
-/// revision.
+/// A guard that writes its event to the audit log on drop. A submitted change may be applied even if its client
+/// disconnects, and is then recorded without a revision.
 struct PendingEvent<'a> {
     log: &'a AuditLog,
     context: &'a RequestContext,

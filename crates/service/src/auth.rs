@@ -17,10 +17,11 @@ use crate::authorizer::{Freshness, Permission};
 use crate::principal::{Denial, Principal, now_s};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
-/// How long before the last operator token expires the status warns. One week: a new 30-day token causes no warning.
+/// The status shows a warning this long before the last operator token expires. One week is short enough that a new
+/// 30-day token causes no warning.
 const EXPIRY_WARNING_S: u64 = 7 * 86_400;
 
-/// The auth state, for an operator.
+/// The auth state and quota usage, as returned to an operator.
 #[derive(Clone, Debug)]
 pub struct AuthOverview {
     /// Roles, users and tokens.
@@ -41,8 +42,8 @@ impl Service {
         Ok(Reply { header, value: AuthOverview { access: Arc::clone(store.access()), usage } })
     }
 
-    /// Applies one auth change. For a new token, `expires_s` is relative, and is converted with this node's clock. A
-    /// token to remove may be given by the first 12 digits of its SHA-256, and without its user.
+    /// Applies one auth change. For a new token, `expires_s` is a lifetime, which is converted to an expiry time with
+    /// this node's clock. A token to remove may be identified by the first 12 digits of its SHA-256, without its user.
     ///
     /// # Errors
     /// Fails if the principal is not an operator, the role, user or token does not exist, or the change would lock out
@@ -78,8 +79,8 @@ impl Service {
         Ok(self.write(context, Command::Access(change)).await?.header)
     }
 
-    /// Disables auth in the name of any operator, for `--disable-auth`. No front end may offer this. Returns whether it
-    /// was enabled.
+    /// Disables auth for `--disable-auth`, acting as an arbitrary operator. Returns whether auth was enabled. This
+    /// checks no credentials, so it must never be exposed to clients.
     ///
     /// # Errors
     /// Fails if the write fails, for example without a leader. The caller retries.
@@ -192,7 +193,7 @@ fn find_token(access: &Access, user: &str, digits: &str) -> Result<(String, Stri
 
 /// A warning if the last operator token is about to expire, after which the auth state could no longer be changed.
 pub(crate) fn expiry_warning(access: &Access) -> Option<String> {
-    // An operator without tokens uses a certificate.
+    // An operator without tokens is assumed to authenticate with a certificate, and counts as never expiring.
     let last_s = |(_, user): (_, &User)| user.tokens.values().map(Token::end_s).max().unwrap_or(u64::MAX);
     let last_s = access.operators().map(last_s).max()?;
     (last_s < now_s() + EXPIRY_WARNING_S).then(|| {

@@ -1,8 +1,8 @@
 //! Authentication and authorization.
 //!
-//! A read is checked against the state that its response is made from ([`Authorizer::authorize_in`]), and a write against the
-//! state that it is applied to, by the state machine. All other checks only reject requests early, or guard operations that
-//! have no such state. Every denial is counted and audited here.
+//! A read is authorized against the same state that it reads ([`Authorizer::authorize_in`]). A write is authorized by
+//! the state machine when it is applied. All other checks either reject requests early, or guard operations that do not
+//! access the store. Every denial is counted and audited here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +18,10 @@ use crate::node::Node;
 use crate::principal::{Denial, Principal, now_s};
 use crate::{Error, Remote, RequestContext, WriteOutcome};
 
-/// How long a write may be in the log before it is applied, in seconds.
+/// The assumed maximum time between proposing a write and applying it, in seconds.
 const MAX_IN_FLIGHT_S: u64 = 60;
 
-/// A stream checks its token's expiry at least this often, because the clock may be set.
+/// A stream checks its token's expiry at least this often, because the system clock may jump.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The pause between two attempts to confirm that a stream has lost its permission.
@@ -54,7 +54,7 @@ pub(crate) enum Freshness {
     Confirmed,
 }
 
-/// The result of authentication against the local auth state.
+/// The result of authenticating a request against this node's copy of the auth state.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) tenant: Tenant,
@@ -113,7 +113,8 @@ impl Authorizer {
         }
     }
 
-    /// Checks a permission against `auth`, the auth state of a response. Returns the user, if auth is enabled.
+    /// Checks a permission against `auth`, the auth state at the time of the read. Returns the user, if auth is
+    /// enabled.
     pub(crate) fn authorize_in<'a>(
         &self,
         context: &'a RequestContext,
@@ -150,10 +151,12 @@ impl Authorizer {
         self.authorize_in(context, auth.as_ref(), permission).map(drop)
     }
 
-    /// Checks a write and marks it with its user, so that a denied write is never replicated.
+    /// Authorizes a write before it is proposed, so that a denied write is never replicated. Returns the command tagged
+    /// with its user.
     ///
     /// # Errors
-    /// Fails if permission is denied. The outcome is unknown if an attempt with the same request id may have been applied.
+    /// Fails if permission is denied. The outcome is unknown if an attempt with the same request id may have been
+    /// applied.
     pub(crate) async fn authorize_write(
         &self,
         context: &RequestContext,
@@ -175,9 +178,9 @@ impl Authorizer {
         }
     }
 
-    /// Completes when the principal of a stream has lost a permission, with the error that ends the stream.
+    /// Waits until the caller of a stream has lost `permission`, and returns the error that ends the stream.
     ///
-    /// A node without a majority cannot confirm the loss, and waits until it has a majority again.
+    /// A node that cannot reach a majority cannot confirm the revocation, so it waits until it can.
     pub(crate) async fn revoked(&self, context: &RequestContext, permission: Permission<'_>) -> Error {
         let mut changes = self.node.handle().feed().auth_changes();
         loop {
@@ -185,7 +188,8 @@ impl Authorizer {
                 Ok(()) => self.time_to_expiry(context),
                 Err(error) if error.reason != crate::Reason::NoLeader => return error,
                 Err(error) => match permission.check(context, self.node.auth().as_ref()) {
-                    // The token may have been extended. The client tries another node.
+                    // The token's expiry may have been extended elsewhere, so return "no leader": the client tries
+                    // another node.
                     Err(Denial::Expired(..)) => return error,
                     _ => Some(CONFIRM_PAUSE),
                 },
@@ -211,10 +215,10 @@ impl Authorizer {
                 let current = context.principal.known_user(self.node.auth().as_ref()).map(str::to_owned);
                 current.or_else(|| context.admitted_user.as_deref().map(str::to_owned))
             }
-            // An unauthenticated client must not learn which requests others have sent.
+            // Skip the request id lookup: an unauthenticated client must not learn which requests others have sent.
             Denial::NoCredentials | Denial::Unknown(_) | Denial::Invalid(_) => None,
         };
-        // An attempt from just before the expiry may still be on its way through the log.
+        // An earlier attempt, sent just before the token expired, may be in the Raft log but not yet applied.
         let has_just_expired =
             matches!(&denial, Denial::Expired(_, token) if now_s() < token.expires_s + MAX_IN_FLIGHT_S);
         let error = Error::from(denial);
@@ -227,7 +231,8 @@ impl Authorizer {
                 }
             }
             (Command::Idempotent(RequestId { issued: Some(_), .. }, _), None) => error.maybe_applied_before(),
-            // Most of these are first attempts, so the message mentions no earlier one.
+            // Without an issued revision the request is usually not a retry, so the message mentions no earlier
+            // attempt.
             (Command::Idempotent(..), None) => error.with_outcome(WriteOutcome::Unknown),
             (_, None) => error.not_applied(),
         };

@@ -1,14 +1,14 @@
-//! Snapshots on request, and backups: a snapshot of this node, streamed as it is on disk.
+//! On-demand snapshots, and backups. A backup is this node's snapshot file, streamed unchanged to the client.
 //!
-//! The bytes come from the file, so a backup takes no memory that grows with the state. A file that is removed meanwhile can
-//! still be read, but its space is not freed until the backup ends. So a node serves few backups at a time, and aborts one
-//! whose client stalls.
+//! The bytes come from the file, so a backup's memory use does not grow with the store. A snapshot that is deleted
+//! during a backup stays readable, but its disk space is not freed until the backup ends. A node therefore serves few
+//! backups at a time, and aborts a backup whose client stalls.
 //!
-//! If no file can be written because the disk is full or failing, the same bytes come from a clone of the store: that is
-//! when a backup is needed most.
+//! If no snapshot can be written because the disk is full or failing, the backup is encoded from a clone of the
+//! in-memory store instead. That is when a backup is needed most.
 //!
-//! The last bytes are sent only if the file's checksum matches. Otherwise the backup ends with an error, and the node writes
-//! another file. The client must still verify what it has received, as the command line does.
+//! The last bytes are sent only if the file's checksum matches. Otherwise the backup ends with an error, and the node
+//! writes a new snapshot. The client must still verify the backup that it received, as the CLI does.
 
 use std::fmt;
 use std::sync::Arc;
@@ -36,25 +36,26 @@ use crate::authorizer::{Freshness, Permission};
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service};
 
-/// How many backups a node serves at a time. Each reads the disk that the log is written to.
+/// How many backups a node serves concurrently. The limit is low because backups compete with the Raft log for disk
+/// I/O.
 pub const MAX_BACKUPS: usize = 2;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// How many chunks may be queued for the client, in addition to the one that was read last.
+/// How many backup chunks may be queued for the client, in addition to the chunk that is waiting to be queued.
 const QUEUED_CHUNKS: usize = 2;
 
-/// How fast a backup reads: about a third of what a modest disk delivers.
+/// The rate limit for reading a backup: about a third of a modest disk's throughput.
 const BYTES_PER_SECOND: u64 = 96 << 20;
 
 /// How many times a backup tries to open a snapshot. If a newer one has replaced it, the next attempt uses that one.
 const OPEN_ATTEMPTS: usize = 3;
 
-/// What a backup covers and contains.
+/// The options of a backup request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BackupOptions {
-    /// Cover only what this node has applied, which needs no majority. Otherwise the backup covers every write that was
-    /// acknowledged before the call.
+    /// Whether to back up this node's local state, which works without a majority. If false, the backup includes every
+    /// write that was acknowledged before the call.
     pub serializable: bool,
     /// Whether to append a stamp with the time and the Lograft version to the backup.
     pub stamped: bool,
@@ -66,9 +67,9 @@ pub struct Backup {
     pub header: Header,
     /// The index of the last log entry that the backup covers.
     pub index: LogIndex,
-    /// The size of all chunks together.
+    /// The total size of the backup, in bytes.
     pub size_bytes: u64,
-    /// The backup's bytes. The stream ends with an error unless all of them were sent.
+    /// The backup's bytes. If the backup is incomplete, the stream ends with an error.
     pub chunks: BoxStream<'static, Result<Bytes, Error>>,
 }
 
@@ -105,8 +106,8 @@ impl Source {
 }
 
 impl Service {
-    /// Writes a snapshot that covers everything this node has applied. Only the client's deadline limits the wait, and the
-    /// node finishes the file in any case.
+    /// Writes a snapshot that covers everything this node has applied. The wait is limited by the client's deadline,
+    /// not by `--request-timeout`. The node finishes the snapshot even if the deadline passes.
     ///
     /// # Errors
     /// Fails if the principal may not take backups, or with [`Reason::SnapshotFailed`] if the write fails or times out.
@@ -118,14 +119,14 @@ impl Service {
         Ok(Reply { header: response.header, value })
     }
 
-    /// Starts a backup. Only the client's deadline limits the wait for its snapshot.
+    /// Starts a backup. The wait for its snapshot is limited by the client's deadline, not by `--request-timeout`.
     ///
     /// # Errors
-    /// Fails if the principal may not take backups, too many are running, no leader responds in time, or the snapshot
-    /// cannot be produced ([`Reason::SnapshotFailed`]).
+    /// Fails if the principal may not take backups, too many backups are running, no leader responds in time, or the
+    /// snapshot cannot be produced ([`Reason::SnapshotFailed`]).
     pub async fn backup(&self, context: &RequestContext, options: BackupOptions) -> Result<Backup, Error> {
         self.0.node.catch_up_for(lograft_node::Consistency::Serializable).await;
-        // The confirmation also makes this node apply everything that was acknowledged before.
+        // `Freshness::Confirmed` runs a read barrier, so the backup also includes every previously acknowledged write.
         let freshness = if options.serializable { Freshness::Local } else { Freshness::Confirmed };
         self.0.authorizer.authorize(context, Permission::Backup, freshness).await?;
         let Ok(permit) = Arc::clone(&self.0.backups).try_acquire_owned() else {
@@ -164,7 +165,7 @@ impl Service {
     ) -> Result<(ClientResponse, SnapshotInfo), RequestError> {
         let response = self.0.node.request(&context.next_step(), ClientRequest::Snapshot).await?;
         let ResponseBody::Snapshot(info) = response.body else {
-            unreachable!("the response to a Snapshot is a file")
+            unreachable!("a Snapshot request must return a Snapshot response")
         };
         Ok((response, info))
     }
@@ -191,7 +192,7 @@ impl Service {
                 Err(error) if attempts == OPEN_ATTEMPTS => return Err(failed(&error)),
                 Err(error) => {
                     debug!(%error, "cannot open the snapshot for a backup; trying the next one");
-                    // The report has no effect if a newer snapshot has replaced this one.
+                    // Reporting corruption is harmless if a newer snapshot has already replaced this one.
                     if error.is_permanent() {
                         self.handle().report_corruption(info.id, &error).await?;
                     }
@@ -224,7 +225,8 @@ impl Service {
         Ok((response, contents.await.map_err(|error: SnapshotError| failed(&error))?))
     }
 
-    /// Sends the snapshot and then the stamp, until the client has read everything, disconnects or stalls.
+    /// Sends the snapshot followed by the backup stamp (time and version). Stops early if the client disconnects or
+    /// stalls.
     async fn send_chunks(
         &self,
         contents: Contents,
@@ -250,7 +252,8 @@ impl Service {
                     if let Source::File(id, _) = source
                         && error.is_permanent()
                     {
-                        // If the node is stopping, its next start finds the corruption.
+                        // The report fails only if the node is stopping. The corruption is then detected at the next
+                        // startup.
                         let _ = self.handle().report_corruption(id, &error).await;
                     }
                     Err(failed(&error))
@@ -266,7 +269,7 @@ impl Service {
     }
 }
 
-/// The chunks from the channel, and an error if it closes before `size_bytes` have come.
+/// Streams the backup chunks from the channel. Yields an error if the channel closes before `size_bytes` have arrived.
 fn receive_chunks(
     receiver: mpsc::Receiver<Result<Bytes, Error>>,
     size_bytes: u64,
@@ -302,7 +305,7 @@ async fn within_client_deadline<T>(
 }
 
 fn failed(error: &SnapshotError) -> Error {
-    Error::new(Reason::SnapshotFailed, format!("the backup failed: {error}: retry, or use another node"))
+    Error::new(Reason::SnapshotFailed, format!("the backup failed: {error}; retry, or use another node"))
 }
 
 fn aborted(stall: Duration) -> Error {

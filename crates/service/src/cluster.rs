@@ -1,7 +1,8 @@
 //! Status, health, membership and leadership.
 //!
-//! A node is ready if it serves linearizable reads, and healthy if no [`WriteBlocker`] applies either. A node with a full
-//! disk stays ready, because it must remain reachable for the reads and deletes that it still serves.
+//! A node is ready if it serves linearizable reads. It is healthy if it also accepts writes (has no [`WriteBlocker`]).
+//! A node with a full disk stays ready, because it must remain reachable for the reads and deletes that it still
+//! serves.
 
 use std::fmt::Debug;
 use std::time::{Duration, SystemTime};
@@ -20,10 +21,10 @@ use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
 use crate::{Error, Reply, RequestContext, Service, auth, quote, validate};
 
-/// About the size of one member in a response.
+/// The approximate size of one member's entry in a response.
 const MEMBER_BYTES: usize = 400;
 
-/// What the service needs from the server around it.
+/// The service's interface to the server that hosts it: TLS state, configuration warnings and peer probes.
 pub trait Environment: Debug + Send + Sync {
     /// Returns the TLS state of the client port, then that of the peer port.
     fn ports(&self) -> Vec<PortStatus>;
@@ -31,8 +32,8 @@ pub trait Environment: Debug + Send + Sync {
     /// Returns warnings about settings and files that are unsafe, or will soon stop working.
     fn warnings(&self) -> Vec<String>;
 
-    /// Asks another member why it would reject forwarded writes. `own` identifies this node. Fails if the member does not
-    /// respond at its peer URLs.
+    /// Asks `member` for its reasons to reject forwarded writes; an empty list means that it accepts them. `own`
+    /// identifies this node. Fails if the member does not respond at its peer URLs.
     fn probe(&self, own: Header, member: MemberStatus) -> BoxFuture<'static, Result<Vec<String>, String>>;
 }
 
@@ -60,15 +61,15 @@ pub struct NodeStatus {
     pub ports: Vec<PortStatus>,
     /// Problems that an operator should fix.
     pub warnings: Vec<String>,
-    /// The recent p99 of each stage of a write.
+    /// The recent p99 latency of each stage of a write.
     pub latencies: Vec<(Stage, Duration)>,
     /// The node's wall clock.
     pub clock: SystemTime,
-    /// What fills the disk, if it is full.
+    /// A breakdown of the disk usage; `None` unless the disk is full.
     pub disk_usage: Option<Usage>,
 }
 
-/// A committed configuration.
+/// The cluster's committed membership configuration.
 #[derive(Clone, Debug)]
 pub struct Members {
     /// The voters and learners.
@@ -77,7 +78,7 @@ pub struct Members {
     pub status: Option<Status>,
 }
 
-/// Why the leader rejected writes when a health check last asked it.
+/// The leader's reasons for rejecting writes. Concurrent health checks share one query for them.
 pub(crate) type LeaderBlockers = SingleFlight<Vec<String>>;
 
 impl Service {
@@ -109,7 +110,7 @@ impl Service {
         Ok(NodeStatus { node, version, ports, warnings, latencies, clock: system_time(), disk_usage })
     }
 
-    /// Checks that the node serves linearizable reads and is not about to commit the first configuration. This needs no
+    /// Checks that the node serves linearizable reads, and that the cluster has finished bootstrapping. This needs no
     /// authentication.
     ///
     /// # Errors
@@ -120,7 +121,8 @@ impl Service {
         }
         self.0.node.request(context, ClientRequest::Barrier).await?;
         let status = self.handle().status().await?;
-        // The first configuration waits for a member that has never run, but a majority can serve meanwhile.
+        // The first configuration is not committed until every initial member has started. While a member is missing,
+        // the node still reports ready, because a majority can serve requests.
         if status.configuration_index == LogIndex::ZERO
             && status.members.iter().all(|member| member.feature_level > 0)
         {
@@ -133,14 +135,14 @@ impl Service {
     /// Checks that the node is ready, and that neither it nor its leader rejects writes. It needs no authentication.
     ///
     /// # Errors
-    /// [`Reason::Unhealthy`], listing all causes, if the node is not ready or writes are blocked.
+    /// Fails with [`Reason::Unhealthy`], listing all causes, if the node is not ready or writes are rejected.
     pub async fn health(&self, context: &RequestContext) -> Result<ClusterId, Error> {
         let ready = self.ready(context).await;
         let status = self.status_with_blockers().await?;
         let mut causes: Vec<_> = status.write_blockers.iter().map(ToString::to_string).collect();
         match ready {
             Err(error) => causes.push(error.to_string()),
-            // The leader has just confirmed a read, so a late status alone is no failure.
+            // The leader has just confirmed a read, so the node is still healthy if this query to the leader times out.
             Ok(()) => causes.extend(
                 timeout_at(context.deadline, self.leader_blockers(&status)).await.unwrap_or_default(),
             ),
@@ -205,8 +207,8 @@ impl Service {
         self.members_reply(response.header, response.body).await
     }
 
-    /// Transfers leadership to the member with this name or id, or to the most up-to-date one if `to` is empty. Returns the
-    /// new leader's id and name.
+    /// Transfers leadership to the member with this name or id, or to the most up-to-date one if `to` is empty. Returns
+    /// the new leader's id and name.
     ///
     /// # Errors
     /// Fails if the principal is not an operator, the member does not exist, or the transfer does not complete.
@@ -230,7 +232,7 @@ impl Service {
         let ResponseBody::HandedOver { leader, term } = response.body else {
             return Err(Error::unexpected_response());
         };
-        // This node may not have learned of the new term yet.
+        // This node may not have learned the new leader's term yet, so report the higher of the two terms.
         let header = Header { term: response.header.term.max(term), ..response.header };
         let name = members.into_iter().find(|member| member.id == leader).map(|member| member.name);
         Ok(Reply { header, value: (leader, name.unwrap_or_default()) })
@@ -241,7 +243,8 @@ impl Service {
         Ok(Reply { header, value: Members { membership, status: self.handle().status().await.ok() } })
     }
 
-    /// Rejects an update that switches a running member to or from TLS: it would be unreachable until its restart.
+    /// Rejects a peer URL update that switches a running member to or from TLS, because the member would be unreachable
+    /// until it restarts.
     async fn check_scheme(&self, name_or_id: &str, peer_urls: &[String]) -> Result<(), Error> {
         let status = self.handle().status().await?;
         let Some(member) = find_member(&status.members, name_or_id) else { return Ok(()) };
@@ -249,7 +252,7 @@ impl Service {
         let keeps_scheme =
             member.peer_urls.iter().any(|known| peer_urls.iter().any(|url| is_tls(url) == is_tls(known)));
         let others = status.members.iter().filter(|other| other.id != member.id);
-        // The leader rejects a downgrade itself while another member uses TLS.
+        // If another member uses TLS, the leader rejects a switch to plaintext, so no check is needed here.
         let is_downgrade =
             !peer_urls.iter().any(is_tls) && others.flat_map(|other| &other.peer_urls).any(is_tls);
         if keeps_scheme || is_downgrade || member.peer_urls.is_empty() {
@@ -262,17 +265,17 @@ impl Service {
         }
         let (name, urls) = (&member.name, peer_urls.join(","));
         let first = match peer_urls.first().is_some_and(is_tls) {
-            true => "give all members --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; then ",
+            true => "give all members --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, then ",
             false => "",
         };
         let message = format!(
-            "not applied: {name} is running, and would be unreachable at {urls} until it restarts: {first}restart it \
-             with {urls} in --listen-peer-urls, and it updates its peer URL itself"
+            "not applied: {name} is running, and would be unreachable at {urls} until it restarts; instead, {first}\
+             restart it with {urls} in --listen-peer-urls, and it updates its peer URL itself"
         );
         Err(Error::rejected(Reason::MemberChangeRejected, message))
     }
 
-    /// The node's status, including the write blockers that arise outside the node.
+    /// Returns the node's status, with two further reasons for rejecting writes: shutdown and an unwritable audit log.
     async fn status_with_blockers(&self) -> Result<Status, Error> {
         let mut status = self.handle().status().await?;
         status.write_blockers.extend(self.handle().is_leaving().then_some(WriteBlocker::ShuttingDown));
@@ -280,7 +283,7 @@ impl Service {
         Ok(status)
     }
 
-    /// On a follower: why the leader rejects forwarded writes. Concurrent checks share one request to the leader.
+    /// On a follower, asks the leader for its reasons to reject forwarded writes. Concurrent checks share one request.
     async fn leader_blockers(&self, status: &Status) -> Vec<String> {
         let leader = status.leader.filter(|leader| *leader != status.header.node);
         let Some(leader) = status.members.iter().find(|member| Some(member.id) == leader) else {

@@ -1,4 +1,4 @@
-//! The context of a request, and the first two steps that create it: authenticate and reserve.
+//! The request context, and the two steps that create it: authentication and memory reservation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::authorizer::Permission;
 use crate::principal::Principal;
 use crate::{Connection, Error, Reservation, Service, WriteOutcome};
 
-/// The largest body that is read from a client that does not authenticate. Smaller requests are decoded, so that their
-/// denial has a precise outcome and names the keys in the audit log.
+/// The largest request body that is read from an unauthenticated client. Requests up to this size are decoded before
+/// they are denied, so that the error has a precise write outcome and the audit log names the keys.
 const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 16 * KIB;
 
-/// What admission needs to know about a method. There is no default: each front end declares it for every method.
+/// The admission policy of an API method. There is no default: each front end must declare it for every method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MethodPolicy {
     /// Whether the method needs no authentication. An unauthenticated caller draws on the anonymous memory pool.
@@ -25,7 +25,7 @@ pub struct MethodPolicy {
     pub is_stream: bool,
 }
 
-/// What a front end knows about a request before it reads the body.
+/// The parts of a request that are available before its body is read.
 #[derive(Debug)]
 pub struct RequestHead<'a> {
     /// The admission policy of the called method.
@@ -34,7 +34,7 @@ pub struct RequestHead<'a> {
     pub line: (&'a str, &'a str),
     /// The `authorization` header.
     pub authorization: Option<&'a [u8]>,
-    /// The memory that the request takes before its body arrives.
+    /// The memory to reserve for the request before its body arrives, in bytes.
     pub size_bytes: usize,
     /// The client's timeout, if the request carries one.
     pub timeout: Option<Duration>,
@@ -42,7 +42,8 @@ pub struct RequestHead<'a> {
     pub trace: Option<Trace>,
 }
 
-/// The principal, the deadline, the reservation and the span of a request. Every operation takes one.
+/// The per-request state that every operation takes: the caller's identity, deadline, memory reservation and trace
+/// span.
 #[derive(Clone, Debug)]
 pub struct RequestContext {
     pub(crate) principal: Principal,
@@ -53,9 +54,9 @@ pub struct RequestContext {
     pub(crate) request_timeout: Duration,
     pub(crate) reservation: Reservation,
     pub(crate) trace: Option<Trace>,
-    /// [`RequestHead::line`], if there is an audit log.
+    /// The request's HTTP method and path; `None` if there is no audit log.
     pub(crate) audit_line: Option<Arc<str>>,
-    /// The user at the time of admission. A stream's token may have been removed by the time the stream is denied.
+    /// The user at the time of admission. The audit log needs it if a stream is denied after its token was removed.
     pub(crate) admitted_user: Option<Arc<str>>,
     /// The authentication error, if authentication failed.
     unauthenticated: Option<Box<Error>>,
@@ -64,10 +65,10 @@ pub struct RequestContext {
 impl Service {
     /// Authenticates a request and reserves memory for it.
     ///
-    /// An unauthenticated client is admitted from the anonymous pool, and is denied later, by the operation.
+    /// An unauthenticated request is admitted with memory from a separate pool. The operation itself denies it later.
     ///
     /// # Errors
-    /// [`crate::Reason::Overloaded`] if no memory can be reserved.
+    /// Fails with [`crate::Reason::Overloaded`] if no memory can be reserved.
     pub async fn admit(
         &self,
         connection: &Arc<Connection>,
@@ -77,7 +78,7 @@ impl Service {
         if context.unauthenticated.is_none() {
             return Ok(context);
         }
-        // The credential may be so new that this node has not applied it yet.
+        // The token or user may be so new that this node has not applied it yet: catch up, then authenticate again.
         Box::pin(async move {
             let Err(error) = self.0.node.confirm().await else {
                 let client_deadline = context.client_deadline;
@@ -116,13 +117,14 @@ impl Service {
             trace: head.trace.clone(),
             audit_line: self.0.audit.is_logged().then(|| format!("{} {}", head.line.0, head.line.1).into()),
             admitted_user: identity.user,
-            // The body is never decoded, so it may repeat a request that was applied while the credential was valid.
+            // The outcome is unknown: the request may be a retry of a write that was applied while the credential was
+            // still valid, and a large body is rejected without being decoded.
             unauthenticated: denial
                 .map(|denial| Box::new(Error::from(denial).with_outcome(WriteOutcome::Unknown))),
         })
     }
 
-    /// Denies a client whose credential a majority has found invalid, before a read does any work for it.
+    /// Denies a read early, before it does any work, if authentication failed against an up-to-date auth state.
     pub(crate) fn deny_unauthenticated(&self, context: &RequestContext) -> Result<(), Error> {
         if context.unauthenticated.as_ref().is_some_and(|error| error.outcome == Some(WriteOutcome::Unknown))
         {
@@ -135,15 +137,16 @@ impl Service {
         Ok(())
     }
 
-    /// Grows the request's reservation to cover `total_bytes` of its body, as received or after decompression.
+    /// Grows the request's memory reservation to cover `total_bytes` of its body, as received or after decompression.
     ///
     /// # Errors
-    /// Fails if no memory can be reserved ([`crate::Reason::Overloaded`]), or an unauthenticated client sends a large body.
+    /// Fails if no memory can be reserved ([`crate::Reason::Overloaded`]), or an unauthenticated client sends a large
+    /// body.
     pub fn receive(&self, context: &RequestContext, total_bytes: usize) -> Result<(), Error> {
         match &context.unauthenticated {
             Some(error) if total_bytes > MAX_UNAUTHENTICATED_BODY_BYTES => match error.outcome {
                 Some(WriteOutcome::Unknown) => Err(self.0.audit.denied(context, (**error).clone(), None)),
-                // No majority has confirmed that the credential is invalid.
+                // No majority has confirmed that the credential is invalid, so this is not audited as a denial.
                 Some(WriteOutcome::NotApplied) | None => Err((**error).clone()),
             },
             Some(_) | None => context.reservation.cover_body(total_bytes),
@@ -152,18 +155,18 @@ impl Service {
 }
 
 impl RequestContext {
-    /// The memory of this request, which must be kept until its response is written.
+    /// The memory reserved for this request. The caller must hold it until the response is written.
     pub fn reservation(&self) -> &Reservation {
         &self.reservation
     }
 
-    /// Starts `--request-timeout` again: the time that a body took to arrive does not count against its execution.
+    /// Restarts `--request-timeout`, so that the time spent receiving the body does not count against execution.
     pub fn restart_timeout(&mut self) {
         let own = Instant::now() + self.request_timeout;
         self.deadline = self.client_deadline.map_or(own, |client| client.min(own));
     }
 
-    /// Lets the request wait for at most `timeout` from now.
+    /// Moves the request's deadline to at most `timeout` from now.
     pub fn shorten_timeout(&mut self, timeout: Duration) {
         self.deadline = self.deadline.min(Instant::now() + timeout);
     }
@@ -173,13 +176,14 @@ impl RequestContext {
         Self { deadline: Instant::now() + self.request_timeout, trace: None, ..self.clone() }
     }
 
-    /// Waits for memory for a response of `bytes`, and attaches it to the response.
+    /// Reserves memory for a response of `bytes`, waiting at most until the request's deadline.
     pub(crate) async fn reserve_response(&self, bytes: usize) -> Result<(), Error> {
         self.reservation.attach(self.reservation.reserve_response(bytes, self.deadline).await?);
         Ok(())
     }
 
-    /// Waits for memory for a response that must not fail. The wait ends because unread responses have a time limit.
+    /// Reserves memory for a response, waiting without a deadline. Memory is eventually freed, because responses that
+    /// clients leave unread time out.
     pub(crate) async fn await_response_permit(&self, bytes: usize) -> crate::ResponsePermit {
         loop {
             let deadline = Instant::now() + Duration::from_secs(3600);

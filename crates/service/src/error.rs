@@ -1,4 +1,4 @@
-//! The error of a request: a stable [`Reason`], the outcome of a write, and a message for people.
+//! The error of a request: a stable [`Reason`], the outcome of a write, and a human-readable message.
 
 use std::fmt::Write as _;
 
@@ -6,13 +6,13 @@ use lograft_kv::{MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RETURNED_BYTES, MAX_TOUCH
 use lograft_node::RequestError;
 use lograft_types::{ClusterId, LeaseId, Reason, Revision};
 
-/// The most bytes of input that one message quotes.
+/// The maximum number of bytes of client input that an error message quotes.
 pub const MAX_QUOTED_BYTES: usize = 200;
 
-/// Longer messages are truncated, so that every error fits into the reservation of its request.
+/// Longer error messages are truncated, so that every error fits into the memory reserved for its request.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// What is known about a write that failed.
+/// Whether a write that returned an error may nevertheless have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
     /// The write was not applied, and never will be.
@@ -22,7 +22,7 @@ pub enum WriteOutcome {
 }
 
 impl WriteOutcome {
-    /// The name on the wire.
+    /// The outcome's name in response headers.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::NotApplied => "not-applied",
@@ -31,12 +31,12 @@ impl WriteOutcome {
     }
 }
 
-/// Data that accompanies some reasons.
+/// Structured data that accompanies some kinds of error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
     /// With [`Reason::ConditionFailed`]: the key's mod_revision, or 0 if it does not exist.
     ModRevision(Revision),
-    /// With [`Reason::WrongCluster`]: the cluster of this node.
+    /// With [`Reason::WrongCluster`]: the id of the cluster that this node belongs to.
     Cluster(ClusterId),
 }
 
@@ -48,13 +48,13 @@ pub struct Error {
     pub reason: Reason,
     /// Whether the failed write may have been applied; `None` if the request is known to be a read.
     pub outcome: Option<WriteOutcome>,
-    /// Structured data that accompanies some reasons.
+    /// Structured data about the error, if its reason has any.
     pub detail: Option<Detail>,
     message: String,
 }
 
 impl Error {
-    /// An error without an outcome. Input in `message` must have passed [`quote`].
+    /// Creates an error without a write outcome. Client input in `message` must be escaped with [`quote`].
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         let mut message = message.into();
         if message.len() > MAX_MESSAGE_BYTES {
@@ -63,17 +63,18 @@ impl Error {
         Self { reason, outcome: None, detail: None, message }
     }
 
-    /// The request is rejected before it has had any effect.
+    /// Creates an error for a request that was rejected before it had any effect.
     pub fn rejected(reason: Reason, message: impl Into<String>) -> Self {
         Self::new(reason, message).with_outcome(WriteOutcome::NotApplied)
     }
 
-    /// The request is malformed; sending it again cannot succeed.
+    /// Creates an error for a malformed request, which cannot succeed if retried.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::rejected(Reason::InvalidRequest, message)
     }
 
-    /// The condition of a write does not hold. `expected` and `actual` describe both in the client's terms.
+    /// Creates an error for a write whose condition does not hold. `expected` describes the condition as the client
+    /// specified it, and `actual` describes the key's state.
     pub fn condition_failed(expected: &str, actual: &str, found: Revision) -> Self {
         let message = format!("not applied: the condition does not hold: {expected}, but {actual}");
         Self::rejected(Reason::ConditionFailed, message).with_detail(Detail::ModRevision(found))
@@ -84,19 +85,19 @@ impl Error {
         &self.message
     }
 
-    /// Sets the outcome and leaves the message alone.
+    /// Sets the write outcome without changing the message.
     #[must_use]
     pub fn with_outcome(self, outcome: WriteOutcome) -> Self {
         Self { outcome: Some(outcome), ..self }
     }
 
-    /// Sets the detail.
+    /// Attaches structured data to the error.
     #[must_use]
     pub fn with_detail(self, detail: Detail) -> Self {
         Self { detail: Some(detail), ..self }
     }
 
-    /// Marks the failure of a step that precedes a write, which was therefore never submitted.
+    /// Marks the error as "not applied". Use this if a write failed before it was submitted, or was rejected.
     #[must_use]
     pub fn not_applied(self) -> Self {
         if self.outcome == Some(WriteOutcome::NotApplied) {
@@ -106,7 +107,7 @@ impl Error {
         Self { message, outcome: Some(WriteOutcome::NotApplied), ..self }
     }
 
-    /// Marks the denial of a write whose earlier attempt may have been applied.
+    /// Marks the error as "outcome unknown", because an earlier attempt of the denied write may have been applied.
     pub(crate) fn maybe_applied_before(self) -> Self {
         let cause = self.message.strip_prefix("not applied: ").unwrap_or(&self.message);
         let message = format!("outcome unknown: the request may have been applied before: {cause}");
@@ -131,7 +132,7 @@ impl Error {
         Self::new(reason, message)
     }
 
-    /// A bug: the node's response does not fit the request. A write may have been applied.
+    /// The internal error for a node response of the wrong type, which indicates a bug. A write may have been applied.
     pub(crate) fn unexpected_response() -> Self {
         Self::new(Reason::Internal, "outcome unknown: the node's response does not match the request")
             .with_outcome(WriteOutcome::Unknown)
@@ -143,7 +144,7 @@ pub fn quote(input: impl AsRef<[u8]>) -> String {
     quote_at_most(input.as_ref(), MAX_QUOTED_BYTES)
 }
 
-/// Like [`quote`], for a message that shows two inputs.
+/// Like [`quote`], but with half the length limit, for a message that shows two inputs.
 pub(crate) fn quote_half(input: &[u8]) -> String {
     quote_at_most(input, MAX_QUOTED_BYTES / 2)
 }
@@ -216,7 +217,9 @@ impl From<&Refusal> for Error {
                 format!("key {} not found: keep_value and keep_lease need an existing key", quote(key)),
             ),
             Refusal::Unauthenticated => crate::principal::Denial::NoCredentials.into(),
-            Refusal::Forbidden => Self::new(Reason::PermissionDenied, "the user lacks a permission"),
+            Refusal::Forbidden => {
+                Self::new(Reason::PermissionDenied, "the user lacks a permission that this write requires")
+            }
             Refusal::NoRole(name) => {
                 Self::new(Reason::RoleNotFound, format!("there is no role {}", quote(name)))
             }

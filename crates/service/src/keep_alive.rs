@@ -19,8 +19,8 @@ use crate::principal::Denial;
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
-/// How many keep-alives of one stream may be in flight, so that a holder of thousands of leases does not wait for a round
-/// trip between the nodes for each.
+/// How many keep-alives of one stream may be in flight. Pipelining spares a client with thousands of leases a
+/// sequential round trip to the leader for each lease.
 const MAX_IN_FLIGHT: usize = 64;
 
 /// The result of a keep-alive.
@@ -38,7 +38,8 @@ impl Service {
     /// Renews a lease.
     ///
     /// # Errors
-    /// Fails if permission is denied or no leader responds in time. An expired lease yields a [`KeptAlive::ttl_ms`] of 0.
+    /// Fails if permission is denied or no leader responds in time. An expired lease yields a [`KeptAlive::ttl_ms`] of
+    /// 0.
     pub async fn keep_alive(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         validate::lease(lease)?;
         self.deny_unauthenticated(context)?;
@@ -73,7 +74,8 @@ impl Service {
         Ok(self.while_authorized(context, StreamPermission::Authenticated, stream.boxed()))
     }
 
-    /// Checks that the principal may renew a lease. Returns a response header if the principal sees no such lease.
+    /// Checks that the principal may renew a lease. Returns `None` if so, and the header for a "lease not found"
+    /// response if the lease does not exist or belongs to another user.
     async fn authorize_keep_alive(
         &self,
         context: &RequestContext,
@@ -86,7 +88,7 @@ impl Service {
         if node.auth().is_none() {
             return Ok(None);
         }
-        // The leader does not check who renews a lease, so a lagging node must not decide by its own state.
+        // The leader does not authorize renewals, so this node must do it, and must not use a stale auth state.
         let is_current = node.confirm().await.is_ok();
         let consistency = if is_current { Consistency::Serializable } else { Consistency::Linearizable };
         let (header, store) = node.view(context, consistency).await?;
@@ -110,13 +112,14 @@ struct KeepAliveStream {
     service: Service,
     context: RequestContext,
     stopping: BoxFuture<'static, ()>,
-    /// `None` once no further requests are accepted.
+    /// The incoming keep-alive requests; `None` once the client has closed its side or a request has failed.
     leases: Option<BoxStream<'static, Result<LeaseId, Error>>>,
     in_flight: FuturesOrdered<BoxFuture<'static, KeepAliveResult>>,
 }
 
 impl KeepAliveStream {
-    /// Starts the requests that have arrived. The stream's reservation covers one, and each further one reserves its own.
+    /// Starts the keep-alives that have arrived. The stream's memory reservation covers one keep-alive in flight, and
+    /// each further one reserves its own memory.
     fn start_requests(&mut self, context: &mut Context<'_>) {
         while let Some(leases) = &mut self.leases
             && self.in_flight.len() < MAX_IN_FLIGHT
@@ -134,7 +137,8 @@ impl KeepAliveStream {
     fn start(&mut self, lease: Result<LeaseId, Error>, memory: Option<PoolPermit>) {
         let (service, context) = (self.service.clone(), self.context.next_step());
         let (mut sender, result) = oneshot::channel();
-        // The stream is polled only while its client reads, but a keep-alive must release its permits in any case.
+        // Run in a separate task, so that the keep-alive finishes and releases its permits even if the client stops
+        // reading.
         spawn(async move {
             tokio::select! {
                 result = async { service.keep_alive(&context, lease?).await } => drop(sender.send(result)),

@@ -13,7 +13,8 @@ use crate::authorizer::{Freshness, Permission};
 use crate::offload::{scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, WriteOutcome, validate};
 
-/// The size of a key-value pair in a response beside its key and value: revisions, the lease, and JSON field names.
+/// The overhead of a key-value pair in a response, in addition to its key and value: revisions, lease and JSON field
+/// names.
 const PAIR_OVERHEAD_BYTES: usize = 128;
 
 /// The conditions and the request id of a Set or a Delete.
@@ -36,11 +37,11 @@ pub struct DeleteRange {
     pub range: KeyRange,
     /// Delete at most this many keys, and no more than fit into the response; 0 means all.
     pub limit: u32,
-    /// See [`WriteOptions::prev_kv`].
+    /// Return the deleted key-value pairs, which needs the permission to read them.
     pub prev_kv: bool,
-    /// See [`WriteOptions::if_lease`].
+    /// Delete the range only if this lease is alive.
     pub if_lease: Option<LeaseId>,
-    /// See [`WriteOptions::request_id`].
+    /// The idempotency key: see [`WriteOptions::request_id`].
     pub request_id: Option<RequestId>,
 }
 
@@ -93,12 +94,14 @@ impl Service {
         self.0.node.catch_up_for(consistency).await;
         let permission = Permission::Read(&selection.range);
         match self.0.authorizer.authorize(context, permission, Freshness::ConfirmDenial).await {
-            // Without a majority, continue: the read is authorized below, against the state that it returns.
+            // If no majority confirmed the denial, continue: the read is authorized again below, against the state it
+            // reads.
             Err(error) if error.reason != Reason::NoLeader => return Err(error),
             Ok(()) | Err(_) => {}
         }
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
-        // A search runs on a view of the store, because it would block the actor.
+        // A List that may scan many keys runs on a copy-on-write clone of the store, so that it does not block the
+        // actor.
         let request = match selection.is_search() {
             true => ClientRequest::View { consistency },
             false => ClientRequest::List { selection: Box::new(selection.clone()), consistency },
@@ -118,10 +121,12 @@ impl Service {
         Ok(Reply { header: response.header, value: page })
     }
 
-    /// Stores a value, or keeps the present one if `value` is `None`. The write is durable on a majority when this returns.
+    /// Stores a value, or keeps the present one if `value` is `None`. The write is durable on a majority when this
+    /// returns.
     ///
     /// # Errors
-    /// Fails if the key or value is invalid, a condition does not hold, or the write is denied or not committed in time.
+    /// Fails if the key or value is invalid, a condition does not hold, or the write is denied or not committed in
+    /// time.
     pub async fn set(
         &self,
         context: &RequestContext,
@@ -200,7 +205,8 @@ impl Service {
         }
     }
 
-    /// Executes a transaction atomically. One without writes takes no log entry, and is read with `consistency`.
+    /// Executes a transaction atomically. A read-only transaction bypasses the Raft log and is served with
+    /// `consistency`.
     ///
     /// # Errors
     /// Fails if the transaction is invalid, permission for any branch is denied, or it does not complete in time.
@@ -235,12 +241,13 @@ impl Service {
         Ok(Reply { header, value: txn_effect(effect)? })
     }
 
-    /// The command for a Set or a Delete: a plain one if possible, or else a transaction with this one operation.
+    /// Builds the command for a Set or a Delete: a plain command if possible, or else a transaction with one operation.
     fn single_key_command(&self, mut operation: Op, options: WriteOptions) -> Result<Command, Error> {
         validate::operation(&mut operation, 0, self.limits())?;
         let WriteOptions { if_mod_revision, if_lease, request_id, prev_kv } = options;
         if_lease.map_or(Ok(()), validate::lease)?;
-        // Only a transaction returns the previous value. A plain command neither remembers nor forwards it.
+        // `prev_kv` needs a transaction, because the result of a plain command is stored for retries and forwarded
+        // between nodes without the previous value.
         let is_plain = if_lease.is_none() && !prev_kv;
         let command = match operation {
             Op::Set { key, value: Some(value), lease: Attachment::None, .. } if is_plain => {
@@ -260,13 +267,14 @@ impl Service {
                 Command::Txn(Txn { if_lease, compare: compare.into_iter().collect(), success, failure })
             }
             Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) | Op::Txn(_) => {
-                unreachable!("not a single key")
+                unreachable!("the operation must be a Set or a Delete")
             }
         };
         with_request_id(command, request_id)
     }
 
-    /// The key after the first `limit` keys of a range, or after as many as fit into a response. `None`: there is none.
+    /// Finds the exclusive end key for a DeleteRange with a limit: the key after the first `limit` keys, or after as
+    /// many as fit into a response. Returns `None` if the whole range is within the limit.
     async fn end_of_first_keys(
         &self,
         context: &RequestContext,
@@ -277,7 +285,7 @@ impl Service {
     ) -> Result<Option<Bytes>, Error> {
         let (_, store) =
             self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
-        // Authorized with the whole range: a denial must not reveal which keys exist.
+        // Authorize the whole range, not the shortened one, so that a denial does not reveal which keys exist.
         self.0.authorizer.authorize_write(context, whole.clone()).await?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (cost_bytes, range) = (scan_cost_bytes(&store, range), range.clone());
@@ -293,7 +301,7 @@ impl Service {
     }
 }
 
-/// The memory that an effect takes as a response.
+/// The estimated memory that the response for a command's effect needs, in bytes.
 pub(crate) fn effect_bytes(effect: &Effect) -> usize {
     fn pairs(txn: &TxnEffect) -> usize {
         let counts = txn.effects.iter().map(|effect| match effect {
@@ -321,7 +329,8 @@ fn txn_effect(effect: Effect) -> Result<TxnEffect, Error> {
     }
 }
 
-/// The effect of a Set or a Delete, whether or not it was sent as a transaction. `expected`: its condition.
+/// Extracts the result of a Set or a Delete, whether it ran as a plain command or as a transaction. `expected` is the
+/// request's `if_mod_revision`, for the error message.
 fn single_key_effect(effect: Effect, expected: Option<Revision>) -> Result<OpEffect, Error> {
     let found = match effect {
         Effect::Set { .. } => return Ok(OpEffect::Set { prev: None }),

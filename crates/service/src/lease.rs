@@ -1,4 +1,5 @@
-//! Granting, revoking and inspecting leases. With auth enabled, a user sees only their own leases and those without an owner.
+//! Granting, revoking and inspecting leases. With auth enabled, a user sees only their own leases and those without an
+//! owner.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,10 @@ use crate::offload::{KEY_BYTES, is_large, offload};
 use crate::principal::{Denial, now_s};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
-/// The most leases, or attached keys, in one response.
+/// The maximum number of leases, or of attached keys, in one response.
 const MAX_LISTED: usize = 1000;
 
-/// The most bytes of one entry in a list of leases: its name, its owner and three numbers.
+/// The maximum size of one entry in a list of leases: its name, its owner and three numbers.
 const LEASE_INFO_BYTES: usize = MAX_LEASE_NAME_BYTES + 128;
 
 /// One page of a list.
@@ -42,7 +43,7 @@ pub struct LeaseInfo {
     pub label: Option<Label>,
 }
 
-/// A lease as the leader sees it.
+/// A lease's remaining time according to the leader, and its attached keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseStatus {
     /// The lease's granted and remaining TTL.
@@ -52,7 +53,7 @@ pub struct LeaseStatus {
 }
 
 impl Service {
-    /// Grants a lease with this id, or with a random one. Returns the id.
+    /// Grants a lease with the given id, or with a random id if `id` is `None`. Returns the id.
     ///
     /// # Errors
     /// Fails if the TTL or name is invalid, the id is in use, or the write is denied or not committed in time.
@@ -80,13 +81,15 @@ impl Service {
         Ok(Reply { header: self.write(context, command).await?.header, value: lease })
     }
 
-    /// Revokes a lease and deletes its keys. Returns their number.
+    /// Revokes a lease and deletes its keys. Returns the number of deleted keys.
     ///
     /// # Errors
-    /// Fails if the lease does not exist ([`crate::Reason::LeaseExpired`]), or the write is denied or not committed in time.
+    /// Fails if the lease does not exist ([`crate::Reason::LeaseExpired`]), or the write is denied or not committed in
+    /// time.
     pub async fn revoke(&self, context: &RequestContext, lease: LeaseId) -> Result<Reply<u64>, Error> {
         validate::lease(lease)?;
-        // A user who may not grant leases may still own one. But their failed attempts must not fill the log.
+        // A user without the permission to grant leases may still own one, and may try to revoke it. Reject that user's
+        // invalid attempts here, so that they cannot fill the Raft log.
         let may_not_grant =
             |auth| matches!(Permission::GrantLeases.check(context, auth), Err(Denial::Forbidden(_)));
         let local = self.0.node.auth();
@@ -109,10 +112,12 @@ impl Service {
         }
     }
 
-    /// The remaining time of a lease and, if `keys_after` is given, one page of the attached keys after that one.
+    /// Returns the remaining time of a lease. If `keys_after` is given, also returns one page of the attached keys that
+    /// sort after it.
     ///
     /// # Errors
-    /// Fails if the lease does not exist ([`crate::Reason::LeaseExpired`]), permission is denied, or there is no leader.
+    /// Fails if the lease does not exist ([`crate::Reason::LeaseExpired`]), permission is denied, or there is no
+    /// leader.
     pub async fn time_to_live(
         &self,
         context: &RequestContext,
@@ -122,7 +127,7 @@ impl Service {
         validate::lease(lease)?;
         self.deny_unauthenticated(context)?;
         let Reply { header, value: time } = self.lease_time(context, lease, false).await?;
-        // This state is at least as new as the leader's response.
+        // A linearizable read, so that the store is at least as new as the TTL that the leader just returned.
         let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
         let user = self
             .0
@@ -150,7 +155,8 @@ impl Service {
         Ok(Reply { header, value: LeaseStatus { time, keys } })
     }
 
-    /// One page of the leases after `start_after`, by id. Operators see all of them. A limit of 0 means 1,000.
+    /// Lists one page of the leases with ids above `start_after`. Operators see every user's leases. A limit of 0 means
+    /// 1,000.
     ///
     /// # Errors
     /// Fails if the limit is above 1,000, the client is not authenticated, or no leader responds in time.
@@ -163,7 +169,7 @@ impl Service {
         let limit = match limit {
             0 => MAX_LISTED,
             1..=MAX_LISTED => limit,
-            _ => return Err(Error::invalid(format!("limit is {limit} leases, the limit is {MAX_LISTED}"))),
+            _ => return Err(Error::invalid(format!("limit is {limit} leases, the maximum is {MAX_LISTED}"))),
         };
         self.deny_unauthenticated(context)?;
         let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
@@ -172,7 +178,7 @@ impl Service {
             .authorizer
             .authorize_in(context, store.enabled_access(), Permission::Authenticated)?
             .map(str::to_owned);
-        // The leases of other users are skipped one by one.
+        // The scan may visit every lease, because it skips those of other users one by one.
         let cost_bytes = KEY_BYTES * store.lease_count();
         let _work = reserve_scan(context, cost_bytes).await?;
         context.reserve_response(LEASE_INFO_BYTES * limit.min(store.lease_count())).await?;
@@ -181,7 +187,8 @@ impl Service {
         Ok(Reply { header, value })
     }
 
-    /// Asks the leader for a lease's TTL, and renews it first if `keeps_alive`. `None`: there is no such lease.
+    /// Asks the leader for a lease's TTL, renewing the lease first if `keeps_alive`. The value is `None` if the lease
+    /// is not found.
     pub(crate) async fn lease_time(
         &self,
         context: &RequestContext,
@@ -196,7 +203,7 @@ impl Service {
     /// Checks that the user stays within a fair share of the lease limit. Grants that are in flight do not count.
     async fn check_lease_count(&self, context: &RequestContext, lease: LeaseId) -> Result<(), Error> {
         let view = ClientRequest::View { consistency: Consistency::Serializable };
-        // This node may have no state at the moment, although the leader has one.
+        // Skip the check if the local store cannot be read, as while a snapshot is loading: the leader can still grant.
         let response = self.0.node.request(context, view).await.map(|response| response.body);
         let Ok(ResponseBody::Viewed(store)) = response else { return Ok(()) };
         let (limit, all) = (self.limits().max_leases, store.lease_count());
@@ -212,14 +219,14 @@ impl Service {
     }
 }
 
-/// Whether the lease exists for the context's principal.
+/// Whether the lease exists and the caller is allowed to see it.
 pub(crate) fn is_visible(context: &RequestContext, store: &Store, lease: LeaseId) -> bool {
     Permission::Authenticated
         .check(context, store.enabled_access())
         .is_ok_and(|user| store.lease_for(user, lease).is_some())
 }
 
-/// Reserves work for a scan, unless it is short.
+/// Acquires a permit from the user's limit on concurrent range reads. A short scan needs none.
 pub(crate) async fn reserve_scan(
     context: &RequestContext,
     cost_bytes: usize,
@@ -249,7 +256,7 @@ fn attached_keys(store: &Store, lease: LeaseId, after: &[u8], max_bytes: usize) 
         if items.len() == MAX_LISTED || bytes > max_bytes {
             return Listed { items, more: true };
         }
-        let stored = store.get(key).expect("an attached key exists");
+        let stored = store.get(key).expect("a key attached to a lease should exist");
         items.push(
             VersionedValue { value: Bytes::new(), ..stored.clone() }.with_key(&Bytes::copy_from_slice(key)),
         );

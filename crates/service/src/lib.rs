@@ -1,16 +1,17 @@
-//! The service layer: what every front end shares, in domain types. It knows no wire format.
+//! The service layer: request handling that all front ends share. It uses domain types and is independent of wire
+//! formats.
 //!
 //! Every request takes the same steps:
 //!
-//! | Step | Who |
+//! | Step | Performed by |
 //! |---|---|
 //! | authenticate, reserve | [`Service::admit`], which returns the [`RequestContext`] |
 //! | read and decode | the front end, which reports the bytes to [`Service::receive`] |
 //! | authorize, execute | a method of [`Service`]; it also validates the request and reserves memory for the response |
 //! | respond | the front end; the listener holds the [`Reservation`] until the last byte is written |
 //!
-//! Three parts with private state serve all methods: [`admission`] bounds memory and concurrency, `authorizer` decides what
-//! a principal may do, and [`audit`] records it.
+//! Three parts with private state serve all methods: [`admission`] bounds memory and concurrency, `authorizer` decides
+//! what a principal may do, and [`audit`] records changes and denials.
 //!
 //! A failed write returns an [`Error`] whose [`WriteOutcome`] says whether it was certainly not applied.
 
@@ -64,7 +65,7 @@ use audit::{Audit, AuditLog};
 use authorizer::Authorizer;
 use node::Node;
 
-/// The operations of one node. Cheap to clone.
+/// The client-facing operations of one node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Service(Arc<Parts>);
 
@@ -82,10 +83,10 @@ struct Parts {
     timing: Timing,
 }
 
-/// What a [`Service`] is built from.
+/// The dependencies and settings of a [`Service`].
 #[derive(Debug)]
 pub struct ServiceConfig {
-    /// The node's actor.
+    /// The handle for sending requests to the node's actor.
     pub handle: NodeHandle,
     /// The node's snapshots, for backups.
     pub files: SnapshotFiles,
@@ -95,7 +96,7 @@ pub struct ServiceConfig {
     pub environment: Box<dyn Environment>,
     /// The program's version.
     pub version: &'static str,
-    /// Intervals that only tests shorten.
+    /// The intervals of backups and watches. Only tests change the defaults.
     pub timing: Timing,
 }
 
@@ -114,7 +115,7 @@ impl Default for Timing {
     }
 }
 
-/// A result, with the node and the revision that it comes from.
+/// An operation's result, with the response header that identifies the node and the revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply<T> {
     /// The response header. Its revision is that of the write, or of the state that was read if nothing changed.
@@ -146,12 +147,12 @@ impl Service {
         service
     }
 
-    /// The node's actor.
+    /// The handle for sending requests to the node's actor.
     pub fn handle(&self) -> &NodeHandle {
         self.0.node.handle()
     }
 
-    /// The limits of requests.
+    /// The configured limits on request sizes, counts and timeouts.
     pub fn limits(&self) -> &Limits {
         self.handle().limits()
     }

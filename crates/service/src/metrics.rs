@@ -40,7 +40,8 @@ impl Service {
     /// All metrics, in the text format of Prometheus.
     ///
     /// # Errors
-    /// Fails if the principal lacks the observe permission, too many responses are unread, or the node has stopped.
+    /// Fails if the principal lacks the observe permission, the node has stopped, or response memory is exhausted
+    /// because clients are not reading their responses.
     pub async fn metrics(&self, context: &RequestContext) -> Result<String, Error> {
         self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
         context.reserve_response(TEXT_BYTES).await?;
@@ -67,7 +68,7 @@ impl Service {
     pub(crate) fn register_metrics(&self) {
         let metrics = self.handle().metrics();
         let gauge = |name: &str, help: &str, read: Box<dyn Fn(&Parts) -> u64 + Send + Sync>| {
-            // Weak, because the service owns the metrics.
+            // A weak reference avoids a cycle, because the service owns the metrics.
             let parts = Arc::downgrade(&self.0);
             metrics
                 .register_gauge(name, help, move || parts.upgrade().map_or(0, |parts| read(&parts)) as f64);

@@ -12,13 +12,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Error, RequestContext};
 
-/// How long a majority has to confirm that this node is current.
+/// The timeout of the read barrier that confirms that this node is up to date.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long after the first serializable read a restarted node stops waiting for a majority. 3 s: longer than an election.
+/// How long serializable reads on a restarted node wait for it to catch up, counted from the first such read. 3 s is
+/// longer than an election takes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The pause between two attempts to catch up.
+/// The pause between two attempts of a restarted node to catch up with the leader.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl Node {
     ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
         async move {
             let _slot = context.reservation.execution_slot(context.deadline).await?;
-            // Rounded up, so that an error names the timeout that was configured.
+            // Round up to whole milliseconds, so that a timeout error reports the configured value.
             let timeout =
                 context.deadline.saturating_duration_since(Instant::now()) + Duration::from_micros(999);
             let (tenant, trace) = (context.reservation.tenant(), context.trace.clone());
@@ -70,7 +71,8 @@ impl Node {
         }
     }
 
-    /// Waits until this node has applied everything that was committed before the call. Returns the auth state after that.
+    /// Waits until this node has applied everything that was committed before the call. Returns the auth state after
+    /// that.
     pub(crate) async fn barrier(&self, context: &RequestContext) -> Result<Option<Arc<Access>>, Error> {
         let response = self.request(context, ClientRequest::Barrier).await.map_err(|error| match error {
             RequestError::ReadTimedOut { waited_ms } => RequestError::NoLeader { waited_ms },
@@ -80,7 +82,8 @@ impl Node {
         Ok(response.auth_state)
     }
 
-    /// Like [`Self::barrier`], but with a short timeout. Concurrent callers share one barrier, charged to no tenant.
+    /// Like [`Self::barrier`], but with a short timeout. Concurrent callers share one barrier, which counts against no
+    /// user's quota.
     pub(crate) async fn confirm(&self) -> Result<(), Error> {
         let handle = self.handle.clone();
         let options = RequestOptions { timeout: Some(CONFIRM_TIMEOUT), ..RequestOptions::default() };
@@ -107,7 +110,7 @@ impl Node {
         .await;
     }
 
-    /// A copy-on-write clone of the whole state.
+    /// Returns a copy-on-write clone of the store, read with `consistency`.
     pub(crate) async fn view(
         &self,
         context: &RequestContext,

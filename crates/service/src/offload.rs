@@ -1,8 +1,8 @@
-//! Runs work that takes milliseconds on other threads than the one that sends heartbeats.
+//! Runs CPU-heavy request work on a separate thread pool, so that it cannot delay Raft heartbeats.
 //!
-//! If clients share threads with the actor and the links, each step of a request delays them all, and the runtime takes
-//! dozens of steps between two checks of its timers. Hundreds of clients that list megabytes would hold up heartbeats
-//! until the followers elect another leader.
+//! If that work shared threads with the actor and the peer connections, it would delay both, because the runtime polls
+//! dozens of tasks between two checks of its timers. Hundreds of clients that list megabytes could then delay
+//! heartbeats long enough to cause an election.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -18,16 +18,17 @@ use tokio::time::Instant;
 
 use crate::{Error, RequestContext};
 
-/// Below this, handing the work to another thread costs more than it saves.
+/// Work on up to this many bytes runs inline, because handing it to another thread costs more than it saves.
 const LARGE_BYTES: usize = 64 << 10;
 
 /// Visiting a key costs as much as processing this many bytes.
 pub(crate) const KEY_BYTES: usize = 64;
 
-/// How many jobs of one tenant run at a time. The others wait, and never start if their request is dropped.
+/// How many offloaded jobs of one user or client address run concurrently. Further jobs wait, and never start if their
+/// request is dropped.
 const JOBS_PER_TENANT: usize = 2;
 
-/// The nice value of offload threads. 10: beside a thread that serves requests, a job gets a tenth of the CPU time.
+/// The nice value of offload threads. At 10, a job that competes with a request thread gets a tenth of the CPU time.
 const NICENESS: i32 = 10;
 
 static SLOTS: LazyLock<Arc<Pool>> = LazyLock::new(|| Pool::new(JOBS_PER_TENANT));
@@ -40,11 +41,11 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
             let _ = nice(NICENESS);
         },
     );
-    threads.build().expect("threads can be started")
+    threads.build().expect("the offload threads should start")
 });
 
-/// Runs `work`, which processes `cost_bytes`: in place if that is little, otherwise on another thread, where tenants take
-/// turns.
+/// Runs `work`, which processes `cost_bytes` bytes. Small jobs run inline. Large jobs run on a thread pool that is
+/// shared fairly among users.
 pub async fn offload<T: Send + 'static>(
     context: &RequestContext,
     cost_bytes: usize,
@@ -70,18 +71,18 @@ pub(crate) async fn search<T: Send + 'static>(
     Ok(Slot(slot.ok_or_else(overloaded)?).run(work).await)
 }
 
-/// Whether work of this cost runs on another thread. A simulated machine has none.
+/// Whether work of this cost runs on another thread. Always false in simulation, which has no extra threads.
 pub(crate) fn is_large(cost_bytes: usize) -> bool {
     cost_bytes > LARGE_BYTES && !is_simulated()
 }
 
-/// The cost of visiting all keys of a range.
+/// The cost of visiting all keys of a range, as an equivalent number of bytes to process.
 pub(crate) fn scan_cost_bytes(store: &Store, range: &KeyRange) -> usize {
     let Usage { keys, bytes } = store.usage(range);
     usize::try_from(KEY_BYTES as u64 * keys + bytes).unwrap_or(usize::MAX)
 }
 
-/// The permit to run one job, for a caller that must not hold the job's input while it waits.
+/// A permit to run one offloaded job. A caller can acquire it first, to avoid holding the job's input while it waits.
 pub(crate) struct Slot(PoolPermit);
 
 impl Slot {
@@ -100,7 +101,7 @@ impl Slot {
             work();
         };
         done(THREADS.spawn(job.boxed())).await;
-        result.await.expect("a panic in the job has been propagated")
+        result.await.expect("a finished job should have sent its result")
     }
 }
 

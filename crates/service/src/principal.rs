@@ -1,7 +1,8 @@
 //! The principal of a request: the identity that the caller claims.
 //!
-//! A request carries a credential: a bearer token, or the certificate of its connection. Whether that names a user depends on
-//! the auth state, so it is resolved again for every state that the request is checked against.
+//! A request carries a credential: a bearer token, or the client certificate of its connection. Which user the
+//! credential authenticates depends on the auth state, which can change. So the user is resolved again at every
+//! permission check.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,14 +15,14 @@ use lograft_types::{Reason, token};
 use crate::Error;
 use crate::error::{quote, quote_half};
 
-/// The other end of a connection.
+/// The client's end of a connection: its address, certificate and transport security.
 #[derive(Clone, Debug, Default)]
 pub struct Remote {
     /// The client's IP address; `None` if it is unknown.
     pub address: Option<IpAddr>,
     /// The common name in the client's verified certificate.
     pub certificate_name: Option<Arc<str>>,
-    /// The connection uses TLS or loopback, so it may carry tokens.
+    /// Whether the connection uses TLS or loopback, and may therefore carry tokens.
     pub is_private: bool,
     /// Whether the client connected to the metrics listener, where status and metrics need no authentication.
     pub is_observer: bool,
@@ -39,18 +40,18 @@ pub(crate) enum Principal {
     Invalid(&'static str),
 }
 
-/// Why a principal may not do something.
+/// The reason why authentication or authorization failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Denial {
     NoCredentials,
     /// The credential belongs to no known user.
     Unknown(&'static str),
-    /// The credential is unusable.
+    /// The credential is malformed, or is a token that was sent over an insecure connection.
     Invalid(&'static str),
     /// This user's token has expired.
     Expired(String, Token),
     Forbidden(Privilege),
-    /// The user lacks a permission for some key of a lease, and may not learn which.
+    /// The user lacks a permission for a key attached to a lease. The error must not reveal which key.
     LeaseKeys,
 }
 
@@ -95,7 +96,7 @@ impl Principal {
         self.user(auth?).ok()
     }
 
-    /// Returns the tenant that a request is charged to: its user, or else the client's address.
+    /// Returns the party whose quotas a request counts against: its user, or else the client's address.
     pub(crate) fn tenant(&self, auth: Option<&Arc<Access>>, remote: &Remote) -> Tenant {
         self.known_user(auth)
             .map(Tenant::user)
@@ -103,7 +104,8 @@ impl Principal {
             .unwrap_or_default()
     }
 
-    /// Marks a write, so that the state machine can check the credential again when it applies it.
+    /// Returns the user reference to store in a command, so that the state machine can check the credential again when
+    /// it applies the command.
     pub(crate) fn user_ref(&self, user: &str) -> UserRef {
         let user = user.to_owned();
         match self {
@@ -113,7 +115,7 @@ impl Principal {
     }
 }
 
-/// Seconds since 1970.
+/// The current Unix time, in seconds.
 pub(crate) fn now_s() -> u64 {
     system_time().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

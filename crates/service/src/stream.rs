@@ -1,7 +1,7 @@
 //! Ends a stream when its principal loses the permission for it.
 //!
-//! A stream's memory counts against its user, so a stolen token must not keep it after its revocation. The client may read
-//! nothing, and then the stream is never polled: a separate task drops it.
+//! A stream's memory counts against its user's limit, so a stream opened with a stolen token must release that memory
+//! when the token is revoked. A stream whose client stops reading is never polled, so a separate task drops it.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,7 +33,7 @@ struct State<T> {
 }
 
 impl Service {
-    /// Yields `items` until the permission is lost, and then the denial.
+    /// Yields `items` until the caller loses `permission`, and then ends the stream with the denial error.
     pub(crate) fn while_authorized<T: Send + 'static>(
         &self,
         context: &RequestContext,

@@ -1,7 +1,7 @@
-//! The limits of requests. A size equal to its limit is allowed.
+//! Validates requests against the limits. A size equal to its limit is allowed.
 //!
-//! Every operation validates its own arguments. A front end calls these only to name a field of its own protocol in the
-//! error, or to check a size before the data has arrived.
+//! Every operation validates its own arguments. A front end calls these functions only so that the error names a field
+//! of its own protocol, or to check a size before the data has arrived.
 
 use lograft_kv::{CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
 use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits};
@@ -9,19 +9,21 @@ use lograft_types::{LeaseId, MemberChange, Reason, check_name, check_peer_urls};
 
 use crate::{Error, MAX_QUOTED_BYTES, quote};
 
-/// The most comparisons and operations of a transaction, including nested ones. 128: etcd's limit for each of its lists.
+/// The maximum number of comparisons and operations in a transaction, including nested ones. etcd applies the same
+/// limit to each of a transaction's lists.
 pub const MAX_OPERATIONS: usize = 128;
 
 /// How deeply transactions may be nested, including the outermost.
 const MAX_DEPTH: usize = 4;
 
-/// The most membership changes in one request: as many as a cluster can have members.
+/// The maximum number of membership changes in one request, which equals the maximum cluster size.
 pub const MAX_MEMBER_CHANGES: usize = 64;
 
-/// The longest request id. 128 bytes: a name and a hash in hexadecimal fit. The cluster remembers a million of them.
+/// The maximum length of a request id. 128 bytes fit a name and a hexadecimal hash. The limit is low because the
+/// cluster stores up to a million request ids.
 pub const MAX_REQUEST_ID_BYTES: usize = 128;
 
-/// Checks a prefix or a bound, which may be empty. `field` names it in the error.
+/// Checks the length of a key prefix or range bound, which may be empty. `field` is its name in the error.
 ///
 /// # Errors
 /// [`Reason::KeyTooLarge`] if `bytes` is longer than `--max-key-bytes`.
@@ -46,7 +48,7 @@ pub fn list_limit(requested: u64, limits: &Limits) -> Result<u32, Error> {
     match u32::try_from(requested) {
         Ok(0) => Ok(limit),
         Ok(requested) if requested <= limit => Ok(requested),
-        Ok(_) | Err(_) => Err(Error::invalid(format!("limit is {requested} keys, the limit is {limit}"))),
+        Ok(_) | Err(_) => Err(Error::invalid(format!("limit is {requested} keys, the maximum is {limit}"))),
     }
 }
 
@@ -58,14 +60,14 @@ pub(crate) fn key(key: &[u8], limits: &Limits) -> Result<(), Error> {
 }
 
 pub(crate) fn range(range: &KeyRange, limits: &Limits) -> Result<(), Error> {
-    // The bound just after a key is that key and a zero byte.
+    // Allow one extra zero byte, because the bound immediately after a key is that key followed by a zero byte.
     let check = |field, bytes: &[u8]| bound(field, bytes.strip_suffix(&[0]).unwrap_or(bytes), limits);
     check("start", &range.start)?;
     range.end.as_deref().map_or(Ok(()), |end| check("end", end))
 }
 
 pub(crate) fn lease(lease: LeaseId) -> Result<(), Error> {
-    if lease.get() == 0 { Err(Error::invalid("no lease has the id 0")) } else { Ok(()) }
+    if lease.get() == 0 { Err(Error::invalid("lease id must not be 0")) } else { Ok(()) }
 }
 
 pub(crate) fn request_id(request_id: &RequestId) -> Result<(), Error> {
@@ -83,7 +85,7 @@ pub(crate) fn request_id(request_id: &RequestId) -> Result<(), Error> {
 
 /// Checks the name of a member, a role or a user.
 pub(crate) fn name(name: &str) -> Result<(), Error> {
-    // Check only a prefix, to keep the error short: a name that long is invalid anyway.
+    // Check only the start of the name, to keep the error short. A name that gets truncated here is too long anyway.
     check_name(&name[..name.floor_char_boundary(MAX_QUOTED_BYTES / 2)]).map_err(Error::invalid)
 }
 
@@ -127,11 +129,13 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
             member(old).and_then(|()| normalize(old, peer_urls))
         }
         MemberChange::Promote { member: old } | MemberChange::Remove { member: old } => member(old),
-        MemberChange::Pin { .. } => Err(Error::invalid("only the leader pins data directories")),
+        MemberChange::Pin { .. } => {
+            Err(Error::invalid("only the leader may bind a member to its data directory"))
+        }
     })
 }
 
-/// Checks a List, and limits it to `max_bytes`.
+/// Validates a List request, and limits its response to `max_bytes`.
 pub(crate) fn selection(selection: &mut Selection, max_bytes: usize, limits: &Limits) -> Result<(), Error> {
     selection.limit = list_limit(selection.limit.into(), limits)?;
     selection.max_bytes = max_bytes;
@@ -152,7 +156,7 @@ pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
         let message = format!("the transaction changes {} twice: each key may change once", quote(twice.0));
         Error::rejected(Reason::DuplicateKey, message)
     })?;
-    // No node would accept a larger entry from its leader, whatever `--max-request-bytes` allows.
+    // Followers reject a larger log entry, even if `--max-request-bytes` allows the request.
     match txn.size_bytes() {
         ..=LARGEST_VALUE_BYTES => Ok(()),
         bytes => Err(Error::rejected(
@@ -162,7 +166,8 @@ pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
     }
 }
 
-/// Checks one operation other than a nested transaction's shape. `list_bytes`: the limit of each List.
+/// Validates the sizes in one operation, but not the depth or operation count of a nested transaction. `list_bytes` is
+/// the response size limit for each List.
 pub(crate) fn operation(operation: &mut Op, list_bytes: usize, limits: &Limits) -> Result<(), Error> {
     match operation {
         Op::Set { key: set, value: new, .. } => {
@@ -178,7 +183,7 @@ pub(crate) fn operation(operation: &mut Op, list_bytes: usize, limits: &Limits) 
 
 fn count(txn: &Txn, depth: usize, operations: &mut usize, lists: &mut usize) -> Result<(), Error> {
     if depth > MAX_DEPTH {
-        let message = format!("the transaction has more than {MAX_DEPTH} levels");
+        let message = format!("the transaction is nested more than {MAX_DEPTH} levels deep");
         return Err(Error::rejected(Reason::TooManyOperations, message));
     }
     *operations += txn.compare.len() + txn.success.len() + txn.failure.len();

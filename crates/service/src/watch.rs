@@ -1,7 +1,7 @@
 //! Watches: the changes in a range of keys.
 //!
-//! A batch is built only when the client can take it. So a slow client has no queue, only a position
-//! ([`lograft_kv::Watcher`]), and its next batch holds everything since the last one.
+//! A batch is built only when the client is ready to receive it. So the node keeps no queue for a slow client, only its
+//! position in the change history ([`lograft_kv::Watcher`]), and the next batch continues from there.
 
 use std::time::Duration;
 
@@ -20,13 +20,14 @@ use crate::offload::{KEY_BYTES, Slot, is_large, scan_cost_bytes};
 use crate::stream::StreamPermission;
 use crate::{Error, RequestContext, ResponsePermit, Service, validate};
 
-/// Looking for changes and sending a batch costs as much as sending this many more bytes.
+/// The fixed cost of polling for changes and sending a batch, as an equivalent number of response bytes.
 const POLL_COST_BYTES: usize = KIB;
 
-/// After a batch, changes accumulate for this long. Otherwise a thousand watches of a busy key would cost more than the writes.
+/// How long a watch that has caught up accumulates changes before its next batch. Without this delay, a thousand
+/// watches of a busy key would cost more CPU time than the writes.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The pause before a watch asks a busy node for its state again.
+/// The pause before a watch retries reading the store of a busy node.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Where a watch starts.
@@ -38,7 +39,7 @@ pub enum WatchStart {
     Initial,
     /// Start with the changes of this revision, which may lie in the future.
     Revision(Revision),
-    /// Resume after an earlier batch, which may have come from any node.
+    /// Resume from the position of an earlier batch, which may have come from any node.
     Resume(Position),
 }
 
@@ -62,12 +63,13 @@ pub struct WatchOptions {
 pub struct WatchBatch {
     /// The response header, with the node's newest revision, which may be later than the changes.
     pub header: Header,
-    /// The changes, and the position after them.
+    /// The changes, and the watch's resume position after them.
     pub changes: ChangeBatch,
-    /// Whether the client may resume from the batch's position. False until a future start revision is reached, because
-    /// another node would conclude that the position belongs to another history.
+    /// Whether the client may resume from the batch's position. False while the start revision is in the future,
+    /// because a node treats a position beyond the cluster's revision as coming from a diverged history, as after a
+    /// restore.
     pub is_resumable: bool,
-    /// An upper bound on the bytes of the changes that are to be sent.
+    /// An upper bound on the encoded size of the changes, in bytes.
     pub size_bytes: usize,
 }
 
@@ -87,13 +89,13 @@ impl WatchOptions {
 }
 
 impl Service {
-    /// Starts a watch. The first batch comes at once. The stream ends with its first error.
+    /// Starts a watch. The first batch is sent immediately, even if it is empty. The stream ends with its first error.
     ///
-    /// Each batch has its response memory attached when it is yielded, so a front end may merge many watches into one stream.
+    /// Response memory is reserved for each batch separately, so a front end may merge many watches into one stream.
     ///
     /// # Errors
-    /// Fails if the range is invalid, permission is denied, there are too many watches, the start revision was compacted
-    /// ([`Reason::Compacted`]), or no leader responds in time.
+    /// Fails if the range is invalid, permission is denied, there are too many watches, the start revision was
+    /// compacted ([`Reason::Compacted`]), or no leader responds in time.
     pub async fn watch(
         &self,
         context: &RequestContext,
@@ -102,18 +104,18 @@ impl Service {
         options: WatchOptions,
     ) -> Result<BoxStream<'static, Result<WatchBatch, Error>>, Error> {
         validate::range(&range, self.limits())?;
-        // A slice would keep the whole request in memory for as long as the watch lasts.
+        // Copy the bounds: a slice would keep the whole request in memory for as long as the watch lasts.
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };
         self.authorize_watch(context, &range).await?;
         match start {
             // Catch up first, to skip changes that were already acknowledged. Without a majority, use the local state.
             WatchStart::Now => drop(self.0.node.confirm().await),
-            // Fails quickly, so that the client has time left for another node.
+            // `confirm` has a short timeout, so that the client has time left to try another node.
             WatchStart::Initial => self.0.node.confirm().await.map_err(|_| lagging())?,
             WatchStart::Revision(_) | WatchStart::Resume(_) => {}
         }
-        // A node that catches up may have learned meanwhile that auth is enabled.
+        // Authorize again, because the node may have learned while catching up that auth is enabled.
         self.authorize_watch(context, &range).await?;
         let feed = self.handle().feed();
         let present = feed.present().revision;
@@ -151,14 +153,15 @@ impl Service {
         Ok(self.while_authorized(context, StreamPermission::Read(range), batches.boxed()))
     }
 
-    /// Authorizes a watch. Denials are confirmed with a majority: a lagging node may lack the token, and clients do not retry.
+    /// Authorizes a watch. A denial is first confirmed with a majority, because a lagging node may not have applied the
+    /// token yet, and clients do not retry a denied watch.
     async fn authorize_watch(&self, context: &RequestContext, range: &KeyRange) -> Result<(), Error> {
         let result =
             self.0.authorizer.authorize(context, Permission::Read(range), Freshness::ConfirmDenial).await;
         result.map_err(|error| if error.reason == Reason::NoLeader { lagging() } else { error })
     }
 
-    /// Checks the quotas of the user's roles, including the watch that has just subscribed.
+    /// Checks the watch quotas of the user's roles. The count includes the watch that has just subscribed.
     fn check_watch_quota(&self, context: &RequestContext) -> Result<(), Error> {
         let auth = self.0.node.auth();
         let user = self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Authenticated)?;
@@ -180,11 +183,11 @@ struct Watch {
     options: WatchOptions,
     /// When the last batch was built; `None` before the first.
     sent_at: Option<Instant>,
-    /// The last batch reached the node's newest revision.
+    /// Whether the last batch reached the node's newest revision.
     is_caught_up: bool,
-    /// The client resumed from a position that this node has not reached yet.
+    /// Whether the client resumed from a position that this node has not reached yet.
     is_ahead: bool,
-    /// The start revision lay in the future.
+    /// Whether the start revision was in the future when the watch was created.
     starts_later: bool,
 }
 
@@ -206,7 +209,8 @@ impl Watch {
         let range = self.subscription.watcher.range();
         if Permission::Read(range).check(&self.context, self.service.0.node.auth().as_ref()).is_err() {
             self.service.authorize_watch(&self.context, range).await?;
-            // A newer auth state allows the read again. End the stream, so that the client resumes under that state.
+            // A newer auth state allows the read after all. End the stream, so that the client resumes under that
+            // state.
             return Err(lagging());
         }
         self.sent_at = Some(Instant::now());
@@ -244,7 +248,8 @@ impl Watch {
                         return Ok((ChangeBatch { position, ..ChangeBatch::default() }, permit));
                     }
                     if is_progress_due {
-                        // Changes may arrive meanwhile, so the window is read once more.
+                        // Changes may arrive during the confirmation, so the loop checks for changes again before it
+                        // reports progress.
                         self.confirm_progress().await?;
                         is_confirmed = true;
                     } else {
@@ -254,7 +259,7 @@ impl Watch {
                 }
             };
             batch.changes.retain(|change| self.options.includes(change));
-            // The end of a diff must be reported even without a change.
+            // Skip empty batches, except for a coalesced diff: the client must learn that the diff is complete.
             if batch.changes.is_empty() && !batch.is_diff {
                 continue;
             }
@@ -269,14 +274,16 @@ impl Watch {
             if batch.is_diff {
                 return Ok((batch, self.context.await_response_permit(bytes).await));
             }
-            // Drop the batch and read it again later, so that thousands of waiting watches do not keep changes in memory.
+            // Drop the batch and read it again later, so that thousands of waiting watches do not keep changes in
+            // memory.
             drop(batch);
             self.subscription.watcher = Watcher::new(self.subscription.watcher.range().clone(), before);
             permit = self.context.await_response_permit(bytes).await;
         }
     }
 
-    /// Reads the feed's window when it is this watch's turn among those of its tenant.
+    /// Reads the next batch from the buffer of recent changes. Waits first, so that one user's watches are served
+    /// fairly.
     async fn read_window(&mut self) -> Result<WindowRead, Error> {
         let batch_bytes = self.service.limits().watch_response_bytes;
         self.subscription.queue.turn().await;
@@ -292,7 +299,8 @@ impl Watch {
         Ok(read)
     }
 
-    /// Reads the next part of the diff from the store.
+    /// Reads the next part of a coalesced diff from the store, for a watch whose position precedes the buffered
+    /// changes.
     async fn read_diff(&mut self) -> Result<Option<ChangeBatch>, Error> {
         let (before, batch_bytes) =
             (self.subscription.watcher.position(), self.service.limits().watch_response_bytes);
@@ -305,13 +313,14 @@ impl Watch {
                 {
                     break store;
                 }
-                // The view is dropped before the wait, because it keeps old values in memory.
+                // Drop the store clone before waiting for a worker thread, because the clone keeps old values in
+                // memory.
                 Ok(view) => {
                     drop(view);
                     slot = Some(Slot::acquire(self.subscription.tenant()).await);
                 }
                 Err(error) if error.reason == Reason::ShuttingDown => return Err(FeedError::Closed.into()),
-                // The node is overloaded, or is loading a snapshot.
+                // The node is overloaded or is loading a snapshot, so retry after a pause.
                 Err(_) => {
                     slot = None;
                     sleep(RETRY_PAUSE).await;
@@ -325,15 +334,16 @@ impl Watch {
             Some(slot) => slot.run(diff).await,
             None => diff(),
         };
-        // A client that has received a part of the initial contents always gets the rest.
+        // Without coalescing, a diff is an error. The exception is a partly delivered listing, which is always
+        // completed.
         if batch.is_some() && before.is_whole() && !self.options.coalesce {
             return Err(compacted(before.complete));
         }
         Ok(batch)
     }
 
-    /// Restarts the watch if its position is ahead of the whole cluster. Such a position belongs to another history,
-    /// such as an earlier restore of the same backup.
+    /// Restarts the watch if its position is beyond the cluster's newest revision, or fails it if coalescing is off.
+    /// Such a position comes from a diverged history, such as an earlier restore of the same backup.
     async fn check_history(&mut self) -> Result<(), Error> {
         let position = self.subscription.watcher.position();
         if position.newest > self.feed().present().revision {
@@ -351,20 +361,20 @@ impl Watch {
         Ok(())
     }
 
-    /// A node that has no leader, or lags, must not report progress.
+    /// Checks that the node has a leader and is up to date. Otherwise it must not send a progress notification.
     async fn confirm_progress(&self) -> Result<(), Error> {
         let has_leader = self.service.handle().status().await.is_ok_and(|status| status.leader.is_some());
         if has_leader && self.service.0.node.confirm().await.is_ok() { Ok(()) } else { Err(lagging()) }
     }
 
-    /// Waits until something may have changed. Returns whether a progress report is due instead.
+    /// Waits until a watched key may have changed. Returns true if a progress notification became due first.
     async fn wait_for_change(&self) -> bool {
         let (interval, woken) = (self.service.0.timing.watch_progress, self.subscription.woken());
         if self.options.progress {
             return timeout_at(self.sent_at.unwrap_or_else(Instant::now) + interval, woken).await.is_err();
         }
         if self.is_ahead {
-            // Wake up periodically to retry the history check, which needs a majority.
+            // Wake up periodically to retry `check_history`, which needs a majority.
             let _ = timeout_at(Instant::now() + interval, woken).await;
         } else {
             woken.await;
@@ -373,7 +383,7 @@ impl Watch {
     }
 }
 
-/// The cost of a diff, which visits the keys of the range and its tombstones.
+/// The cost of computing a coalesced diff, which visits all keys and tombstones in the range.
 fn diff_cost_bytes(store: &Store, range: &KeyRange) -> usize {
     let tombstones = usize::try_from(store.tombstones_in(range)).unwrap_or(usize::MAX);
     scan_cost_bytes(store, range).saturating_add(tombstones.saturating_mul(KEY_BYTES))

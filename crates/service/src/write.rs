@@ -1,4 +1,4 @@
-//! The path of every write: authorize, reserve what it will cost, submit, and interpret the result.
+//! The path of every write: authorize it, reserve memory and work quota, submit it, and interpret the result.
 
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
@@ -15,16 +15,19 @@ use crate::offload::scan_cost_bytes;
 use crate::principal::Denial;
 use crate::{Error, Reply, RequestContext, ResponsePermit, Service, WriteOutcome, lease};
 
-/// A transaction that cannot touch more keys needs no work permit. 1,500: one page of a List, and all other operations.
+/// A transaction that can touch at most this many keys does not count against its user's work quota. 1,500 covers one
+/// page of a List plus all other operations.
 const CHEAP_KEYS: usize = 1500;
 
-/// A transaction reserves at least its worst-case cost divided by these, because the state may change before it is
-/// applied. One user can still have 64 transactions over ranges in flight, and 4,096 that return a value.
+/// A transaction reserves at least its worst-case keys and response bytes divided by these factors, because the store
+/// may change between the estimate and the apply. One user can still have 64 range transactions in flight, or 4,096
+/// transactions that return a value.
 const WORK_DIVISOR: usize = 32;
 const RESPONSE_DIVISOR: usize = 64;
 
 impl Service {
-    /// Replicates and applies a command on behalf of the context's principal. The effect is never a refusal.
+    /// Replicates and applies a command on behalf of the caller. A rejection by the state machine is returned as an
+    /// error, never as [`Effect::Refused`].
     pub(crate) async fn write(
         &self,
         context: &RequestContext,
@@ -50,8 +53,8 @@ impl Service {
             (Refusal::Forbidden, Command::Revoke { .. }) => {
                 Err(self.0.audit.denied(context, Error::from(Denial::LeaseKeys).not_applied(), event()))
             }
-            // The auth state changed while the write was in flight. The new state denies it with the exact reason and
-            // outcome, or it allows another attempt.
+            // The auth state changed while the write was in flight. Authorize it again with the new state, which either
+            // yields a precise error or allows one more attempt.
             (Refusal::Unauthenticated | Refusal::Forbidden, _) => {
                 let retry = async {
                     self.0.node.barrier(context).await?;
@@ -99,7 +102,8 @@ impl Service {
         let response = result?;
         let ResponseBody::Applied(outcome) = response.body else { return Err(Error::unexpected_response()) };
         if let Some(permit) = permit {
-            // The values may have grown since the estimate. A result that waited for memory would not be counted.
+            // The values may have grown since the estimate. Fail rather than wait for more memory, because a waiting
+            // result would occupy memory that no reservation covers.
             let permit = context.reservation.grow(permit, effect_bytes(&outcome.effect)).ok_or_else(|| {
                 let message = "outcome unknown: no memory is available for the write's result: read the pending \
                     responses, then retry with the same request id";
@@ -110,17 +114,18 @@ impl Service {
         Ok(Reply { header: response.header, value: outcome.effect })
     }
 
-    /// Reserves what a write would cost in the current state.
+    /// Reserves response memory and work quota for a write, estimated from the current contents of the store.
     async fn reserve(
         &self,
         context: &RequestContext,
         command: &Command,
         worst: Cost,
     ) -> Result<InFlight, Error> {
-        // This node may have no state at the moment, although the leader has one.
+        // Assume the worst case if the local store cannot be read, as while a snapshot is loading.
         let view = self.0.node.view(context, Consistency::Serializable).await;
         let cost = view.map_or(worst, |(_, store)| Cost::estimate(context, &store, command, worst));
-        // Reserve response memory first: a client that reads nothing may wait long, and must hold no work permit meanwhile.
+        // Reserve response memory first: a client that reads nothing may wait long, and must hold no work permit
+        // meanwhile.
         let response = context.reservation.reserve_response(cost.response_bytes, context.deadline).await?;
         let work = match cost.keys {
             0 => None,
@@ -130,10 +135,10 @@ impl Service {
     }
 }
 
-/// What a write costs beyond its own size.
+/// The resources that a write needs in addition to its request: keys to visit and response memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Cost {
-    /// How many keys every node visits to apply the write; 0 if they are few.
+    /// How many keys every node visits to apply the write; 0 if too few to count against the work quota.
     keys: usize,
     response_bytes: usize,
 }
@@ -204,10 +209,10 @@ fn returned_bytes(store: &Store, txn: &Txn) -> usize {
     branches[0].max(branches[1])
 }
 
-/// The permits of a submitted write.
+/// The response memory and work quota that a submitted write holds.
 ///
-/// If the client disconnects or its deadline passes, the nodes may still apply the write and send its result. So unless the
-/// outcome is known, the permits are kept for `--request-timeout`.
+/// If the client disconnects or its deadline passes, the nodes may still apply the write and send its result. So unless
+/// the outcome is known, the permits are kept for `--request-timeout`.
 #[derive(Debug)]
 struct InFlight {
     permits: Option<(ResponsePermit, Option<PoolPermit>)>,
@@ -223,7 +228,7 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        // Without a runtime, the process is exiting.
+        // If there is no Tokio runtime, the process is exiting and the permits need not be held.
         if let Some(permits) = self.permits.take().filter(|_| Handle::try_current().is_ok()) {
             let until = self.until;
             spawn(async move {

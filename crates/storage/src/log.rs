@@ -198,7 +198,10 @@ impl<O: Os> Log<O> {
     pub fn append_write(&mut self, write: &LogWrite) -> Result<(), LogError> {
         self.check_open()?;
         if write.seq <= self.written {
-            let reason = format!("write {} after write {}", write.seq, self.written);
+            let reason = format!(
+                "write sequence number {} is not greater than the previous one, {}",
+                write.seq, self.written
+            );
             return Err(LogError::OutOfOrder(reason));
         }
         if let Some(hard_state) = write.hard_state {
@@ -389,7 +392,11 @@ impl<O: Os> Log<O> {
 
     /// Adds the segment that a [`Preparation`] has produced.
     pub fn prepared(&mut self, segment: PreparedSegment<O>) {
-        assert_eq!(segment.header.id, self.last_segment().id + 1, "one segment is prepared at a time");
+        assert_eq!(
+            segment.header.id,
+            self.last_segment().id + 1,
+            "only one segment may be prepared at a time"
+        );
         self.preparing = None;
         self.disk_full = false;
         if let Some(reason) = self.unprepared.take() {
@@ -456,7 +463,10 @@ impl<O: Os> Log<O> {
         self.state.check_reset(log_start).map_err(LogError::OutOfOrder)?;
         let Some(first) = entries.first() else { return Ok(()) };
         if Some(first.id.index) != log_start.index.checked_add(1) || first.id.term < log_start.term {
-            return Err(LogError::OutOfOrder(format!("entry {} follows a reset to {log_start}", first.id)));
+            return Err(LogError::OutOfOrder(format!(
+                "entry {} cannot follow a log reset to {log_start}",
+                first.id
+            )));
         }
         plausible(first.id).map_err(LogError::OutOfOrder)?;
         check_sequence(entries)
@@ -514,7 +524,8 @@ impl<O: Os> Log<O> {
         for entry in entries {
             let kind = RecordKind::Entry(entry.kind);
             let (segment, offset) = self.put(kind, entry.id.index, entry.id.term, &entry.payload)?;
-            let slot = Slot::new(segment, offset, entry.payload.len()).expect("segments have at most 1 GiB");
+            let slot =
+                Slot::new(segment, offset, entry.payload.len()).expect("a segment must not exceed 1 GiB");
             self.state.put(entry.id);
             self.locked().put(entry.id.index, slot);
         }
@@ -618,14 +629,14 @@ fn entry_bytes(entry: &Entry) -> u64 {
 }
 
 fn segment_number(id: u64) -> u32 {
-    u32::try_from(id).expect("a log has fewer than 2^32 segments")
+    u32::try_from(id).expect("a log should have fewer than 2^32 segments")
 }
 
 fn check_sequence(entries: &[Entry]) -> Result<(), LogError> {
     for pair in entries.windows(2) {
         let (before, after) = (pair[0].id, pair[1].id);
         if Some(after.index) != before.index.checked_add(1) || after.term < before.term {
-            return Err(LogError::OutOfOrder(format!("entry {after} follows {before}")));
+            return Err(LogError::OutOfOrder(format!("entry {after} cannot follow entry {before}")));
         }
         plausible(after).map_err(LogError::OutOfOrder)?;
     }
@@ -642,7 +653,7 @@ impl LogOptions {
         } else if !min.is_multiple_of(page) || !max.is_multiple_of(page) {
             "segment sizes must be multiples of 4096 bytes"
         } else if capacity(min) <= reserve {
-            "the reserve leaves nothing for entries in the smallest segment"
+            "the reserved bytes leave no space for entries in the smallest segment"
         } else {
             return Ok(());
         };

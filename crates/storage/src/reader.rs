@@ -98,7 +98,7 @@ impl<F> Index<F> {
 
     /// Drops the entries up to and including `through`.
     pub(super) fn compact(&mut self, through: LogIndex) {
-        let dropped = through.distance_from(self.log_start).expect("the log start only rises");
+        let dropped = through.distance_from(self.log_start).expect("the log start must not decrease");
         let dropped = usize::try_from(dropped).unwrap_or(usize::MAX).min(self.slots.len());
         self.slots.drain(..dropped);
         self.log_start = through;
@@ -115,8 +115,8 @@ impl<F> Index<F> {
     /// Puts an entry at an index after the log start and at most one past the end. Drops the entries after
     /// it.
     pub(super) fn put(&mut self, index: LogIndex, slot: Slot) {
-        let position = self.position(index).expect("entries are checked before they are placed");
-        assert!(position <= self.slots.len(), "entries are consecutive");
+        let position = self.position(index).expect("the entry's index must be after the log start");
+        assert!(position <= self.slots.len(), "entries must be consecutive");
         self.slots.truncate(position);
         self.slots.push_back(slot);
     }
@@ -133,7 +133,7 @@ impl<F> Index<F> {
         assert_eq!(
             self.segments.len() as u64,
             u64::from(id - self.first_segment),
-            "segments are consecutive"
+            "segments must be consecutive"
         );
         self.segments.push_back(OpenSegment { seed, file });
     }
@@ -241,7 +241,8 @@ impl<O: Os> LogReader<O> {
         let path = segment_path(&self.dir, u64::from(span.slots[0].segment));
         let io = |source| ReadError::Io { path: path.clone(), source };
         // The index has only appended entries, so this is bounded by the segment and by the request.
-        let mut buffer = vec![0; usize::try_from(span.end() - start).expect("a segment fits into memory")];
+        let mut buffer =
+            vec![0; usize::try_from(span.end() - start).expect("a segment should fit into memory")];
         span.file.read_at(start, &mut buffer).map_err(io)?;
         let bytes = Bytes::from(buffer);
         let mut at = 0;
@@ -257,7 +258,7 @@ impl<O: Os> LogReader<O> {
                 return Err(corrupt());
             }
             entries.push(Entry { id: record.id(), kind, payload: bytes.slice_ref(record.payload) });
-            at += usize::try_from(slot.size_bytes()).expect("a segment fits into memory");
+            at += usize::try_from(slot.size_bytes()).expect("a segment should fit into memory");
             index = index.next();
         }
         Ok(())

@@ -125,7 +125,7 @@ impl<'a> Record<'a> {
     /// # Panics
     /// Panics if the payload has 4 GiB or more; segments are smaller.
     pub(super) fn encode(&self, seed: u32, buffer: &mut Vec<u8>) -> u32 {
-        let length = u32::try_from(self.payload.len()).expect("a payload is shorter than its segment");
+        let length = u32::try_from(self.payload.len()).expect("a payload must be shorter than its segment");
         buffer.clear();
         buffer.extend_from_slice(&[0; 4]);
         buffer.extend_from_slice(&self.prev_crc.to_le_bytes());

@@ -177,7 +177,7 @@ pub(super) fn examine<O: Os>(
     let first = probes.first().map_or(1, |probe| probe.header.id);
     // A log begins with segment 1. If the first one left has a higher number, earlier ones were removed.
     if found.tail.is_none() && (first > 1 || was_started(os, dir)?) {
-        let reason = "the log was created earlier, but no started segment is left";
+        let reason = "the log was created earlier, but all segments with a start record are missing";
         return Err(corrupt(segment_path(dir, first), 0, LogIndex::ZERO, reason));
     }
     found.recorded_committed = found.state.committed;
@@ -199,7 +199,7 @@ pub(super) fn segments_in<O: Os>(os: &O, dir: &Path) -> Result<RangeInclusive<u6
     match (first..=last).zip(ids).find(|(expected, id)| expected != id) {
         Some((missing, _)) => {
             let path = segment_path(dir, missing);
-            Err(corrupt(path, 0, LogIndex::ZERO, "the file is missing, but later ones exist"))
+            Err(corrupt(path, 0, LogIndex::ZERO, "the segment file is missing, but later segments exist"))
         }
         None => Ok(first..=last),
     }

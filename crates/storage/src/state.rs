@@ -82,7 +82,11 @@ impl State {
         let before = id.index.prev().ok_or("an entry has index 0")?;
         let reaches_back = start.reaches_back && before < start.index;
         if !reaches_back && !(start.index..=self.last_index).contains(&before) {
-            return Err(format!("entry {id} does not fit a log from {} to {}", start.index, self.last()));
+            return Err(format!(
+                "entry {id} is not contiguous with the log, which spans {} to {}",
+                start.index,
+                self.last()
+            ));
         }
         // The terms of removed entries are not all known.
         let before = if reaches_back { None } else { self.term_at(before) };
@@ -103,7 +107,10 @@ impl State {
     /// Checks that a reset to `log_start` is plausible and does not go below the commit index.
     pub(super) fn check_reset(&self, log_start: EntryId) -> Result<(), String> {
         if log_start.index < self.committed {
-            return Err(format!("a reset to {log_start} drops committed entries up to {}", self.committed));
+            return Err(format!(
+                "resetting the log to {log_start} would drop committed entries up to {}",
+                self.committed
+            ));
         }
         plausible(log_start)
     }
@@ -112,7 +119,7 @@ impl State {
     pub(super) fn put(&mut self, id: EntryId) {
         if id.index <= self.start.index {
             mark!(LogReachesBack);
-            let before = id.index.prev().expect("an entry has an index above 0");
+            let before = id.index.prev().expect("an entry's index must be above 0");
             self.start = Start { index: before, term: None, reaches_back: true };
         }
         let kept = self.runs.partition_point(|run| run.index < id.index);
@@ -155,9 +162,12 @@ impl State {
     /// Applies a record, or returns why it is inconsistent. A segment's first record goes to [`Self::begin`] instead.
     pub(super) fn take(&mut self, record: &Record<'_>) -> Result<LogChange, String> {
         match record.kind {
-            RecordKind::SegmentStart => Err("a segment start in the middle of a segment".to_owned()),
+            RecordKind::SegmentStart => {
+                Err("a segment start record appears in the middle of a segment".to_owned())
+            }
             RecordKind::HardState => {
-                let state = record::decode_hard_state(record).ok_or("a hard state of the wrong length")?;
+                let state =
+                    record::decode_hard_state(record).ok_or("a hard state record has the wrong length")?;
                 self.check_hard_state(state)?;
                 self.hard_state = state;
                 Ok(LogChange::None)
@@ -174,7 +184,7 @@ impl State {
             }
             RecordKind::SyncMarker => {
                 let committed =
-                    record::decode_committed(record).ok_or("a sync marker of the wrong length")?;
+                    record::decode_committed(record).ok_or("a sync marker has the wrong length")?;
                 self.take_committed(committed)?;
                 Ok(LogChange::None)
             }
@@ -186,7 +196,7 @@ impl State {
     pub(super) fn begin(&mut self, start: &SegmentStart, id: EntryId) -> Result<(), String> {
         if start.hard_state != self.hard_state {
             return Err(format!(
-                "the segment begins with {}, but the log had {}",
+                "the segment begins with hard state {}, but the previous segment ended with {}",
                 start.hard_state, self.hard_state
             ));
         }

@@ -1,4 +1,4 @@
-//! Reads the small files that flags name: keys, certificates, tokens and the configuration.
+//! Reads small files whose paths are given by flags: keys, certificates, tokens and the configuration.
 
 #![expect(clippy::disallowed_types, reason = "these files are not part of a node's storage")]
 
@@ -11,21 +11,21 @@ use std::sync::{Mutex, PoisonError};
 /// The largest file that is read. A bundle of all public CAs has about 250 KiB.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// The contents of the pipes that this process has drained.
+/// The contents of the pipes that this process has read, kept because a pipe can be read only once.
 static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
 
 /// Reads a whole file.
 ///
-/// A regular file is read on every call, so it can be replaced at any time. Anything else, such as `/dev/stdin`, a FIFO or
+/// A regular file is read on every call, so it can be replaced later. Anything else, such as `/dev/stdin`, a FIFO or
 /// the shell's `<(command)`, yields its contents only once, so they are kept for the lifetime of the process.
 ///
 /// # Errors
-/// Any I/O error, a dangling link ([`check_symlinks`]), or the file exceeds 16 MiB.
+/// Fails on an I/O error, on a dangling symbolic link ([`check_symlinks`]), or if the file exceeds 16 MiB.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     if path.is_file() {
         return read_to_end(path);
     }
-    // Held while reading: two readers of one pipe would each get a part.
+    // Hold the lock while reading, or two threads reading the same pipe would each get only part of its contents.
     let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(contents) = pipes.get(path) {
         return Ok(contents.clone());
@@ -56,13 +56,13 @@ fn read_to_end(path: &Path) -> io::Result<Vec<u8>> {
     Ok(contents)
 }
 
-/// Checks that neither the path nor any of its parents is a symbolic link that cannot be resolved. The operating system
-/// reports such a link as "No such file" or "File exists", although `ls` shows the opposite.
+/// Checks that neither the path nor any of its parents is a symbolic link that cannot be resolved. The operating
+/// system's errors for such a link are confusing: "No such file" for a name that `ls` lists, or "File exists".
 ///
 /// # Errors
 /// Fails on an unresolvable link, with a message that names the link and its target.
 pub fn check_symlinks(path: &Path) -> io::Result<()> {
-    // With a trailing slash, even `readlink` would follow the link.
+    // Strip any trailing slash, which would make even `readlink` follow the link.
     let path: PathBuf = path.components().collect();
     for link in path.ancestors() {
         let (Ok(target), Err(error)) = (fs::read_link(link), fs::metadata(link)) else { continue };

@@ -1,7 +1,7 @@
 //! The types that every layer shares: ids, terms, indexes, entries.
 //!
 //! Every number that could be confused with another has its own type, with checked arithmetic and no implicit
-//! conversion between kinds. The coverage [`marks`] are here too, because every layer has some.
+//! conversion between kinds. The coverage [`marks`] are here too, because every layer uses them.
 //!
 //! Terms and indexes start at 1; no entry has term 0 or index 0. [`EntryId::ORIGIN`] is the position before the first
 //! entry of every log.
@@ -117,7 +117,7 @@ macro_rules! counts_up {
             #[inline]
             #[must_use]
             pub const fn next(self) -> Self {
-                Self(self.0.checked_add(1).expect("a 64-bit counter does not overflow"))
+                Self(self.0.checked_add(1).expect("a 64-bit counter should not overflow"))
             }
         }
     )+};
@@ -163,7 +163,7 @@ impl LogIndex {
     #[inline]
     #[must_use]
     pub const fn plus(self, count: u64) -> Self {
-        self.checked_add(count).expect("a log index does not overflow")
+        self.checked_add(count).expect("a log index should not overflow")
     }
 
     /// Returns this index minus `earlier`, or `None` if `earlier` is greater.
@@ -291,7 +291,7 @@ pub struct Member {
     pub peer_urls: Vec<String>,
 }
 
-/// A batch for the log. It becomes durable as a whole; its number identifies it when the log reports durability.
+/// A batch for the log, which becomes durable as a whole. The log reports durability by the batch's sequence number.
 ///
 /// Writing an entry at index i drops the old entry at i and everything after it: this is how a conflicting tail of
 /// the log is replaced.

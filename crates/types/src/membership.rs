@@ -12,7 +12,7 @@
 //! - There is at least one voter, and there are at most [`MAX_MEMBERS`] members.
 //! - Every list of ids is strictly increasing, and so are the ids of the members. The members are exactly the voters,
 //!   outgoing voters and learners. No voter is a learner.
-//! - The encoding has at most [`MAX_MEMBERSHIP_BYTES`], so that the entry always fits into the log's reserve.
+//! - The encoding has at most [`MAX_MEMBERSHIP_BYTES`], so that it fits in the space that the log reserves for it.
 
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ pub struct ConfiguredMember {
     pub peer_urls: Vec<String>,
     /// The URLs at which clients reach the member.
     pub client_urls: Vec<String>,
-    /// The incarnation of the member's data directory; 0 while unknown.
+    /// The random ID of the member's data directory, chosen when the directory is created; 0 while unknown.
     pub incarnation: u64,
     /// The index of the entry that added the member; 0 for an initial member.
     pub added_index: LogIndex,
@@ -73,7 +73,7 @@ pub struct ConfiguredMember {
 pub struct InitialMember {
     /// The member's node id.
     pub id: NodeId,
-    /// The incarnation of the member's data directory.
+    /// The random ID of the member's data directory.
     pub incarnation: u64,
     /// The highest feature level that the member supports.
     pub feature_level: u32,
@@ -102,11 +102,11 @@ pub enum MemberChange {
         /// The member's name or id.
         member: String,
     },
-    /// Record a member's incarnation on its first start, so that it cannot rejoin with another data directory.
+    /// Record the ID of a member's data directory on its first start, so that it cannot rejoin with another directory.
     Pin {
         /// The member's name.
         name: String,
-        /// The incarnation of the member's data directory.
+        /// The random ID of the member's data directory.
         incarnation: u64,
         /// The highest feature level that the member supports.
         feature_level: u32,
@@ -152,8 +152,8 @@ impl Membership {
         }
     }
 
-    /// Fills the bootstrap membership with the incarnations and feature levels exchanged during bootstrap; has no effect
-    /// on later memberships. This keeps a fresh data directory from replacing one that has voted or acknowledged entries.
+    /// Adds the data directory IDs and feature levels exchanged during bootstrap to the bootstrap membership. Has no
+    /// effect on later memberships. The IDs stop an empty directory from replacing one with votes or entries.
     #[must_use]
     pub fn with_initial_members(mut self, initial_members: &[InitialMember]) -> Self {
         for initial in initial_members.iter().filter(|_| self.index == LogIndex::ZERO) {
@@ -164,7 +164,7 @@ impl Membership {
         self
     }
 
-    /// Returns the bootstrap attributes of each member whose incarnation is known.
+    /// Returns the bootstrap attributes of each member whose data directory ID is known.
     pub fn initial_members(&self) -> Vec<InitialMember> {
         let known = self.members.iter().filter(|member| member.incarnation != 0);
         let initial = |member: &ConfiguredMember| InitialMember {
@@ -198,8 +198,8 @@ impl Membership {
         self.members.binary_search_by_key(&id, |member| member.id).ok().map(|at| &self.members[at])
     }
 
-    /// Returns this configuration's index if it shows that `node` was removed: it is not joint, it is no older than
-    /// `added_index` (the entry that added the node), and it does not list the node.
+    /// Returns this configuration's index if it proves that `node` was removed. For that, the configuration must not be
+    /// joint, must not list the node, and must be no older than `added_index`, the entry that added the node.
     pub fn removal_index(&self, node: NodeId, added_index: LogIndex) -> Option<LogIndex> {
         let is_final = self.index > LogIndex::ZERO && !self.is_joint();
         let is_known = added_index <= self.index;
@@ -222,7 +222,7 @@ impl Membership {
     /// Encodes the membership as canonical JSON, without whitespace.
     ///
     /// # Errors
-    /// If [`Self::check`] fails.
+    /// Fails if the membership violates an invariant; see [`Self::check`].
     pub fn encode(&self) -> Result<Vec<u8>, MembershipError> {
         check(self.index.get() < MAX_COUNTER, || format!("index {} is out of range", self.index))?;
         check(self.members.len() <= MAX_MEMBERS, || format!("too many members: {}", self.members.len()))?;
@@ -233,7 +233,7 @@ impl Membership {
         for (list, ids) in lists {
             check(is_strictly_increasing(ids), || format!("{list} ids are unsorted or repeated"))?;
             if let Some(id) = ids.iter().find(|id| self.member(**id).is_none()) {
-                return Err(MembershipError(format!("{list} has {id}, which is not a member")));
+                return Err(MembershipError(format!("the {list} list contains {id}, which is not a member")));
             }
         }
         let both = self.voters.iter().find(|id| self.learners.contains(id));
@@ -249,10 +249,10 @@ impl Membership {
     /// Decodes a membership, accepting only the canonical encoding that [`Self::encode`] produces.
     ///
     /// # Errors
-    /// If the bytes are not the encoding of a membership whose invariants hold.
+    /// Fails if the bytes are not canonical JSON, or the membership violates an invariant.
     pub fn decode(json: &[u8]) -> Result<Self, MembershipError> {
         check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("too large: {} bytes", json.len()))?;
-        // The message may quote a field's name, control characters included.
+        // serde's error message may quote an untrusted field name, so replace any control characters.
         let invalid =
             |error: serde_json::Error| MembershipError(error.to_string().replace(char::is_control, "?"));
         let membership: Self = serde_json::from_slice(json).map_err(invalid)?;
@@ -355,7 +355,7 @@ mod tests {
             (|it| it.voters.clear(), "no voters"),
             (|it| it.voters.reverse(), "voters ids are unsorted or repeated"),
             (|it| it.outgoing.insert(0, id(2)), "outgoing ids are unsorted or repeated"),
-            (|it| it.learners.push(id(5)), "learners has 5, which is not a member"),
+            (|it| it.learners.push(id(5)), "the learners list contains 5, which is not a member"),
             (|it| it.learners.insert(0, id(1)), "a voter is also a learner"),
             (|it| it.learners.truncate(1), "member 4 is neither a voter nor a learner"),
             (|it| it.members.swap(2, 3), "member ids are unsorted or repeated"),

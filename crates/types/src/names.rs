@@ -23,7 +23,7 @@ pub fn parse_advertised_url(text: &str) -> Result<HttpUrl, String> {
     Ok(url)
 }
 
-/// The maximum number of peer URLs per member. Peers try them in turn.
+/// The maximum number of peer URLs per member. Peers try the URLs in order.
 pub const MAX_PEER_URLS: usize = 4;
 
 /// Validates a member's peer URLs as advertised URLs, and returns them in normalized form.

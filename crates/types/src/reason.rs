@@ -1,6 +1,6 @@
-//! The stable reasons of API errors.
+//! Stable, machine-readable reason codes for API errors.
 //!
-//! gRPC sends a reason as `google.rpc.ErrorInfo`, and HTTP as the field `reason`. Programs match on it; the message of an
+//! gRPC sends a reason as `google.rpc.ErrorInfo`, and HTTP as the field `reason`. Programs match on it; the text of an
 //! error is for people and may change. A reason is never renamed, but new ones may be added.
 //! The doc comment of each reason appears in `docs/reference/errors.md`.
 
@@ -37,7 +37,7 @@ reasons! {
     ValueTooLarge = "VALUE_TOO_LARGE",
     /// The request exceeds the size limit of its method.
     RequestTooLarge = "REQUEST_TOO_LARGE",
-    /// A transaction has too many operations or levels.
+    /// A transaction has too many operations or is nested too deeply.
     TooManyOperations = "TOO_MANY_OPERATIONS",
     /// A transaction would change one key twice.
     DuplicateKey = "DUPLICATE_KEY",
@@ -67,13 +67,13 @@ reasons! {
     ConditionFailed = "CONDITION_FAILED",
     /// A transaction would touch too many keys or return too many bytes.
     TxnTooLarge = "TXN_TOO_LARGE",
-    /// The requested changes are no longer available.
+    /// The requested revisions were compacted, so their changes are no longer available.
     Compacted = "COMPACTED",
     /// A different request has used this request id.
     RequestIdReused = "REQUEST_ID_REUSED",
-    /// The cluster no longer remembers whether it applied this request.
+    /// The request id has expired, so the cluster cannot determine whether it applied the request.
     RequestIdExpired = "REQUEST_ID_EXPIRED",
-    /// A limited DeleteRange with this request id has already deleted other keys.
+    /// An earlier attempt of this DeleteRange, with the same request id and a limit, has already deleted other keys.
     PartiallyApplied = "PARTIALLY_APPLIED",
     /// The lease has expired, was revoked or was never granted.
     LeaseExpired = "LEASE_EXPIRED",
@@ -117,7 +117,7 @@ reasons! {
     NoLeader = "NO_LEADER",
     /// The leader changed, or rejected the forwarded request.
     LeaderChanged = "LEADER_CHANGED",
-    /// The node is behind the cluster, or cannot confirm that it is not.
+    /// The node is behind the leader, or cannot confirm that it is up to date.
     NodeLagging = "NODE_LAGGING",
     /// The write was submitted, but its result did not arrive.
     OutcomeUnknown = "OUTCOME_UNKNOWN",
@@ -125,9 +125,9 @@ reasons! {
     Bootstrapping = "BOOTSTRAPPING",
     /// The node is shutting down.
     ShuttingDown = "SHUTTING_DOWN",
-    /// A member does not support the request yet.
+    /// A member runs an older version that does not support the request.
     UpgradeRequired = "UPGRADE_REQUIRED",
-    /// The request names another cluster.
+    /// The request specifies the ID of another cluster.
     WrongCluster = "WRONG_CLUSTER",
     /// A health check failed.
     Unhealthy = "UNHEALTHY",

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest as hash};
 
-/// Makes a token recognizable to people and to secret scanners.
+/// The prefix of every token, which makes it recognizable to people and to secret scanners.
 const PREFIX: &str = "lograft_";
 
 /// The length of a token: the prefix, and 256 bits in base64.

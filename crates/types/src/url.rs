@@ -1,4 +1,4 @@
-//! The one form of URL that nodes listen on and advertise, and that clients connect to: `http://HOST:PORT`, or `https://`
+//! The URLs that nodes listen on and advertise, and that clients connect to: `http://HOST:PORT`, or `https://`
 //! with TLS.
 
 use std::fmt;
@@ -105,7 +105,7 @@ impl HttpUrl {
         self.port == 0 || matches!(self.host, Host::Address(address) if address.is_unspecified())
     }
 
-    /// Returns the socket address to bind; `None` for a host name other than localhost, which may be any machine.
+    /// Returns the socket address to bind. `None` for a host name other than localhost, which may not be this machine.
     pub fn socket_addr(&self) -> Option<SocketAddr> {
         match &self.host {
             Host::Address(address) => Some(SocketAddr::new(*address, self.port)),
@@ -135,7 +135,7 @@ impl Host {
             let address: Ipv6Addr = inner.strip_suffix(']')?.parse().ok()?;
             return Some(Self::Address(address.into()));
         }
-        // A host of only digits and dots is an address or a mistake, never a name.
+        // A host of only digits and dots must be a valid IPv4 address; it is never treated as a host name.
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
             return text.parse::<Ipv4Addr>().ok().map(|address| Self::Address(address.into()));
         }
@@ -145,7 +145,7 @@ impl Host {
     }
 }
 
-/// Splits at the last colon, unless it stands inside the brackets of an address.
+/// Splits HOST:PORT at the last colon. Returns `None` if there is no colon outside the brackets of an IPv6 address.
 fn split_port(text: &str) -> Option<(&str, &str)> {
     let (host, port) = text.rsplit_once(':')?;
     (!port.contains(']')).then_some((host, port))

@@ -74,7 +74,7 @@ impl Plan {
         if let (Some(missing), Some(used)) = (missing, used) {
             return Err(format!(
                 "{} was used by a cluster, and {} is missing or empty: put the original directory back, because \
-                 starting empty can lose acknowledged writes; nothing was started",
+                 starting without it can lose acknowledged writes; nothing was started",
                 used.data_dir.display(),
                 self.nodes[missing].data_dir.display()
             ));
@@ -141,7 +141,7 @@ fn read(path: &PathBuf) -> Result<Option<Record>, String> {
 }
 
 fn write(path: &Path, record: &Record) -> Result<(), String> {
-    let json = serde_json::to_vec_pretty(record).expect("names and URLs can be written as JSON");
+    let json = serde_json::to_vec_pretty(record).expect("names and URLs should serialize to JSON");
     // The file must be durable before any node runs, because it later distinguishes a lost directory from a new one.
     HostOs
         .write_file_atomically(path, &json)

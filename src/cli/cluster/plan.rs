@@ -130,7 +130,9 @@ impl Plan {
     pub(super) fn config(&self, node: usize) -> Result<ServerConfig, String> {
         let arguments = std::iter::once("lograft".to_owned()).chain(self.bootstrap_arguments(node));
         let cli = Cli::try_parse_from(arguments).map_err(|error| one_line(&error.render().to_string()))?;
-        let CliCommand::Serve(args) = cli.subcommand else { unreachable!("the arguments begin with serve") };
+        let CliCommand::Serve(args) = cli.subcommand else {
+            unreachable!("the arguments should begin with `serve`")
+        };
         let layers = serve::layers(&args.flags).map_err(|failure| failure.message)?;
         ServerConfig::from_layers(&layers).map_err(|error| error.to_string())
     }
@@ -210,7 +212,7 @@ impl Plan {
                 // The listener is closed again at once: the node binds the port itself.
                 TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
                     format!(
-                        "{} cannot use 127.0.0.1:{port}: {error}: is a cluster already running? Stop the process \
+                        "{} cannot use 127.0.0.1:{port}: {error}. Is a cluster already running? Stop the process \
                          using the port, or set --base-client-port; nothing was started",
                         node.name
                     )

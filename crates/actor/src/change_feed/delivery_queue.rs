@@ -1,4 +1,4 @@
-//! Fair scheduling of a tenant's watches.
+//! Fair scheduling of the watches of one tenant (a user or client address).
 //!
 //! One write may wake thousands of watches, each with a large response to build. The runtime would run them all before
 //! returning to the actor, the links or any other client. So after a burst of responses, the remaining watches queue up
@@ -12,15 +12,16 @@ use tokio::task::yield_now;
 
 use crate::tasks::spawn;
 
-/// The work that a tenant's watches may do before yielding, in response bytes. One response may exceed it.
+/// The response bytes that one client's watches may produce before they yield to other tasks. A single response may
+/// exceed this limit.
 ///
-/// 256 KiB: about a millisecond.
+/// Producing 256 KiB takes about a millisecond.
 const BURST_BYTES: usize = 256 << 10;
 
-/// The queue in which one tenant's watches wait to send responses. See the [module](self).
+/// The queue in which the watches of one user or client address wait to send responses. See the [module](self).
 #[derive(Debug, Default)]
 pub struct DeliveryQueue {
-    /// The work done in the current burst, in response bytes.
+    /// The response bytes that the watches have produced since they last yielded to other tasks.
     spent_bytes: AtomicUsize,
     /// Waiting watches acquire this lock in FIFO order.
     line: Mutex<()>,
@@ -32,7 +33,8 @@ impl DeliveryQueue {
         let mut is_first = self.line.try_lock().is_ok();
         while !is_first || self.is_spent() {
             let (queue, (call, called)) = (Arc::clone(self), oneshot::channel());
-            // Queue in a separate task, because the watch is not polled while its client is not reading.
+            // Wait for the lock in a separate task. The watch is not polled while its client is not reading, so it
+            // could otherwise block the queue.
             spawn(async move {
                 let _first = queue.line.lock().await;
                 if queue.is_spent() {
@@ -50,7 +52,7 @@ impl DeliveryQueue {
         }
     }
 
-    /// Charges the current burst for work equivalent to sending `bytes`.
+    /// Counts `bytes`, or equivalent work, toward the amount after which the watches must yield to other tasks.
     pub fn spend(&self, bytes: usize) {
         self.spent_bytes.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -20,7 +20,7 @@ struct Node<T> {
     priority: u64,
     /// The maximum range end in this subtree; `None` if a range is unbounded.
     reach: Option<Bytes>,
-    /// The ranges that sort before this one.
+    /// The subtree of ranges that sort before this node's range.
     left: IntervalTree<T>,
     right: IntervalTree<T>,
 }
@@ -41,7 +41,7 @@ impl<T: Default> IntervalTree<T> {
             let node = Node { range: range.clone(), value: T::default(), priority, reach, left, right };
             *self = before.join(Self(Some(Box::new(node)))).join(after);
         }
-        self.get_mut(range).expect("the range was just inserted")
+        self.get_mut(range).expect("the range should be present after insertion")
     }
 }
 
@@ -80,7 +80,7 @@ impl<T> IntervalTree<T> {
             node.right.take_key(key, call);
         }
         if node.range.contains(key) {
-            let found = self.0.take().expect("the tree is not empty");
+            let found = self.0.take().expect("the tree should not be empty");
             *self = found.left.join(found.right);
             call(found.value);
         } else {
@@ -135,7 +135,7 @@ impl<T> Node<T> {
     fn measure(&mut self) {
         let below = [&self.left, &self.right].into_iter().filter_map(|tree| Some(&tree.0.as_ref()?.reach));
         let furthest = below.chain([&self.range.end]).max_by(|one, other| compare_ends(one, other));
-        self.reach = furthest.expect("the node's own range has an end to compare").clone();
+        self.reach = furthest.expect("the range ends should include the node's own").clone();
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A client service is SERVING while the node knows a leader and is not stopping: only then can it serve writes and
 //! linearizable reads. The peer service is SERVING while the node's actor responds: peers need it most when there is no
-//! leader. The empty name stands for the first service of the port, so a load balancer that checks it learns about the
-//! service it fronts.
+//! leader. The empty service name stands for the port's main service (Kv or Raft), so a load balancer's default check
+//! reports on the service that it routes to.
 //!
 //! Each check queries the node; nothing runs in the background. Health watches poll every [`WATCH_INTERVAL`] and share
 //! one status query.
@@ -40,7 +40,7 @@ pub(super) struct HealthService {
     last: SingleFlight<State>,
 }
 
-/// Whether the node runs and has a leader.
+/// Whether the node is running and knows a leader.
 #[derive(Clone, Copy, Debug)]
 enum State {
     Led,
@@ -49,7 +49,7 @@ enum State {
 }
 
 impl HealthService {
-    /// The services of the client port.
+    /// Creates the health service for the client port.
     pub(super) fn for_clients(handle: NodeHandle) -> Self {
         const SERVICES: &[ServiceHealth] = &[
             ServiceHealth { name: "", needs_leader: true },
@@ -61,7 +61,7 @@ impl HealthService {
         Self { handle, services: SERVICES, last: SingleFlight::default() }
     }
 
-    /// The services of the peer port.
+    /// Creates the health service for the peer port.
     pub(super) fn for_peers(handle: NodeHandle) -> Self {
         const SERVICES: &[ServiceHealth] = &[
             ServiceHealth { name: "", needs_leader: false },

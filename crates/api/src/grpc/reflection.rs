@@ -17,7 +17,7 @@ pub(super) const DESCRIPTOR_SETS: [&[u8]; 5] = [
     tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
 ];
 
-/// The services of every port.
+/// The gRPC services that both the client port and the peer port offer.
 const COMMON: [&str; 3] = [
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
@@ -25,7 +25,7 @@ const COMMON: [&str; 3] = [
 ];
 
 pub(super) fn for_clients() -> Routes {
-    // The descriptors take a while to parse.
+    // Build the routes only once, because parsing the descriptors is slow.
     static ROUTES: LazyLock<Routes> = LazyLock::new(|| {
         routes(&["lograft.v1.Kv", "lograft.v1.Lease", "lograft.v1.Cluster", "lograft.v1.Auth"])
     });
@@ -44,7 +44,7 @@ fn routes(services: &[&str]) -> Routes {
             DESCRIPTOR_SETS.into_iter().fold(builder, Builder::register_encoded_file_descriptor_set);
         services.iter().chain(&COMMON).fold(builder, |builder, name| builder.with_service_name(*name))
     };
-    let compiled = "the descriptors were compiled into the program";
+    let compiled = "the embedded descriptors should be valid";
     let (v1, v1alpha) = (builder().build_v1().expect(compiled), builder().build_v1alpha().expect(compiled));
     Routes::new(v1.max_decoding_message_size(MAX_NAME_REQUEST_BYTES).accept_compressed(Gzip))
         .add_service(v1alpha.max_decoding_message_size(MAX_NAME_REQUEST_BYTES).accept_compressed(Gzip))

@@ -57,7 +57,7 @@ const REFLECTION_TIMEOUT: Duration = Duration::from_secs(300);
 
 type Messages<T> = BoxStream<'static, Result<T, Error>>;
 
-/// An incoming request, with its row in the method table.
+/// An incoming gRPC request, with the description of the method that it calls.
 pub(super) struct Incoming {
     pub(super) session: Session,
     pub(super) method: &'static Method,
@@ -96,7 +96,9 @@ impl Incoming {
         self.exchange(0, move |mut call, parts, body| async move {
             let (request, max_bytes) = read_message(&mut call, method, parts, body).await?;
             let request = decode(method, request, max_bytes)?.try_next().await?;
-            Ok(stream_response(handler(call, request.expect("the body has exactly one message")).await?))
+            Ok(stream_response(
+                handler(call, request.expect("the body should have exactly one message")).await?,
+            ))
         })
     }
 
@@ -117,7 +119,7 @@ impl Incoming {
         })
     }
 
-    /// Passes a single request message to a generated server.
+    /// Reads the request's only message and passes it to the standard gRPC health service.
     pub(super) fn standard(self) -> impl Future<Output = Served> + Send {
         let method = self.method;
         self.exchange(0, move |mut call, parts, body| async move {
@@ -201,7 +203,9 @@ fn stream_response<Resp: Message + 'static>(mut messages: Messages<Resp>) -> Res
                     let length = message.encoded_len();
                     batch.reserve_exact(PREFIX_BYTES + length);
                     batch.push(0);
-                    batch.extend(u32::try_from(length).expect("messages have a size limit").to_be_bytes());
+                    batch.extend(
+                        u32::try_from(length).expect("a message length should fit in u32").to_be_bytes(),
+                    );
                     message.encode_raw(&mut batch);
                 }
                 Poll::Ready(Some(Err(error))) => end = Some(status(&error)),
@@ -260,7 +264,7 @@ async fn read_message(
     Ok((Request::from_parts(parts, Body::from(received)), max_bytes))
 }
 
-/// Whether the first message is compressed, its announced length, and what follows the prefix.
+/// Splits off the gRPC message prefix. Returns the compression flag, the declared length and the remaining bytes.
 fn split_prefix(bytes: &[u8]) -> Option<(bool, usize, &[u8])> {
     let (&[flag, length @ ..], rest) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
     Some((flag == 1, u32::from_be_bytes(length) as usize, rest))
@@ -268,13 +272,13 @@ fn split_prefix(bytes: &[u8]) -> Option<(bool, usize, &[u8])> {
 
 /// Reads the body of a client stream as it arrives.
 ///
-/// If the client stops reading responses, its further requests are not polled and would queue up unaccounted in the
-/// HTTP library. Here, memory is reserved for every queued frame but the first, and the stream fails if that is not
-/// possible.
+/// If the client stops reading responses, its further requests are not polled. They would queue up in the HTTP library,
+/// outside any memory limit. This function instead reserves memory for every queued frame but the first, and fails the
+/// stream if no memory is available.
 fn read_ahead(body: Body, reservation: Reservation) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
     spawn(async move {
-        // Each queued frame holds a clone.
+        // Each queued frame holds a clone of `queued`, so its reference count shows whether the queue is empty.
         let (mut body, queued) = (body.into_data_stream(), Arc::new(()));
         loop {
             let frame = tokio::select! {
@@ -321,13 +325,13 @@ where
     }
 
     fn call(&mut self, request: tonic::Request<Req>) -> Self::Future {
-        let call = self.call.take().expect("tonic calls a service once per request");
+        let call = self.call.take().expect("tonic should call the service only once");
         (self.handler)(call, request.into_inner())
             .map(|result| result.map(tonic::Response::new).map_err(|error| status(&error)))
     }
 }
 
-/// Protobuf, with the decode guard and our own errors.
+/// A protobuf codec that limits a request's field count before decoding it, and returns errors with a Lograft reason.
 struct Codec<Req, Resp> {
     nesting: Option<&'static Nesting>,
     types: PhantomData<fn() -> (Req, Resp)>,
@@ -359,7 +363,8 @@ impl<Req, Resp: Message> tonic::codec::Encoder for Codec<Req, Resp> {
     type Error = Status;
 
     fn encode(&mut self, message: Resp, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        // Growing by doubling would hold up to twice the memory that was reserved.
+        // Reserve the exact size: a buffer that grows by doubling could take twice the memory reserved for the
+        // response.
         buffer.reserve(message.encoded_len());
         message.encode_raw(buffer);
         Ok(())

@@ -1,4 +1,4 @@
-//! The body of a PUT or a POST.
+//! Reads and decodes the body of a PUT or POST request.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use crate::error::shorten;
 /// broken connection.
 const DRAIN_BYTES: usize = 16 << 20;
 
-/// 256 KiB fits a role with many permissions, or the largest valid batch of membership changes.
+/// The size limit for the JSON body of an auth or membership change. 256 KiB fits a role with many permissions, or the
+/// largest valid batch of membership changes.
 const MAX_DOCUMENT_BYTES: usize = 256 << 10;
 
 /// How large the body of a route may be.
@@ -29,11 +30,11 @@ const MAX_DOCUMENT_BYTES: usize = 256 << 10;
 pub(super) enum BodyLimit {
     /// The body is not read.
     Empty,
-    /// `--max-value-bytes`.
+    /// The limit is `--max-value-bytes`.
     Value,
-    /// `--max-request-bytes`.
+    /// The limit is `--max-request-bytes`.
     Request,
-    /// See [`MAX_DOCUMENT_BYTES`].
+    /// The limit is [`MAX_DOCUMENT_BYTES`], for auth and membership changes.
     Document,
 }
 
@@ -62,7 +63,7 @@ pub(super) async fn read(
     let (limits, mut body) = (*call.limits(), body.into_data_stream());
     let declared = parts.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     let error = match limit.check(declared.unwrap_or(0), &limits) {
-        // The client has not sent the body yet, or it is too long to drain.
+        // Do not drain the body if the client is waiting for `100 Continue`, or if the body is too long.
         Err(error) if parts.headers.contains_key(EXPECT) || declared > Some(DRAIN_BYTES) => {
             return Err(error);
         }
@@ -87,7 +88,7 @@ async fn drain(mut body: BodyDataStream) {
     }
 }
 
-/// The response to an error of [`read`].
+/// Converts an error from [`read`] into a response, with status 413 if the body was too large.
 pub(super) fn error_response(error: &Error) -> Response<Body> {
     let mut response = respond::error_response(error);
     if matches!(error.reason, Reason::ValueTooLarge | Reason::RequestTooLarge) {

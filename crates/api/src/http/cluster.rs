@@ -32,7 +32,7 @@ pub(super) async fn members(call: Call, parts: Parts, _: Bytes) -> HandlerResult
 pub(super) async fn change_members(call: Call, parts: Parts, body: Bytes) -> HandlerResult {
     Query::parse(parts.uri.query(), &[])?;
     let example = r#"{"changes":[{"remove":{"member":"n4"}}]}"#;
-    let changes = body::document(&call, body, "a list of changes", example).await?;
+    let changes = body::document(&call, body, "a list of membership changes", example).await?;
     Ok(respond::json(StatusCode::OK, &call.member_change(changes).await?))
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn snapshot(call: Call, parts: Parts, _: Bytes) -> HandlerResul
     Ok(respond::json(StatusCode::OK, &call.snapshot().await?))
 }
 
-/// If a backup fails halfway, the connection breaks, and the body is shorter than its `Content-Length`.
+/// Streams a backup. If it fails midway, the connection is aborted, so the body is shorter than its `Content-Length`.
 pub(super) async fn backup(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     let serializable = Query::parse(parts.uri.query(), &["serializable"])?.flag("serializable")?;
     let backup = call.service().backup(&call.context, BackupOptions { serializable, stamped: true }).await?;
@@ -56,6 +56,6 @@ pub(super) async fn backup(call: Call, parts: Parts, _: Bytes) -> HandlerResult 
     let mut response = respond::stream("application/x-ndjson", Body::from_stream(backup.chunks));
     let headers = response.headers_mut();
     headers.insert(CONTENT_LENGTH, HeaderValue::from(backup.size_bytes));
-    headers.insert(CONTENT_DISPOSITION, HeaderValue::try_from(disposition).expect("the file name is ASCII"));
+    headers.insert(CONTENT_DISPOSITION, HeaderValue::try_from(disposition).expect("the name must be ASCII"));
     Ok(response)
 }

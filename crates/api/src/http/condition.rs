@@ -1,6 +1,6 @@
 //! `If-Match` and `If-None-Match` (RFC 9110, §13.1). A key's `ETag` is its mod_revision in quotes.
 //!
-//! A read can be compared with any list of tags. A write supports the store's conditions, and one more:
+//! A read accepts any list of entity tags. A write accepts only these conditions:
 //!
 //! | Header of PUT or DELETE | Condition |
 //! |---|---|
@@ -22,7 +22,7 @@ const PARAMETER: &str = "if_mod_revision";
 
 /// The `ETag` of a key with this mod_revision.
 pub(super) fn etag(mod_revision: u64) -> HeaderValue {
-    HeaderValue::from_str(&quoted(mod_revision)).expect("digits fit into a header")
+    HeaderValue::from_str(&quoted(mod_revision)).expect("digits should be a valid header")
 }
 
 fn quoted(mod_revision: u64) -> String {
@@ -33,13 +33,13 @@ fn quoted(mod_revision: u64) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteCondition {
     None,
-    /// The parameter `if_mod_revision`.
+    /// The query parameter `if_mod_revision`: the key must have this mod_revision.
     Parameter(u64),
-    /// `If-None-Match: *`
+    /// `If-None-Match: *`: the key must not exist.
     Absent,
-    /// `If-Match: *`
+    /// `If-Match: *`: the key must exist.
     Exists,
-    /// `If-Match: "5"`
+    /// `If-Match: "5"`: the key must have this mod_revision.
     Is(u64),
 }
 
@@ -137,13 +137,13 @@ fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a st
     Ok(Some(value.trim()))
 }
 
-/// The mod_revision of a tag as [`etag`] writes it. No key has the revision 0.
+/// Parses the mod_revision from an entity tag in the format of [`etag`]. Rejects 0, because no key has that revision.
 fn revision(tag: &str) -> Option<u64> {
     let digits = tag.strip_prefix('"')?.strip_suffix('"')?;
     digits.parse().ok().filter(|revision| *revision > 0 && quoted(*revision) == tag)
 }
 
-/// The conditions of a read.
+/// The `If-Match` and `If-None-Match` headers of a read.
 pub(super) struct ReadCondition {
     if_match: Option<String>,
     if_none_match: Option<String>,
@@ -153,7 +153,7 @@ pub(super) struct ReadCondition {
 pub(super) enum Verdict {
     /// Send the normal response.
     Respond,
-    /// The client has this value already.
+    /// The client's cached value is current: respond with 304 Not Modified.
     NotModified,
     /// `If-Match` does not match the key's `ETag`.
     Failed(Error),
@@ -171,8 +171,7 @@ impl ReadCondition {
 
     /// Evaluates the conditions for a key with this mod_revision.
     pub(super) fn verdict(&self, mod_revision: u64) -> Verdict {
-        // A weak tag says that two values are equivalent. That lets a client keep its copy, but `If-Match` needs an
-        // exact match.
+        // `If-None-Match` accepts weak tags (`W/`), but `If-Match` requires a strong comparison.
         let matches = |tags: &String, weak: bool| {
             tags.split(',').map(str::trim).any(|tag| {
                 let strong = if weak { tag.strip_prefix("W/").unwrap_or(tag) } else { tag };

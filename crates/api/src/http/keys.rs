@@ -142,7 +142,7 @@ pub(super) async fn delete(call: Call, parts: Parts, _: Bytes) -> HandlerResult 
         ..Default::default()
     };
     let deleted = match call.delete(delete).await {
-        // Deleting a key that does not exist changes nothing, so the condition can be judged afterwards.
+        // Deleting a missing key changes nothing, so `If-Match: *` can be checked after the delete.
         Ok(deleted) if deleted.deleted == 0 && matches!(condition, WriteCondition::Exists) => {
             Err(condition::missing())
         }
@@ -218,7 +218,7 @@ pub(super) async fn list(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
 }
 
 fn put_header(headers: &mut HeaderMap, header: &v1::Header) {
-    let id = |id: u64| HeaderValue::from_str(&id_text(id)).expect("digits fit into a header");
+    let id = |id: u64| HeaderValue::from_str(&id_text(id)).expect("digits should be a valid header");
     headers.insert("lograft-cluster-id", id(header.cluster_id));
     headers.insert("lograft-node-id", id(header.node_id));
     headers.insert("lograft-term", HeaderValue::from(header.term));

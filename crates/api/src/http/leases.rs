@@ -1,4 +1,4 @@
-//! `/v1/leases`: leases, each under its id.
+//! The HTTP handlers for `/v1/leases` and `/v1/leases/{id}`.
 
 use super::HandlerResult;
 use crate::call::Call;
@@ -11,7 +11,7 @@ use super::query::Query;
 use super::respond;
 use lograft_proto::v1;
 
-/// The part of a path before the id.
+/// The part of a URL path before the lease id.
 const PREFIX: &str = "/v1/leases/";
 
 fn id(parts: &Parts) -> Result<u64, Error> {
@@ -41,7 +41,7 @@ pub(super) async fn keep_alive(call: Call, parts: Parts, _: Bytes) -> HandlerRes
     if kept.ttl_ms == 0 {
         return Err(Error::new(
             Reason::LeaseExpired,
-            format!("lease {} not found: it has expired, was revoked, or never existed", kept.id),
+            format!("lease {} not found: it has expired, was revoked, or was never granted", kept.id),
         ));
     }
     Ok(respond::json(StatusCode::OK, &kept))

@@ -15,11 +15,11 @@ use super::respond;
 use lograft_diagnosis::{Finding, Grade, Inquiry, diagnose, leader};
 use lograft_proto::v1;
 
-/// How long a live node may take to return its status.
+/// How long the liveness probe waits for the node's actor to respond.
 const LIVE_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a probe waits for the node. Probers give up after 1 s by default, and the response needs time to reach
-/// them.
+/// How long the readiness and health probes wait for the node. Callers such as Kubernetes time out after 1 s by
+/// default, and the response needs time to reach them.
 const READY_WITHIN: Duration = Duration::from_millis(800);
 
 /// Returns this node's status, including its view of the cluster.
@@ -66,7 +66,7 @@ struct VersionDoc {
     api: &'static str,
 }
 
-/// The response to `/health` in etcd's format, in which `health` is text and not a boolean.
+/// The response to `/health` in etcd's format, in which `health` is a string and not a boolean.
 #[derive(Serialize)]
 struct HealthDoc {
     health: &'static str,

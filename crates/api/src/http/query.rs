@@ -1,4 +1,4 @@
-//! The key in the path and the parameters after the `?`.
+//! Parses the key in a URL's path and the parameters in its query string.
 //!
 //! Decoding is strict: a percent sign without two hexadecimal digits is an error and not a character, so that
 //! no key is addressed by mistake.

@@ -14,8 +14,8 @@ use lograft_proto::v1;
 
 /// A JSON response with a trailing newline, for terminals.
 pub(super) fn json(status: StatusCode, document: &impl Serialize) -> Response<Body> {
-    let mut bytes = serde_json::to_vec(document)
-        .expect("our documents have text keys and nothing that fails to serialize");
+    let mut bytes =
+        serde_json::to_vec(document).expect("a response document should always serialize to JSON");
     bytes.push(b'\n');
     with_type(status, "application/json", bytes.into())
 }
@@ -88,7 +88,7 @@ fn document(error: &Error) -> ErrorDoc<'_> {
 
 /// Serializes an error as single-line JSON, for a stream whose headers were already sent.
 pub(super) fn error_document(error: &Error) -> String {
-    serde_json::to_string(&document(error)).expect("an error document has only strings")
+    serde_json::to_string(&document(error)).expect("an error should serialize to JSON")
 }
 
 /// The error as a JSON document, with the outcome of a write in the headers.

@@ -78,15 +78,15 @@ fn event(response: Result<v1::WatchResponse, Error>) -> Bytes {
         "" => String::new(),
         position => format!("id: {position}\n"),
     };
-    // The last response of a diff is sent as data even if it has no events.
+    // The last response of a coalesced diff is sent as data even if it has no events.
     if response.events.is_empty() && !response.restart && !response.coalesced {
         // An event needs at least one line, so send an SSE comment if there is no id.
         return if id.is_empty() { ":\n\n".into() } else { (id + "\n").into() };
     }
     let mut event = format!("{id}data: ").into_bytes();
-    serde_json::to_writer(&mut event, &response).expect("a watch response has only strings and numbers");
+    serde_json::to_writer(&mut event, &response).expect("a watch response should serialize to JSON");
     event.extend(b"\n\n");
-    // A slow client may hold this buffer for a long time.
+    // Free the spare capacity, because a slow client may keep this buffer alive for a long time.
     event.shrink_to_fit();
     event.into()
 }

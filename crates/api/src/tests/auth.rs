@@ -33,7 +33,7 @@ async fn a_token_needs_a_private_connection_and_takes_precedence_over_a_certific
     assert_eq!(reason(ann.get(get("b")).await), PermissionDenied);
     for (client, advice) in [
         (Client { remote: Remote { is_private: false, ..ann.remote.clone() }, ..ann.clone() }, "https"),
-        (root.bearer(&secret[..20]), "cut"),
+        (root.bearer(&secret[..20]), "truncated"),
         (Client { authorization: Some("Basic YTpi".to_owned()), ..ann.clone() }, "Bearer"),
     ] {
         let denied = error(client.get(get("a")).await);
@@ -60,7 +60,7 @@ async fn reads_need_permission_for_every_key_they_may_return() {
     assert_eq!(reason(ann.list(list("")).await), PermissionDenied);
     root.list(list("")).await.unwrap();
     let metrics = metrics(&root).await;
-    assert!(metrics.contains("\nlograft_denials 5\n"), "{metrics}");
+    assert!(metrics.contains("\nlograft_denials_total 5\n"), "{metrics}");
 }
 
 async fn metrics(client: &Client) -> String {

@@ -98,7 +98,7 @@ async fn what_contradicts_itself_is_refused() {
         (v1::SetRequest { keep_value: true, ..set("k") }, "a value and keep_value are both given"),
         (v1::SetRequest { request_id: "x".repeat(129), ..set("k") }, "129 bytes, the limit is 128"),
         (v1::SetRequest { issued_revision: 1, ..set("k") }, "needs a request_id"),
-        (v1::SetRequest { if_lease: Some(0), ..set("k") }, "no lease has the id 0"),
+        (v1::SetRequest { if_lease: Some(0), ..set("k") }, "lease id must not be 0"),
     ] {
         let error = error(api.set(set).await);
         assert!(error.reason == Reason::InvalidRequest && error.message().contains(cause), "{error}");

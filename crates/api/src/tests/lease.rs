@@ -31,7 +31,7 @@ async fn an_invalid_lease_is_rejected() {
     }
     let long = v1::GrantRequest { ttl_ms: 1, name: "x".repeat(129), ..Default::default() };
     assert_eq!(invalid(api.grant(long).await), "name is 129 bytes, the limit is 128");
-    let zero = "no lease has the id 0";
+    let zero = "lease id must not be 0";
     assert_eq!(invalid(api.revoke(v1::RevokeRequest { id: 0 }).await), zero);
     assert_eq!(invalid(api.keep_alive(v1::KeepAliveRequest { id: 0 }).await), zero);
     assert!(api.seen().is_empty(), "the node is not asked");
@@ -84,7 +84,7 @@ async fn leases_are_listed_page_by_page() {
     assert_eq!(page(0, 2).await, (vec![3, 7], true));
     assert_eq!(page(7, 2).await, (vec![9], false));
     let refused = invalid(api.leases(v1::LeaseListRequest { start_after: 0, limit: 1001 }).await);
-    assert_eq!(refused, "limit is 1001 leases, the limit is 1000");
+    assert_eq!(refused, "limit is 1001 leases, the maximum is 1000");
 }
 
 #[tokio::test]

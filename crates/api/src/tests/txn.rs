@@ -42,7 +42,7 @@ async fn an_invalid_transaction_is_rejected_with_an_explanation() {
         (r#"{"compare":[{"key":"a"}]}"#, "no operand"),
         (r#"{"success":[{"txn":{"if_lease":7}}]}"#, "set them on the transaction"),
         (r#"{"success":[{"txn":{"request_id":"a"}}]}"#, "set them on the transaction"),
-        (r#"{"if_lease":"0"}"#, "no lease has the id 0"),
+        (r#"{"if_lease":"0"}"#, "lease id must not be 0"),
         (r#"{"success":[{"set":{"key":"","value":"b"}}]}"#, "key is 0 bytes"),
         (r#"{"success":[{"delete_range":{}}]}"#, "no range is given"),
         (

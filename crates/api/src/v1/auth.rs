@@ -58,7 +58,7 @@ fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> 
         Some(Change::RemoveToken(v1::Token { user, sha256, .. })) => {
             AccessChange::RemoveToken { user, sha256 }
         }
-        None => return Err(Error::invalid("the auth change is missing, or unknown to this version")),
+        None => return Err(Error::invalid("the auth change is missing, or unknown to this server version")),
     })
 }
 

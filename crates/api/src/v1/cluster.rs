@@ -135,7 +135,7 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
     }
 }
 
-/// A node's own status, without that of the other members.
+/// Converts a node's own status to a Status response, without the status of the other members.
 pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
     let NodeStatus { node, version, ports, warnings, latencies, clock, disk_usage } = status;
     let port = |port: PortStatus| v1::PortStatus {

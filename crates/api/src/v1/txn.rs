@@ -80,7 +80,11 @@ impl Converter<'_> {
                 Op::List(kv::selection(list, self.limits)?)
             }
             Some(Wire::Txn(inner)) => Op::Txn(self.txn(inner)?),
-            None => return Err(Error::invalid("an operation is empty, or unknown to this version")),
+            None => {
+                return Err(Error::invalid(
+                    "a transaction operation is empty, or unknown to this server version",
+                ));
+            }
         })
     }
 

@@ -84,7 +84,7 @@ fn append_compare(compare: &Compare, json: &mut Vec<u8>) {
         CompareTarget::Prefix(prefix) => Field::new("prefix", prefix).append_to(json),
     }
     let result = RESULTS.iter().find(|(result, _)| *result == compare.result);
-    let (_, result) = result.expect("every result has a name");
+    let (_, result) = result.expect("every comparison operator should have a name");
     append_more(json, format_args!(r#""result":"{result}""#));
     match &compare.operand {
         Operand::Value(value) => append_field(json, "value", value),
@@ -156,7 +156,8 @@ fn append_selection(json: &mut Vec<u8>, selection: &Selection) {
         }
     }
     if *sort != Sort::default() {
-        let (_, sort) = SORTS.iter().find(|(known, _)| known == sort).expect("every sort order has a name");
+        let (_, sort) =
+            SORTS.iter().find(|(known, _)| known == sort).expect("every sort order should have a name");
         append_more(json, format_args!(r#""sort":"{sort}""#));
     }
     append_flag(json, "reverse", *reverse);
@@ -255,7 +256,7 @@ pub(super) fn decode(json: &[u8]) -> Result<Command, CommandError> {
     let (user, id, issued) = (raw.user.take(), raw.request_id.take(), raw.issued_revision.take());
     match decode_op(raw)? {
         Op::Txn(txn) => with_user(with_request_id(Command::Txn(txn), id, issued)?, user),
-        _ => unreachable!("the caller checked that the command is TXN"),
+        _ => unreachable!("the caller should have checked that the command is TXN"),
     }
 }
 

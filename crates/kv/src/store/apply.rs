@@ -109,7 +109,7 @@ impl Store {
     /// # Panics
     /// If `index` is not the one after [`Self::applied`].
     pub fn apply_command(&mut self, index: LogIndex, command: &Command) -> Outcome {
-        self.apply(index, &command.encode()).expect("an encoded command can be decoded")
+        self.apply(index, &command.encode()).expect("an encoded command should be decodable")
     }
 
     /// Executes a command, unless it would exceed a quota of its user.
@@ -171,7 +171,7 @@ impl Store {
                 Err(refusal) => Effect::Refused(refusal),
             },
             Command::Authenticated(..) | Command::Idempotent(..) => {
-                unreachable!("the caller unwrapped the user and request id")
+                unreachable!("the caller should have unwrapped the user and request id")
             }
         };
         Outcome { revision: self.revision, effect }
@@ -246,7 +246,7 @@ impl Store {
     /// # Panics
     /// If the transaction may change something.
     pub fn read(&self, user: Option<&str>, txn: &Txn) -> Effect {
-        assert!(!txn.is_write(), "only entries of the log change the store");
+        assert!(!txn.is_write(), "only log entries may change the store");
         // Cloning is O(1), and a read-only transaction does not modify the clone.
         self.clone().run_txn(user, txn, self.revision)
     }
@@ -271,7 +271,8 @@ impl Store {
         decisions: &mut impl Iterator<Item = bool>,
         listed_bytes: &mut usize,
     ) -> TxnEffect {
-        let succeeded = decisions.next().expect("the plan has a decision for every transaction that runs");
+        let succeeded =
+            decisions.next().expect("the plan should have a branch for every executed transaction");
         let operations = if succeeded { &txn.success } else { &txn.failure };
         let mut effects = Vec::with_capacity(operations.len());
         for operation in operations {
@@ -317,7 +318,7 @@ impl Store {
     }
 
     fn advance(&mut self, index: LogIndex) {
-        assert_eq!(index, self.applied.next(), "entries are applied in order, each once");
+        assert_eq!(index, self.applied.next(), "entries must be applied in order, exactly once");
         self.applied = index;
     }
 
@@ -345,7 +346,7 @@ impl Store {
             versioned = Some(Arc::clone(&stored.versioned));
             stored
         });
-        let versioned = versioned.expect("update always calls its closure");
+        let versioned = versioned.expect("update should always call its closure");
         let prev = prev.map(|prev| self.retire(prev));
         // Hashing a large value costs as much as many small keys.
         self.touched_keys += versioned.value.len() / HASHED_BYTES;
@@ -381,7 +382,7 @@ impl Store {
         let deleted = keys.len() as u64;
         let mut prev = Vec::new();
         for key in keys {
-            let stored = self.delete(&key, next).expect("the key was just listed");
+            let stored = self.delete(&key, next).expect("a key that was just listed should exist");
             if prev_kv {
                 prev.push(KeyValue { key, stored: Arc::unwrap_or_clone(stored) });
             }

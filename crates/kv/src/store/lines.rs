@@ -324,7 +324,7 @@ impl StoreCheck {
                     return Err(LineError::Requests { found });
                 }
             }
-            Line::Pair(..) => unreachable!("key-value pairs are not in BlockCheck::others"),
+            Line::Pair(..) => unreachable!("key-value pairs must not be in BlockCheck::others"),
         }
         Ok(())
     }

@@ -220,7 +220,7 @@ impl Model {
                 Err(refusal) => Effect::Refused(refusal),
             },
             Command::Authenticated(..) | Command::Idempotent(..) => {
-                unreachable!("the caller unwrapped the user and request id")
+                unreachable!("the caller should have unwrapped the user and request id")
             }
         };
         self.changes += u64::from(std::mem::take(&mut self.is_changed));

@@ -83,7 +83,8 @@ impl<'c> Growth<'c> {
     }
 
     fn add(&mut self, txn: &'c Txn, decisions: &mut impl Iterator<Item = bool>, store: &Store) {
-        let succeeds = decisions.next().expect("the plan has a decision for every transaction that runs");
+        let succeeds =
+            decisions.next().expect("the plan should have a branch for every executed transaction");
         for operation in if succeeds { &txn.success } else { &txn.failure } {
             match operation {
                 Op::Set { key, value, .. } => {

@@ -20,7 +20,7 @@ impl Store {
 
     /// How many keys are in a range. O(log n).
     pub(crate) fn count_in(&self, range: &KeyRange) -> usize {
-        usize::try_from(self.usage(range).keys).expect("the key count fits in usize")
+        usize::try_from(self.usage(range).keys).expect("the key count should fit in usize")
     }
 
     /// The keys of a range with their values, in bytewise order.

@@ -145,13 +145,13 @@ fn an_entry_that_is_no_known_command_changes_nothing() {
 }
 
 #[test]
-#[should_panic(expected = "entries are applied in order, each once")]
+#[should_panic(expected = "entries must be applied in order, exactly once")]
 fn an_entry_is_not_applied_twice() {
     store_of(&["a"]).apply_command(LogIndex::new(1), &set("a", "again"));
 }
 
 #[test]
-#[should_panic(expected = "entries are applied in order, each once")]
+#[should_panic(expected = "entries must be applied in order, exactly once")]
 fn no_entry_is_left_out() {
     store_of(&["a"]).skip(LogIndex::new(3));
 }

@@ -11,14 +11,15 @@ use crate::cache;
 use crate::event::Effects;
 use crate::halt::HaltReason;
 
-/// The most keys that one turn lists for reads, and the most that it changes or compares when applying entries.
+/// The most keys that one pass of the event loop lists for reads, and the most that it changes or compares for writes.
 ///
-/// 100,000: tens of milliseconds to list or compare, and hundreds to delete. This bounds how long large requests delay
-/// heartbeats.
+/// 100,000 keys take tens of milliseconds to list or compare, and hundreds to delete. This bounds how long large
+/// requests delay heartbeats.
 const MAX_TURN_KEYS: usize = 100_000;
 
 impl Node {
-    /// Applies as many committed in-memory entries as fit into a turn. Requests a log read for entries not in memory.
+    /// Applies committed entries from memory, up to the byte and key limits for one pass of the event loop. Requests a
+    /// log read if the next entry is not in memory.
     pub(super) fn apply_committed(&mut self, effects: &mut Effects) {
         let (mut left_bytes, mut left_keys) = (self.config.limits.max_turn_bytes, MAX_TURN_KEYS);
         if self.applier.is_replacing() {
@@ -54,7 +55,7 @@ impl Node {
         self.answer_reads(effects);
     }
 
-    /// Answers the reads whose read index is applied, as many as fit into a turn.
+    /// Answers the reads whose read index is applied, until [`MAX_TURN_KEYS`] keys have been listed.
     fn answer_reads(&mut self, effects: &mut Effects) {
         let mut left_keys = MAX_TURN_KEYS;
         while left_keys > 0 {
@@ -77,7 +78,8 @@ impl Node {
     fn apply_loaded(&mut self, entries: &[Entry], effects: &mut Effects) -> Result<(), HaltReason> {
         let mut left_keys = MAX_TURN_KEYS;
         for entry in entries {
-            // Stop after a long entry or when the key budget is spent. The remaining entries are read again later.
+            // Stop once an entry is being applied on another thread, or the key limit is reached. The remaining entries
+            // are read from the log again later.
             if self.applier.has_long_entry() || left_keys == 0 {
                 break;
             }
@@ -118,7 +120,7 @@ impl Node {
         self.snapshots.count_applied(entry, view!(self), &self.applier);
     }
 
-    /// Handles the result of a long entry that was applied on another thread.
+    /// Handles the result of an expensive entry that was applied on another thread.
     pub(super) fn on_applied(&mut self, applied: AppliedEntry, effects: &mut Effects) {
         let Some(entry) = self.applier.take_long_entry(&applied) else {
             effects.discarded = applied.into_store();
@@ -133,10 +135,10 @@ impl Node {
         }
     }
 
-    /// Starts replacing the node's state with a snapshot that the core has installed.
+    /// Starts replacing the node's state with a snapshot that the Raft core has accepted.
     pub(super) fn on_installed(&mut self, last: EntryId, carried: &StepPayloads, effects: &mut Effects) {
         let StepPayloads::Install { file, membership } = carried else {
-            unreachable!("the core installs only what the step carried")
+            unreachable!("the Raft core installed a snapshot, but the input had none")
         };
         mark!(SnapshotInstalled);
 

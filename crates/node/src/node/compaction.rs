@@ -12,7 +12,7 @@ use crate::snapshot_file::SnapshotInfo;
 use crate::snapshots::snapshot_header;
 
 impl Node {
-    /// At the end of a turn: starts writing a snapshot that is due, compacts the log, and prunes old snapshots.
+    /// Starts writing a snapshot if one is due, compacts the log, and prunes old snapshots.
     pub(super) fn advance_snapshots(&mut self, effects: &mut Effects) {
         self.snapshots.take_if_due(view!(self), &self.applier);
         effects.snapshot = self.snapshots.start_writing(self.raft.persisted_index());
@@ -101,7 +101,7 @@ impl Node {
         for to in peers {
             match self.snapshots.snapshot_to_send(&self.raft) {
                 Some(file) => effects.transfers.push(self.snapshots.start_transfer(to, file, view!(self))),
-                // No snapshot is available yet. The core will request the transfer again.
+                // No snapshot is available yet. The Raft core will request the transfer again.
                 None => self.on_transfer_failed(to, self.raft.term(), effects),
             }
         }

@@ -1,8 +1,8 @@
 //! Routes requests: into the log, to the leader, or directly to the store.
 //!
-//! Every request except a serializable read is parked first, and all parked requests are dispatched together at the end
-//! of the turn. On the leader, writes form one batch and reads share one leadership confirmation. Other nodes forward
-//! requests to the leader, one hop. Without a leader, requests stay parked until one is elected or they time out.
+//! Every request except a serializable read is queued ("parked") first. After each batch of events, all queued requests
+//! are dispatched together. On the leader, writes form one batch and reads share one leadership confirmation. Other
+//! nodes forward requests to the leader, one hop. Without a leader, requests wait for an election or time out.
 
 use std::collections::BTreeSet;
 
@@ -21,10 +21,10 @@ use crate::pending::{Kind, Operation, Origin, Read};
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
 use crate::write_blocker::WriteBlocker;
 
-/// The most leadership confirmation rounds in flight. Rounds whose reads have timed out still count, because no round
-/// completes until the leader's first entry is committed.
+/// The most leadership confirmation rounds in flight. No round completes until the leader's first entry is committed,
+/// so rounds can pile up even after their reads have timed out.
 ///
-/// 1024: enough for one round per turn during several network round trips.
+/// 1024 allows one round per pass of the event loop for the duration of several network round trips.
 const MAX_READ_ROUNDS: usize = 1024;
 
 impl Node {
@@ -94,8 +94,8 @@ impl Node {
     ) {
         match consistency {
             Consistency::Linearizable => self.pending.park(Operation::Read { read, token }, timeout_ms),
-            // Lists can be slow, so they are spread over several turns. No read is served while a snapshot is being
-            // loaded.
+            // Queue Lists, which can be slow, so that they are spread over several passes of the event loop. Queue all
+            // reads while a snapshot is being loaded or the log is being replayed after a restart.
             Consistency::Serializable
                 if matches!(read, Read::List(_))
                     || self.applier.is_replacing()
@@ -142,7 +142,7 @@ impl Node {
         self.pending.park(operation, timeout_ms);
     }
 
-    /// Proposes, confirms or forwards all parked requests.
+    /// Dispatches all queued requests: the leader proposes writes and confirms reads, and other nodes forward them.
     pub(super) fn dispatch(&mut self, effects: &mut Effects) {
         self.end_handovers(effects);
         self.take_back_forwards(effects);
@@ -165,8 +165,8 @@ impl Node {
         }
     }
 
-    /// Gives up on requests forwarded to a leader that failed and was replaced, because its link would break only after
-    /// two election timeouts. A leader that handed over still responds, so its requests keep waiting.
+    /// Stops waiting for responses from a failed leader once another leader is elected. The broken link takes two
+    /// election timeouts to detect. After a handover the old leader still responds, so its requests keep waiting.
     fn take_back_forwards(&mut self, effects: &mut Effects) {
         let Some(leader) = self.raft.leader() else { return };
         self.forwarding.led_by(leader);
@@ -182,7 +182,7 @@ impl Node {
     }
 
     /// Every local reason why this node rejects writes or cannot store them. Uses the same predicates as
-    /// [`Self::dispatch`], credit admission and the handover.
+    /// [`Self::dispatch`], the log space check and the leadership handover.
     pub(super) fn write_blockers(&self) -> Vec<WriteBlocker> {
         let blockers = [
             self.space_blocker().filter(|blocker| *blocker != WriteBlocker::DiskFull),
@@ -191,14 +191,14 @@ impl Node {
             self.raft.leader().is_none().then_some(WriteBlocker::NoLeader),
         ];
         let mut blockers: Vec<_> = blockers.into_iter().flatten().collect();
-        // A stall is a symptom, which is reported only if no cause is known.
+        // Stalled commits are only a symptom, so report them only if no cause is known.
         if blockers.is_empty() && self.commit_monitor.is_stalled(&self.raft) {
             blockers.push(WriteBlocker::CommitStalled);
         }
         blockers
     }
 
-    /// Why only commands that free space may be proposed, regardless of the log's credit.
+    /// The disk-full condition, here or on a majority of voters, that restricts the leader to deletes; `None` if none.
     fn space_blocker(&self) -> Option<WriteBlocker> {
         if !self.credit.takes_commands() {
             return Some(WriteBlocker::DiskFull);
@@ -208,7 +208,7 @@ impl Node {
             .then(|| WriteBlocker::QuorumDiskFull { nodes: names(self.memberships.latest(), &full) })
     }
 
-    /// Proposes the parked writes as one batch, as far as the log credit allows.
+    /// Proposes the queued writes as one batch, as many as fit in the log's available space.
     fn propose_parked(&mut self, effects: &mut Effects) {
         let mut left_bytes = self.credit.available_bytes();
         let blocker = self.space_blocker();
@@ -255,7 +255,7 @@ impl Node {
         self.step(Input::Propose { sizes_bytes }, StepPayloads::Proposals(payloads), effects);
     }
 
-    /// Proposes the node's own commands, as many as the log credit allows. Returns the number proposed.
+    /// Proposes commands that the node itself generated, as many as fit in the log. Returns the number proposed.
     pub(super) fn propose_own(
         &mut self,
         commands: impl IntoIterator<Item = Command>,
@@ -270,9 +270,11 @@ impl Node {
         for command in commands {
             let payload = command.encode();
             let cost = credit::cost(EntryKind::Normal, &payload);
-            // These commands are allowed on a full disk. A lease revocation frees space. A restored cluster cannot
-            // start without its revision bump. A renewal replaces the revocation that would otherwise follow, and no
-            // new deadline is logged while the disk is full.
+            // Three kinds of commands are allowed on a full disk:
+            // - Deletes and lease revocations, which free space.
+            // - The revision bump, without which a restored cluster cannot start.
+            // - Lease renewals. Each one avoids a revocation entry, and a lease needs at most one while the disk is
+            //   full, because no new deadline is logged.
             let is_free = takes_commands
                 || command.only_deletes()
                 || matches!(command, Command::Bump { .. })
@@ -291,8 +293,8 @@ impl Node {
         count
     }
 
-    /// The linearizable reads and the keep-alives of this turn share one confirmation of this node's leadership. While
-    /// too many confirmations are under way, the reads stay parked and share a later one.
+    /// Starts one leadership confirmation for all queued linearizable reads and lease requests. If too many
+    /// confirmations are already in flight, the requests stay queued and share a later one.
     fn confirm_parked(&mut self, effects: &mut Effects) {
         if self.raft.pending_reads() >= MAX_READ_ROUNDS {
             return;
@@ -307,5 +309,5 @@ impl Node {
 }
 
 fn size_of_payload(payload: &bytes::Bytes) -> u32 {
-    u32::try_from(payload.len()).expect("payload sizes are validated on receipt")
+    u32::try_from(payload.len()).expect("a validated payload size must fit in a u32")
 }

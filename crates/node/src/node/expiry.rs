@@ -31,7 +31,8 @@ impl Node {
         self.lease_clock.follow_role(&self.raft, &self.applier, &self.config)
     }
 
-    /// Checkpoints the clock and all deadlines, as far as the log accepts them, so that a handover extends no lease.
+    /// Writes the lease clock and all lease deadlines to the log, as far as they fit, so that the next leader does not
+    /// extend any lease.
     pub(super) fn checkpoint_before_handover(&mut self, effects: &mut Effects) {
         while self.runs_lease_timers()
             && let Some(checkpoint) = self.lease_clock.final_checkpoint(&self.config.limits)
@@ -39,7 +40,7 @@ impl Node {
         {}
     }
 
-    /// Proposes a checkpoint and returns its index; `None` if the log does not accept it now.
+    /// Proposes a lease checkpoint and returns its index; `None` if the log does not accept it now.
     fn checkpoint(&mut self, checkpoint: &Checkpoint, effects: &mut Effects) -> Option<LogIndex> {
         let index = self.raft.last().index.next();
         if self.propose_own([Command::Checkpoint(checkpoint.clone())], effects) == 0 {
@@ -49,13 +50,13 @@ impl Node {
         Some(index)
     }
 
-    /// Answers a keep-alive or TTL query. Leadership must have been confirmed after the request arrived, and everything
-    /// committed by then must be applied.
+    /// Answers a keep-alive or TTL query. Leadership must have been confirmed after the request arrived, and the
+    /// resulting read index must be applied.
     pub(super) fn answer_lease(&mut self, waiter: WaiterId, effects: &mut Effects) {
         let Some(Operation::Lease { lease: id, keeps_alive, origin }) =
             self.pending.get(waiter).map(|waiter| waiter.operation.clone())
         else {
-            unreachable!("the caller checked that this is a lease request")
+            unreachable!("the pending request must be a lease request")
         };
         if !self.runs_lease_timers() {
             match origin {

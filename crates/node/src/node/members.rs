@@ -19,7 +19,7 @@ use crate::request::RequestError;
 use crate::{handover, identity, operator_log, reconfiguration};
 
 impl Node {
-    /// On a leader: appends the configuration that is due, if there is one.
+    /// On a leader: appends the cluster's first configuration, or the final one after a joint configuration, if due.
     pub(super) fn configure_if_due(&mut self, effects: &mut Effects) {
         if let Some(membership) = self.reconfiguration.due(view!(self)) {
             self.configure(membership, effects);
@@ -60,19 +60,20 @@ impl Node {
     }
 
     fn configure(&mut self, membership: Membership, effects: &mut Effects) {
-        let payload = membership.encode().expect("the membership, or a superset of it, was validated");
-        let size_bytes = u32::try_from(payload.len()).expect("memberships are bounded");
+        let payload = membership.encode().expect("a validated membership, or a subset of one, must encode");
+        let size_bytes =
+            u32::try_from(payload.len()).expect("an encoded membership's size must fit in a u32");
         operator_log::configuration_appended(view!(self), &membership);
         let configuration = configuration(&membership);
         let carried = StepPayloads::Configuration(payload.into());
         self.step(Input::Configure { configuration, size_bytes }, carried, effects);
         if !membership.voters.contains(&self.config.identity.node) {
-            // This leader steps down once the configuration is committed.
+            // The new configuration removes this leader's vote, so it will step down. Log the lease deadlines first.
             self.checkpoint_before_handover(effects);
         }
     }
 
-    /// Starts the parked membership changes.
+    /// Starts the membership changes that await dispatch.
     pub(super) fn change_parked(&mut self, effects: &mut Effects) {
         if !self.raft.takes_changes() {
             // The changes wait for the next leader, or until this leader has committed an entry of its own term.
@@ -93,7 +94,7 @@ impl Node {
                 }
                 Ok(Plan::Wait) => {}
                 Ok(Plan::HandOver(to)) => {
-                    // The request goes to the next leader.
+                    // The request stays queued, and is forwarded to the next leader.
                     self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
                 }
                 Ok(Plan::Change(membership)) => match self.credit.admit_configuration(&membership) {
@@ -113,8 +114,8 @@ impl Node {
         }
     }
 
-    /// Appends the joint configuration for a requested change once the disk probe has passed. Until then, the request
-    /// stays parked.
+    /// Appends the joint configuration for a requested change once the voters have shown that their disks work. Until
+    /// then, the request stays queued.
     fn begin_change(&mut self, waiter: WaiterId, membership: Membership, effects: &mut Effects) {
         match self.probe_disks(ChangeCause::Request(waiter), &membership, effects) {
             ProbeResult::Passed => {
@@ -129,7 +130,7 @@ impl Node {
         }
     }
 
-    /// Whether a joint configuration may be appended. Appends a probe if one is due.
+    /// Checks that the disks needed by the joint configuration `next` work. Appends a no-op entry to test them if due.
     fn probe_disks(&mut self, cause: ChangeCause, next: &Membership, effects: &mut Effects) -> ProbeResult {
         let result = self.reconfiguration.probe_result(cause, view!(self), next);
         if result == ProbeResult::Due && self.propose_own([Command::NOOP], effects) == 1 {
@@ -231,7 +232,7 @@ impl Node {
         }
     }
 
-    /// Reports to the core whether the disk is full and whether a snapshot is being loaded.
+    /// Reports to the Raft core whether the disk is full and whether a snapshot is being loaded.
     pub(super) fn update_eligibility(&mut self, effects: &mut Effects) {
         let is_disk_full = self.credit.disk_full();
         for input in self.eligibility.update(self.applier.is_replacing(), is_disk_full) {
@@ -240,8 +241,8 @@ impl Node {
         self.operator_log.check_eligibility(view!(self), is_disk_full);
     }
 
-    /// At the end of a turn: detects whether this node was removed. If so, rejects all requests except in-flight
-    /// writes, so that clients can retry on another node.
+    /// Detects whether this node was removed from the cluster. If so, rejects all requests except in-flight writes, so
+    /// that clients can retry on another node.
     pub(super) fn check_removal(&mut self, effects: &mut Effects) {
         if !self.raft.is_leader() {
             let known =
@@ -253,8 +254,8 @@ impl Node {
         }
     }
 
-    /// Handles a report that this node uses the address of another cluster's member. Halts only a node that
-    /// bootstrapped a single-node cluster, because only that can happen by accident.
+    /// Handles a report that this node uses the address of another cluster's member. The node halts only if it
+    /// bootstrapped a single-node cluster, because only such a cluster can be created by accident.
     pub(super) fn on_displaced(&self, why: String, effects: &mut Effects) {
         let is_initial_member = self.config.added_index == LogIndex::ZERO && !self.config.is_restored;
         if is_initial_member && self.memberships.members().len() == 1 {

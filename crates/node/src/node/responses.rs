@@ -15,8 +15,8 @@ use crate::pending::{Kind, Operation, Origin, Read, WaiterId};
 use crate::request::{ClientResponse, Header, RequestError, ResponseBody};
 
 impl Node {
-    /// Responds to the request that proposed entry `id`. A request that proposed a different entry at that index fails
-    /// as replaced.
+    /// Responds to the request that proposed entry `id`. If a request proposed a different entry at that index, a new
+    /// leader has overwritten its entry, and the request fails.
     pub(super) fn answer_waiters(&mut self, id: EntryId, outcome: Option<&Outcome>, effects: &mut Effects) {
         while let Some((waiter, proposed)) = self.pending.take_proposed_through(id.index) {
             let is_change =
@@ -51,7 +51,7 @@ impl Node {
         }
     }
 
-    /// Handles the leader's response to a forwarded request, or the failure of the forward.
+    /// Handles the leader's response to a forwarded request, or the failure to get a response.
     pub(super) fn on_forward_done(
         &mut self,
         id: ForwardId,
@@ -68,8 +68,8 @@ impl Node {
         }
     }
 
-    /// If this node's disk is full or stuck, answers the writes that the leader has applied without waiting for the
-    /// local apply, because the node will soon receive no more entries.
+    /// If this node's disk is full or stuck, responds at once to forwarded writes that the leader has applied. Normally
+    /// they wait to be applied locally, but a node that cannot append entries may never apply them.
     pub(super) fn release_answered_writes(&mut self, effects: &mut Effects) {
         if !self.raft.can_write() {
             for waiter in self.pending.answered_writes() {
@@ -156,7 +156,7 @@ impl Node {
                 effects.client_responses.push((token, Ok(ClientResponse { auth_state, ..*response })));
                 return 0;
             }
-            _ => unreachable!("only reads, lease requests and answered writes wait for an applied index"),
+            _ => unreachable!("only reads, lease requests and answered writes may wait for an applied index"),
         };
         let response = self.read(&read);
         let keys = match &response.body {

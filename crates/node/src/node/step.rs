@@ -15,12 +15,12 @@ use crate::snapshot_file::SnapshotInfo;
 use crate::stale_directory::DiskWatermark;
 use crate::{identity, operator_log, peer, stale_directory};
 
-/// The payloads that a step of the core may turn into entries.
+/// The data that accompanies an input to the Raft core. The core sees only sizes, so the node builds entries from this.
 pub(super) enum StepPayloads {
     Nothing,
-    /// A leader's entries.
+    /// The entries of an AppendEntries request from the leader.
     Request(Vec<Entry>),
-    /// Commands of this turn.
+    /// The encoded commands that are being proposed.
     Proposals(Vec<bytes::Bytes>),
     /// A configuration, encoded.
     Configuration(bytes::Bytes),
@@ -32,13 +32,13 @@ pub(super) enum StepPayloads {
 }
 
 impl Node {
-    /// Steps the core with `input`, and turns its outputs into state changes and effects.
+    /// Steps the Raft core with `input`, and turns its outputs into state changes and effects.
     pub(super) fn step(&mut self, input: Input, carried: StepPayloads, effects: &mut Effects) {
         let stepped = self.raft.step(input);
         if let Some(last) = stepped.installed {
             self.on_installed(last, &carried, effects);
         }
-        // Handle the log write first: messages from the same step carry its entries.
+        // Handle the log write first, so that its entries are cached when the messages that carry them are built.
         if let Some(write) = stepped.write {
             self.write(write, carried, effects);
         }
@@ -90,7 +90,9 @@ impl Node {
             (NewEntries::Configuration { id }, StepPayloads::Configuration(payload)) => {
                 vec![Entry { id, kind: EntryKind::Configuration, payload }]
             }
-            (append, _) => unreachable!("the core appends only what the step carried, not {append:?}"),
+            (append, _) => {
+                unreachable!("the Raft core appended {append:?}, but the input had no such payloads")
+            }
         };
         if self.memberships.append(&entries) {
             self.peers.members_changed(&self.memberships);
@@ -111,9 +113,7 @@ impl Node {
                 effects.messages.push((to, PeerMessage::TimeoutNow(request)));
             }
             Outgoing::Request { request: raft::Request::InstallSnapshot(_), .. } => {
-                unreachable!(
-                    "InstallSnapshot is sent by the snapshot sender, never as a message from the core"
-                )
+                unreachable!("InstallSnapshot must come from the snapshot sender, not from the Raft core")
             }
             Outgoing::Request { to, request: raft::Request::AppendEntries(request) } => {
                 let message = if request.entries.is_empty() && !request.trails_entries {
@@ -144,7 +144,7 @@ impl Node {
         self.cache.evict(self.raft.persisted_index());
     }
 
-    /// Passes a member's acknowledgement to the core, and records the member if it completed a quorum.
+    /// Passes a member's acknowledgement to the Raft core, and records the member if it completed a quorum.
     fn acknowledged(&mut self, by: NodeId, input: Input, effects: &mut Effects) {
         let commit = self.raft.commit();
         self.step(input, StepPayloads::Nothing, effects);
@@ -220,7 +220,7 @@ impl Node {
         let is_stale = file.last.index <= self.raft.commit() || term < self.raft.term();
         let membership = match received {
             Some(membership) => membership,
-            // The core will not install a stale snapshot, so any configuration will do.
+            // The Raft core will not install a stale snapshot, so the configuration passed with it is irrelevant.
             None if is_stale => self.memberships.latest().clone(),
             None => {
                 let result = Err(Refusal::SnapshotNeeded(file.last.index));
@@ -265,7 +265,7 @@ impl Node {
             return;
         }
         self.peers.received(&envelope, stale_directory::durable_term(&response), self.pending.now_ms());
-        // End the transfer before stepping the core, which may request the next transfer to this peer.
+        // End the snapshot transfer before stepping the Raft core, which may request the next one to this peer.
         if let Some((term, installed)) = transfer_result {
             self.snapshots.transfer_answered(from, term, installed);
         }
@@ -300,7 +300,7 @@ impl Node {
         self.detect_failure(effects);
     }
 
-    /// Notifies the core if the failure detector has changed its verdict on the leader.
+    /// Notifies the Raft core when the failure detector starts or stops suspecting the leader.
     pub(super) fn detect_failure(&mut self, effects: &mut Effects) {
         if let Some(input) = self.detector.update(&self.raft, &self.config) {
             if input == (Input::Suspect { is_suspected: true }) {

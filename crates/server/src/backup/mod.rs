@@ -1,5 +1,5 @@
-//! Backups outside a running node: receiving one, verifying it, and making a new cluster from it. A node sends one
-//! from [`lograft_service::Service::backup`].
+//! Backup operations that run outside a node: receiving a backup, verifying it, and restoring it as a new cluster. A
+//! running node produces backups in [`lograft_service::Service::backup`].
 
 pub mod receiver;
 pub mod restore;

@@ -43,7 +43,7 @@ pub enum BackupError {
         path: PathBuf,
     },
     /// The disk does not have enough space.
-    #[error("the backup has {size_bytes} bytes, and the disk of {path} has {free_bytes} bytes left")]
+    #[error("the backup needs {size_bytes} bytes, but the disk of {path} has only {free_bytes} bytes left")]
     NoSpace {
         /// The target file of the backup.
         path: PathBuf,
@@ -160,7 +160,7 @@ impl IncomingBackup {
                 return Err(BackupError::Io { action: "lock", path: temporary, source });
             }
         }
-        // Another process may have finished its backup, and renamed this very file, before the lock was acquired.
+        // Check again: another process may have renamed this temporary file to `path` before the lock was acquired.
         refuse_existing(path)?;
         let arrived = PartSequence::default();
         let incoming = Self { path: path.to_owned(), temporary, file, arrived, is_finished: false };

@@ -1,9 +1,9 @@
 //! Restores a backup: creates, offline and from a snapshot, the data directory of a node of a new cluster.
 //!
-//! The new cluster begins with the backup's state: keys, revisions, the last entry and its term stay as they were, so
-//! the state hash does too. Cluster, node ids and configuration are new. The cluster's id depends on the backup's, so
-//! only nodes that restored the same backup with the same settings belong to it: neither a node of the old cluster nor
-//! an empty one can join. Every node writes a byte-identical snapshot.
+//! The new cluster begins with the backup's state: the keys, the revisions, the last entry's index and term, and so
+//! the state hash, are unchanged. The cluster id, node ids and configuration are new. The new cluster id depends on the
+//! backup's id, so only nodes that restored the same backup with the same settings belong to the cluster. Neither a
+//! node of the old cluster nor an empty node can join. Every node writes a byte-identical snapshot.
 //!
 //! The order of writes makes a crash or an error harmless: first a durable marker that a restore has begun, then the
 //! snapshot, and last `meta.json`, which identifies the node. Until then, no node starts in the directory, and another
@@ -74,7 +74,7 @@ pub struct RestoreReport {
     pub path: PathBuf,
     /// The size of the restored snapshot.
     pub size_bytes: u64,
-    /// When and by which version the backup was taken; `None` if the backup has no stamp.
+    /// When and by which Lograft version the backup was taken; `None` if the backup does not record that.
     pub stamp: Option<BackupStamp>,
 }
 
@@ -82,8 +82,8 @@ pub struct RestoreReport {
 /// with the number of bytes written so far and the approximate total.
 ///
 /// # Errors
-/// See [`RestoreError`]. A directory that was refused is left as it was. After any other error, no node starts there,
-/// and another restore can use the directory.
+/// See [`RestoreError`]. If the directory is rejected as unsuitable, it is left unchanged. After any other error, a
+/// node refuses to start in the directory, but the restore can be run again.
 pub fn restore(
     file: &Path,
     config: &ServerConfig,
@@ -98,11 +98,11 @@ pub fn restore(
     })?;
     lograft_node::verify(&backup, load_threads())?;
     let restored = config.restored(backup.id(), rand::random())?;
-    // The backup's feature level is dropped: as in any new cluster, the members announce their own.
+    // Drop the backup's feature level (the cluster version). As in any new cluster, the members announce their levels.
     let configuration = Membership::first(&restored.members);
     configuration.check()?;
     let mut directory = Directory::open_for_restore(&config.data_dir)?;
-    // Removes what an interrupted restore has left.
+    // Remove any snapshot files left by an interrupted restore.
     snapshot::remove_all(&HostOs, directory.path())?;
     let header =
         SnapshotHeader { cluster: restored.identity.cluster, configuration, ..backup.header().clone() };
@@ -118,7 +118,7 @@ pub fn restore(
         ..new_meta(config)
     })?;
     Ok(RestoreReport {
-        meta: directory.meta().expect("the directory was just initialized").clone(),
+        meta: directory.meta().expect("an initialized directory should have metadata").clone(),
         header: new.header().clone(),
         path: new.path().to_owned(),
         size_bytes: new.size_bytes(),
@@ -126,8 +126,8 @@ pub fn restore(
     })
 }
 
-/// Refuses a backup that lies in the directory, by the name given or where symbolic links lead. A restore would remove
-/// it, and an interrupted one would leave neither the backup nor a data directory.
+/// Rejects a backup file that is inside the data directory, either directly or through symbolic links. A restore
+/// empties that directory, so an interrupted restore would lose the backup.
 fn refuse_inside(file: &Path, dir: &Path) -> Result<(), RestoreError> {
     // Stdin may be redirected from a file in the data directory.
     let file = if file.as_os_str() == STDIN { Path::new("/proc/self/fd/0") } else { file };
@@ -143,7 +143,7 @@ fn refuse_inside(file: &Path, dir: &Path) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// Copies the lines of a snapshot, block by block, into a new snapshot with `header`.
+/// Copies the contents of a snapshot, block by block, into a new snapshot with `header`.
 fn copy(
     from: &SnapshotFile<HostOs>,
     dir: &Path,
@@ -153,7 +153,7 @@ fn copy(
     let total = from.size_bytes();
     let (source, mut next) = (from.clone(), 0);
     let lines = move |out: &mut Vec<u8>| {
-        // Skip blocks without lines (an empty state has one): appending nothing would end the file.
+        // Skip empty blocks (the snapshot of an empty store has one): the writer treats empty output as end of input.
         while out.is_empty() && next < source.blocks() {
             out.extend_from_slice(&source.read_block(next)?.lines);
             next += 1;

@@ -18,7 +18,7 @@ pub const STDIN: &str = "-";
 /// A piped backup cannot be copied to a temporary file.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot copy {name} to a temporary file in {dir}: {source}: set TMPDIR to a directory with more space"
+    "cannot copy {name} to a temporary file in {dir}: {source}; set TMPDIR to a directory with more space"
 )]
 pub struct PipeError {
     /// The pipe's name in error messages.
@@ -34,7 +34,7 @@ pub(crate) struct Source {
     pub(crate) path: PathBuf,
     /// The source's name in error messages.
     pub(crate) name: PathBuf,
-    /// Keeps `path` valid.
+    /// Holds the temporary copy of piped input open, because `path` refers to its file descriptor.
     _spool: Option<File>,
 }
 

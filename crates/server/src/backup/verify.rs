@@ -61,7 +61,7 @@ pub struct Findings {
     pub meta: Option<Meta>,
     /// The results for the snapshots, newest first.
     pub files: Vec<FileFindings>,
-    /// The log of a data directory.
+    /// The result for the log; `None` when verifying a single file.
     pub log: Option<LogFindings>,
     /// Why a node would refuse to start with this directory, even if its files are intact.
     pub refusal: Option<StartError>,
@@ -83,9 +83,9 @@ pub struct FileFacts {
     pub id: SnapshotId,
     /// The snapshot's header, verified against its contents.
     pub header: SnapshotHeader,
-    /// The file's size, including a backup stamp.
+    /// The file's size, including the trailer that records when a backup was taken.
     pub size_bytes: u64,
-    /// When and by which version the backup was taken; `None` if the file has no stamp.
+    /// When and by which Lograft version the backup was taken; `None` if the file does not record that.
     pub stamp: Option<BackupStamp>,
 }
 
@@ -103,7 +103,7 @@ impl From<&SnapshotFile<HostOs>> for FileFacts {
 pub struct LogFindings {
     /// The entries that were not overwritten by later ones.
     pub entries: LiveEntries,
-    /// Why the records end early, if they do.
+    /// The problem that stopped the scan of the log, such as a torn write or corruption; `None` if there was none.
     pub problem: Option<Problem>,
 }
 
@@ -115,7 +115,7 @@ pub struct LiveEntries {
 }
 
 impl LiveEntries {
-    /// Takes the next record into account.
+    /// Updates the range of live entries with the next log record.
     pub fn add(&mut self, record: &InspectedRecord) {
         match record.kind {
             RecordKind::Entry(_) => {
@@ -191,8 +191,8 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
         DirectoryError::NoMeta { path } => VerifyError::Neither { path },
         error => VerifyError::Directory(error),
     })?;
-    let meta = directory.meta().expect("a directory opened for inspection has metadata").clone();
-    // Each file must belong to this cluster, and have the index in its name.
+    let meta = directory.meta().expect("an inspected directory should have metadata").clone();
+    // Each snapshot must belong to this cluster, and its last index must match the index in its file name.
     let found =
         |index| file(snapshot_path(path, index), snapshot::open_at(&HostOs, path, index, meta.cluster_id));
     let files: Vec<FileFindings> = snapshot::list(&HostOs, path)?.into_iter().map(found).collect();

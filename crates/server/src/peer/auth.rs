@@ -3,14 +3,17 @@
 //! With TLS, the connection's certificate identifies the sender. Without TLS, peers are not authenticated.
 //!
 //! A message may come from a member that is missing from this node's configuration, because that configuration lags
-//! (thesis §4.1). The known members must then confirm the name ([`Registry`]), since the CA may also have signed
-//! certificates for other servers and for removed members. The members that respond may lag too: only a majority is
-//! sure to include one with a later configuration.
+//! (thesis §4.1). A valid certificate is not enough then, since the CA may also have signed certificates for other
+//! servers and for removed members. So this node surveys the known members: it asks each for its configuration, and
+//! looks for the sender's name there ([`Registry`]). Those members may lag too. Only a majority is sure to include a
+//! member with a later configuration.
 //!
-//! If only a minority responds and none of them knows the name, refusing the peer could cost the cluster its only
-//! quorum. The node then accepts a certificate that is bound to this cluster, or one for a name that the operator
-//! listed and that is not known to be removed. This fallback does not apply if a read barrier over the existing links
-//! confirms that the node is up to date, because an attacker can keep the other members from accepting new connections.
+//! If only a minority responds and no response lists the name, refusing the peer could cost the cluster its only
+//! quorum. As a fallback, the node then accepts two kinds of certificate: one that names this cluster's id, and one for
+//! a name that the operator listed and that is not known to be removed.
+//!
+//! An attacker can force a minority response by keeping the other members from accepting new connections. The fallback
+//! is therefore disabled if a read barrier over the existing links confirms that this node is up to date.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,14 +33,14 @@ use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::{NodeHandle, PeerHandle, RequestOptions};
 use lograft_proto::v1;
 
-/// The minimum interval between two surveys of the other members' configurations.
+/// The minimum interval between two rounds of asking the other members for their configurations.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long each member may take to respond to a survey.
+/// How long each member may take to report its configuration.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the authentication of a peer outside the known membership stays valid. The peer may have been accepted only
-/// because no other member responded.
+/// How long the authentication of a peer outside this node's configuration stays valid. The period is short, because
+/// the peer may have been accepted only because the other members were unreachable.
 const UNKNOWN_PEER_AUTH_TTL: Duration = Duration::from_secs(2);
 
 /// Placeholder id for a sender that has not identified itself. No member has this id, so [`PeerAuth::check`] accepts
@@ -49,7 +52,7 @@ pub(super) const UNNAMED: NodeId = NodeId::new(0);
 struct MemberSurvey {
     /// The members in this node's configuration when the survey started.
     asked: Arc<[Member]>,
-    /// The member names that the survey found.
+    /// The member names in the up-to-date configurations that the survey found.
     names: BTreeSet<String>,
     /// Whether the responders and this node form a majority of the voters, or this node is confirmed up to date.
     is_majority: bool,
@@ -57,12 +60,12 @@ struct MemberSurvey {
     own_index: LogIndex,
 }
 
-/// A member that the operator has listed for this node.
+/// A member that the operator has named in this node's startup flags.
 #[derive(Debug)]
 pub(crate) struct Listed {
     pub(crate) name: String,
-    /// The index of a configuration known to include the member. If this node has reached that index and lacks the
-    /// member, the member was removed.
+    /// The index of a configuration known to include the member. If this node's configuration is at least that recent
+    /// and does not include the member, the member was removed.
     pub(crate) member_at: Option<LogIndex>,
 }
 
@@ -70,7 +73,7 @@ pub(crate) struct Listed {
 #[derive(Debug)]
 pub(crate) struct Registry {
     dialer: Dialer,
-    /// The survey request. It identifies this node by name and incarnation.
+    /// The request that asks a member for its configuration. Identifies this node by name and data directory.
     question: v1::JoinRequest,
     listed: Vec<Listed>,
     /// Runs the read barrier that confirms this node is up to date.
@@ -89,9 +92,11 @@ impl Registry {
         Self { node: Some(node), ..self }
     }
 
-    /// Whether to accept a certificate that matches no known member. See the [module](self).
+    /// Whether to accept a certificate that matches no member in this node's configuration. The
+    /// [module documentation](self) gives the rules.
     async fn accepts(&self, actor: &PeerHandle, certificate: &Certificate) -> bool {
-        // Allow for the timeout: if a member was unresponsive, a survey this old has only just completed.
+        // A survey's age counts from its start. Add the timeout, since an unresponsive member delays the result that
+        // long.
         let mut survey =
             self.survey.since(Instant::now() - SURVEY_TIMEOUT - SURVEY_INTERVAL, self.ask(actor)).await;
         if survey.asked != actor.members().await {
@@ -106,7 +111,7 @@ impl Registry {
         survey.names.iter().any(is_named) || (!survey.is_majority && may_be_new)
     }
 
-    /// Surveys all other members, since any one of them may lag too.
+    /// Asks all other members for their configurations, since any single member may lag like this node.
     fn ask(&self, actor: &PeerHandle) -> impl Future<Output = Arc<MemberSurvey>> + Send + use<> {
         let (dialer, question, actor) = (self.dialer.clone(), self.question.clone(), actor.clone());
         let node = self.node.clone();
@@ -136,7 +141,8 @@ impl Registry {
     }
 }
 
-/// Returns the member names in configurations at or after `index`. Older ones may list removed members.
+/// Returns the member names in configurations at or after `index`. Older configurations are ignored, because they may
+/// list removed members.
 fn names_since(index: LogIndex, reported: Vec<(NodeId, Membership)>) -> BTreeSet<String> {
     let newer = reported.into_iter().filter(|(_, reported)| reported.index >= index);
     newer.flat_map(|(_, reported)| reported.members).map(|member| member.name).collect()
@@ -153,15 +159,15 @@ fn is_majority(own: NodeId, asked: &[NodeId], reported: &[(NodeId, Membership)])
 /// Authenticates the sender of one request or stream.
 #[derive(Clone, Debug)]
 pub(super) struct PeerAuth {
-    /// `None`: the connection has no TLS.
+    /// The sender's client certificate; `None` if the connection has no TLS.
     certificate: Option<Arc<Certificate>>,
     actor: PeerHandle,
     registry: Option<Arc<Registry>>,
     cached: Option<CachedAuth>,
 }
 
-/// The last sender that was authenticated. Any membership change invalidates the entry, because the node's own removal
-/// check relies on the id that the sender claims, which may be false.
+/// The last sender that was authenticated. Any membership change invalidates the entry, so that a removed member's
+/// certificate is checked again. The node's check for removed senders is not enough: it trusts the claimed sender id.
 #[derive(Clone, Debug)]
 struct CachedAuth {
     from: NodeId,

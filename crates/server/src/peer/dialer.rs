@@ -17,17 +17,18 @@ use lograft_net::{self as net, Duplex, Resolver, Stream};
 
 /// How long a peer may take to accept a TCP connection, once its name is resolved.
 ///
-/// 5 s: several round trips of a congested link. The dial keeps starting new attempts, so a long timeout delays no reconnect.
+/// 5 s allows several round trips on a congested network. A long timeout does not delay reconnecting, because the dial
+/// keeps starting new attempts meanwhile.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the TLS handshake may take.
 ///
-/// 10 s: as long as the accepting side allows.
+/// 10 s, the same as the server side's handshake timeout.
 const TLS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a peer without TLS may take to respond to the HTTP/2 preface.
 ///
-/// 5 s: it takes one round trip, like the TCP handshake.
+/// 5 s, the same as for the TCP handshake: both take one round trip.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum age of a link's TLS connection.
@@ -35,13 +36,13 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// 1 h: the same limit as for client connections.
 const MAX_AGE: Duration = Duration::from_secs(60 * 60);
 
-/// Connects to other nodes. DNS, TCP and the handshake each have a timeout, so callers need none. Clones share the last good addresses
-/// of each name.
+/// Connects to other nodes. DNS, TCP and the handshake each have a timeout, so callers need none. Clones share the DNS
+/// cache.
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
     resolver: Resolver,
     tls: Option<Arc<Tls>>,
-    /// `None` while this node does not know its cluster.
+    /// This node's cluster id; `None` until the node has bootstrapped or joined a cluster.
     cluster: Option<ClusterId>,
     /// The maximum age of a link's connection; `None` for no limit.
     max_age: Option<Duration>,
@@ -88,8 +89,8 @@ impl Dialer {
         self.channel(member, url, |endpoint| endpoint, true).await
     }
 
-    /// Like [`Self::connect`], but the channel never reconnects. A handshake is valid for one connection only: the next
-    /// one may reach another process, even one with another data directory.
+    /// Like [`Self::connect`], but the channel never reconnects. A peer handshake is valid for one connection only,
+    /// because a new connection may reach a different process, even one with a different data directory.
     ///
     /// # Errors
     /// Fails if the URL is unreachable or the server fails authentication.
@@ -147,7 +148,7 @@ impl Dialer {
         };
         match timeout(TLS_TIMEOUT, tls.connect(stream, member, self.cluster)).await {
             Ok(stream) => Ok(Box::new(stream?)),
-            Err(_) => Err(io::Error::other(format!("no TLS handshake within {TLS_TIMEOUT:?}"))),
+            Err(_) => Err(io::Error::other(format!("TLS handshake timed out after {TLS_TIMEOUT:?}"))),
         }
     }
 }

@@ -1,17 +1,18 @@
 //! Authenticates a peer before the gRPC library decodes what it sends.
 //!
-//! A peer message may have hundreds of megabytes, and takes many times that once it is decoded. So every call of the peer
-//! service passes this layer first:
+//! A peer message can be hundreds of megabytes, and needs many times that much memory once decoded. So every call to
+//! the peer service passes through this layer first:
 //!
-//! - The [`SMALL_CALLS`] are limited to [`MAX_UNAUTHENTICATED_BYTES`]. Their handlers authenticate the caller, because the
-//!   response depends on the request: a joining node is not a member yet, and a removed member must learn of its removal.
-//! - Any other method, also one that is added later, is for members only. The connection's certificate is checked before the
-//!   handler runs, and again for each part of the body, since a member may be removed while its stream is open.
-//! - A node that lags accepts members that it does not know yet, but reads no `Forward` request from them. It still lets them
-//! open that stream, because every link needs one.
+//! - The [`SMALL_CALLS`] are limited to [`MAX_UNAUTHENTICATED_BYTES`]. Their handlers authenticate the caller, because
+//!   the response depends on the request: a joining node is not a member yet, and a removed member must learn of its
+//!   removal.
+//! - All other methods, including any added later, are for members only. The connection's certificate is checked before
+//!   the handler runs, and again for each chunk of the body, since a member may be removed while its stream is open.
+//! - A lagging node accepts members that are not yet in its configuration, but reads no `Forward` request from them.
+//!   Such members may still open the `Forward` stream, because a link cannot be established without it.
 //!
-//! Handlers still check that each message is from the member that it names as its sender ([`PeerAuth::check`]). A connection
-//! without TLS is trusted.
+//! Handlers still check that each message is from the member that it names as its sender ([`PeerAuth::check`]). A
+//! connection without TLS is trusted.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use super::auth::PeerAuth;
 use crate::tls::Certificate;
 use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
 
-/// The largest request that is decoded before its sender is authenticated: the largest valid handshake fits.
+/// The largest request that is decoded before its sender is authenticated. Large enough for any valid handshake.
 pub(crate) const MAX_UNAUTHENTICATED_BYTES: usize = MAX_HANDSHAKE_BYTES + KIB;
 
 /// The unary methods with small requests, whose handlers authenticate the caller.

@@ -1,7 +1,8 @@
 //! The information that this node advertises in handshakes.
 //!
-//! Both the node's flags and the cluster configuration can have a wrong peer URL for it, while it keeps leading over
-//! its outbound links. So the node also advertises the URL at which a peer last reached it, which is known to work.
+//! A node's peer URL can be wrong in both its flags and the cluster configuration. Such a node can still be the leader,
+//! because its outbound connections work, but followers cannot connect to it. Handshakes therefore also advertise the
+//! URL at which a peer last reached this node, which is known to work.
 
 use lograft_node::HandshakeInfo;
 use lograft_types::MAX_URL_BYTES;

@@ -1,20 +1,23 @@
 //! Bootstrap and join: a node with a new data directory asks its configured members whether the cluster exists.
 //!
-//! An empty directory may belong to a new cluster. It may also stand in for one that held votes and acknowledged
-//! entries: the disk was replaced or is not mounted, or the path is mistyped. If such a node started as new, it would
-//! vote and acknowledge again, and acknowledged writes could be lost. So, regardless of the flags:
+//! An empty directory may belong to a new cluster. But it may also have replaced a directory that held votes and
+//! acknowledged entries: the disk was swapped or is not mounted, or the path is mistyped. A node that has lost this
+//! state must not take part in Raft under its old id, or acknowledged writes could be lost. So, regardless of the
+//! flags:
 //!
 //! - If the cluster exists and expects a node of this name, the node joins.
 //! - If the cluster exists and does not expect this directory, the node refuses to start.
 //! - The node bootstraps the cluster only if all other initial members agree.
 //!
-//! Meanwhile the node answers join requests from other new nodes. The directory's incarnation is durable before the
-//! first request. The initial members exchange their incarnations and persist them before starting, so from the first
-//! entry on each of them refuses a member whose directory was replaced by an empty one.
+//! While it waits, the node answers join requests from other new nodes. Each data directory has a unique id, its
+//! *incarnation*, which is durable before the first request. The initial members exchange their incarnations and
+//! persist them before starting. From the first entry on, they can therefore refuse a member whose directory was
+//! replaced by an empty one.
 //!
-//! The first node of a cluster that has since grown has no other members configured, but they keep dialing its address.
-//! So a node without other members listens briefly before it bootstraps a single-node cluster. A node with configured
-//! initial members joins only them: the CA may also have signed certificates for other clusters.
+//! A node that started a cluster alone has no other members in its flags, even after the cluster has grown. If it loses
+//! its directory, the only sign of the cluster is that the other members keep dialing its address. So a node without
+//! configured members listens briefly before it bootstraps a single-node cluster. A node with configured initial
+//! members joins only their cluster, because the CA may also have signed certificates for other clusters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,51 +48,57 @@ use lograft_proto::v1::join_response::Answer;
 use lograft_proto::v1::raft_client::RaftClient;
 use lograft_proto::v1::raft_server::Raft;
 
-/// How long a member may take to answer once it is connected: it may have to ask its leader, and commit an entry.
+/// The timeout of a join request, not counting the time to connect. The member may have to contact its leader and
+/// commit an entry before it can respond.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 /// The delay between two rounds of join requests.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a node without other configured members listens for peers before it bootstraps.
 ///
-/// 1 s longer than the interval at which a link dials a machine that was off: the link may also be backing off, or waiting for
-/// DNS.
+/// 1 s longer than the interval at which peers redial an unreachable host, since a peer may also be backing off or
+/// waiting for DNS.
 const LISTEN_PERIOD: Duration = REDIAL_INTERVAL.saturating_add(Duration::from_secs(1));
-/// The listening period for a loopback address. Connection attempts fail immediately there, so only the link's backoff
-/// matters.
+/// How long a node on a loopback address listens for peers before it bootstraps. Failed connection attempts return
+/// immediately on loopback, so the period only has to exceed the peers' reconnect backoff.
 const LOOPBACK_LISTEN_PERIOD: Duration = Duration::from_millis(500);
-/// An inconclusive handshake from a peer restarts the listening period, because its cluster may be electing a leader.
-/// Restarts stop after this many handshakes and [`CALLER_PERIOD`], so that no peer can block the bootstrap.
+/// How many inconclusive join attempts may always postpone the bootstrap. When a peer dials a new node, the node asks
+/// to join that peer's cluster. An inconclusive answer restarts the listening period, because the cluster may be
+/// electing a leader. Restarts stop once both this count and [`CALLER_PERIOD`] are exceeded, so that no peer can block
+/// the bootstrap forever.
 const CALLER_QUESTIONS: u32 = 3;
-/// How long inconclusive handshakes may keep restarting the listening period. See [`CALLER_QUESTIONS`].
+/// How long after startup inconclusive join attempts may always postpone the bootstrap. See [`CALLER_QUESTIONS`].
 const CALLER_PERIOD: Duration = Duration::from_secs(5);
-/// The maximum number of callers queued for a join request. Dropped callers retry their handshake.
+/// The capacity of the queue of peers that dialed a new node and are yet to be sent a join request. A peer that does
+/// not fit is dropped, and dials again later.
 pub(crate) const MAX_CALLERS: usize = 16;
 /// How often a joining node logs the members that it is waiting for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 /// The length to which the reason in a join response is truncated.
 const MAX_REASON_BYTES: usize = 1024;
 /// The status that a restored node reports for a member that was not restored from its backup.
-const NOT_RESTORED: &str = "was not restored from this backup: stop it, and restore the backup there, too";
+const NOT_RESTORED: &str =
+    "that member was not restored from this backup: stop it and restore the same backup on it";
 
 /// A node with a new data directory, and its configured members.
 #[derive(Clone, Debug)]
 pub struct JoiningNode {
     /// The node's member name.
     pub name: String,
-    /// The incarnation of the node's data directory.
+    /// The unique id of the node's data directory.
     pub incarnation: u64,
-    /// The node's feature level; 0 for a probe that must not be admitted.
+    /// The highest feature level that the node supports; 0 marks the join request as a probe that must not admit the
+    /// node.
     pub feature_level: u32,
     /// The id of the cluster that the node would bootstrap; `None` if it may only join.
     pub bootstrap_cluster: Option<ClusterId>,
     /// The other members by name, each with a peer URL.
     pub others: Vec<(String, String)>,
-    /// Whether the peer address is fixed rather than chosen for this start, so that peers may already know it.
+    /// Whether the peer address stays the same across restarts, so that an existing cluster may already be dialing it.
     pub has_lasting_address: bool,
     /// Whether the peer address is reachable only from this machine.
     pub is_local: bool,
-    /// Whether the node was restored from a backup. Nodes of the lost cluster may still run, and cannot veto its
-    /// bootstrap.
+    /// Whether the node was restored from a backup. If so, a refusal from a surviving node of the old cluster is not
+    /// final: this node keeps retrying.
     pub is_restored: bool,
     /// Opens connections to the other members.
     pub dialer: Dialer,
@@ -107,7 +116,7 @@ pub enum JoinResult {
 /// The information that initial members exchange during bootstrap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InitialMemberInfo {
-    /// The incarnation of the member's data directory.
+    /// The unique id of the member's data directory.
     pub incarnation: u64,
     /// The highest feature level that the member supports.
     pub feature_level: u32,
@@ -135,11 +144,11 @@ pub struct JoinedMember {
     pub added_index: LogIndex,
     /// The cluster's voters when the node joined.
     pub members: Vec<Member>,
-    /// The members' incarnations and feature levels.
+    /// The data directory id (incarnation) and feature level of each member.
     pub initial_members: Vec<InitialMember>,
 }
 
-/// The cluster exists and does not expect this data directory.
+/// A refused join: the cluster exists and does not accept this node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{member} refused this node: {reason}")]
 pub struct JoinRefusal {
@@ -147,22 +156,24 @@ pub struct JoinRefusal {
     pub member: String,
     /// Why the join was refused, and how to fix it.
     pub reason: String,
-    /// Whether another join request went unanswered, so the cluster may have admitted this directory.
+    /// Whether an earlier or concurrent join request got no conclusive answer. The cluster may then have recorded this
+    /// data directory despite the refusal.
     pub may_be_known: bool,
 }
 
 /// One member's answer to a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum JoinAnswer {
-    /// The member allows the bootstrap. `known` lists the initial members if it has already bootstrapped.
+    /// The member allows the bootstrap. `own` describes that member. If it has already bootstrapped, `known` lists the
+    /// initial members that it has persisted.
     MayBootstrap {
         own: InitialMemberInfo,
         known: BTreeMap<String, InitialMemberInfo>,
     },
     Joined(JoinedMember),
-    /// The reason for the refusal, and the id of the member with this node's name.
+    /// The join was refused. Holds the reason, and the id of the existing member that has this node's name (0 if none).
     Refused(String, NodeId),
-    /// No response, or an inconclusive one: retry.
+    /// The member gave no response or an inconclusive one, so the request is retried. Holds the reason.
     Nothing(String),
 }
 
@@ -239,16 +250,20 @@ impl JoiningNode {
             let waited = begun.elapsed();
             if missing.is_empty() && self.bootstrap_cluster.is_some() && listening_since.elapsed() >= listens
             {
-                if let Some((caller, cluster)) = last_caller {
+                // An initial member that has bootstrapped first also dials this node.
+                if let Some((caller, cluster)) = last_caller
+                    && Some(cluster) != self.bootstrap_cluster
+                {
                     warn!(
                         caller,
                         %cluster,
-                        "bootstrapping a new cluster, although a member of an existing one called this address and did \
+                        "bootstrapping a new cluster, although a member of an existing cluster dialed this address and did \
                          not admit this node; if this node replaces a member, stop it, empty its data directory and check \
-                         that it can reach the caller"
+                         that it can reach that member"
                     );
                 }
-                // Incarnations that a bootstrapped member has persisted override those that new directories report.
+                // Prefer the directory ids that a bootstrapped member has persisted: a directory may have been replaced
+                // since.
                 initial_members.extend(written);
                 return Ok(JoinResult::Bootstrap(initial_members));
             }
@@ -276,7 +291,7 @@ impl JoiningNode {
         let asked = peer_urls.iter().map(|url| ask(&self.dialer, &member, url, self.request()));
         let mut answers: FuturesUnordered<_> = asked.collect();
         while let Some(answer) = answers.next().await {
-            // The caller was authenticated for this cluster only.
+            // The peer was authenticated only for the cluster in its handshake, so ignore a response for any other.
             let answer = answer.ok().filter(|response| response.cluster_id == cluster.get());
             match answer.map(|response| self.interpret_response(response)) {
                 Some(JoinAnswer::Joined(joined)) if joined.identity.node == wants => {
@@ -290,13 +305,14 @@ impl JoiningNode {
                     if self.others.is_empty() && self.bootstrap_cluster.is_some() =>
                 {
                     let reason = format!(
-                        "the existing cluster expects member {wants} at this address, whose name is not {}: start this node with the \
+                        "the existing cluster expects member {wants} at this address, but that member is not named {}: start this node with the \
                          name that `lograft member list` shows for that member, or remove that member, or choose another peer URL",
                         self.name
                     );
                     return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
-                // Another cluster's misconfigured address must not block this node.
+                // Ignore other answers: a cluster that dials this address by mistake must not block this node's
+                // startup.
                 Some(
                     JoinAnswer::Joined(_)
                     | JoinAnswer::Refused(..)
@@ -309,8 +325,8 @@ impl JoiningNode {
         None
     }
 
-    /// Asks all other members concurrently, and returns their answers in the order of the names. Once one has admitted this
-    /// node, the rest cannot change the result, so an unreachable member does not delay the join.
+    /// Sends a join request to all other members concurrently, and returns their answers in the order of `others`.
+    /// Returns as soon as one member admits this node, so that an unreachable member does not delay the join.
     async fn ask_all(&self) -> Vec<(String, JoinAnswer)> {
         let ask = async |index: usize| (index, self.ask_one(index).await);
         let mut pending: FuturesUnordered<_> = (0..self.others.len()).map(ask).collect();
@@ -328,7 +344,8 @@ impl JoiningNode {
     async fn ask_one(&self, index: usize) -> JoinAnswer {
         let (member, url) = &self.others[index];
         match ask(&self.dialer, member, url, self.request()).await {
-            // An initial member's incarnation is permanent, so it must not be recorded under the wrong name.
+            // The URL leads to a different member. Its data directory id must not be recorded under the wrong name,
+            // because that record is permanent.
             Ok(v1::JoinResponse { name, cluster_id, .. })
                 if self.bootstrap_cluster == Some(ClusterId::new(cluster_id))
                     && !name.is_empty()
@@ -362,13 +379,13 @@ impl JoiningNode {
                 let why = match (self.is_restored, response.is_restored) {
                     (true, false) => NOT_RESTORED,
                     (false, true) => {
-                        "was restored from a backup: stop this node, and restore the backup here, too"
+                        "that member was restored from a backup: stop this node and restore the same backup here"
                     }
                     (true, true) => {
-                        "was restored from another backup or with other initial members: use the same backup and flags"
+                        "that member was restored from another backup or with other initial members: use the same backup and flags"
                     }
                     (false, false) => {
-                        "has different initial members: use the same --initial-cluster on all nodes"
+                        "that member has different initial members: use the same --initial-cluster on all nodes"
                     }
                 };
                 JoinAnswer::Nothing(why.to_owned())
@@ -383,8 +400,8 @@ impl JoiningNode {
                     .map(|membership| initial_member_infos(&membership));
                 JoinAnswer::MayBootstrap { own, known: known.unwrap_or_default() }
             }
-            // Not final: the other cluster may have the same id if this backup was restored before, and both may be
-            // meant to keep running.
+            // A restored node retries after a refusal. The refusing cluster may come from an earlier restore of the
+            // same backup and so have the same id, and the operator may want both clusters to keep running.
             Answer::Refused if self.is_restored => JoinAnswer::Nothing(response.reason),
             Answer::Refused => JoinAnswer::Refused(response.reason, NodeId::new(response.node_id)),
             Answer::Joined => match Membership::decode(&response.membership) {
@@ -433,7 +450,8 @@ fn decisive_result(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult
     })
 }
 
-/// Returns the known incarnations and feature levels of the initial members, by name.
+/// Returns the data directory id (incarnation) and feature level of each member, by name. Omits members whose directory
+/// id is unknown.
 fn initial_member_infos(membership: &Membership) -> BTreeMap<String, InitialMemberInfo> {
     let known = membership.members.iter().filter(|member| member.incarnation != 0);
     let to_info = |member: &ConfiguredMember| InitialMemberInfo {
@@ -448,7 +466,7 @@ fn initial_member_infos(membership: &Membership) -> BTreeMap<String, InitialMemb
 pub struct AddressChange {
     /// The name of the member that moved.
     pub name: String,
-    /// The incarnation of the member's data directory.
+    /// The unique id of the member's data directory.
     pub incarnation: u64,
     /// The member's new peer URL.
     pub peer_url: String,
@@ -529,12 +547,12 @@ async fn ask(
     }
 }
 
-/// A request that has only the protocol version.
+/// Returns a join request with the protocol version set, and defaults in all other fields.
 pub(super) fn join_request() -> v1::JoinRequest {
     v1::JoinRequest { protocol: PROTOCOL, ..Default::default() }
 }
 
-/// A response that has only the protocol version.
+/// Returns a join response with the protocol version set, and defaults in all other fields.
 pub(super) fn join_response() -> v1::JoinResponse {
     v1::JoinResponse { protocol: PROTOCOL, ..Default::default() }
 }
@@ -546,7 +564,7 @@ pub struct JoiningNodeService {
     pub name: String,
     /// The id of the cluster that the node would bootstrap; `None` if it may only join.
     pub bootstrap_cluster: Option<ClusterId>,
-    /// The incarnation of the node's data directory.
+    /// The unique id of the node's data directory.
     pub incarnation: u64,
     /// The highest feature level that the node supports.
     pub feature_level: u32,
@@ -556,7 +574,7 @@ pub struct JoiningNodeService {
     pub others: Vec<String>,
     /// Queues peers that dialed this address, so that the node can send them a join request.
     pub callers: mpsc::Sender<Caller>,
-    /// The ignored callers that were logged recently.
+    /// Rate-limits the warning about untrusted peers that dial this address.
     pub(crate) ignored: Arc<RecentLines>,
 }
 
@@ -571,14 +589,15 @@ impl JoiningNodeService {
         }
     }
 
-    /// Whether the authenticated sender of a handshake may decide which cluster this node belongs to.
+    /// Whether this node should send a join request to the authenticated sender of a handshake, and accept its answer.
     fn trusts(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
         let is_listed = self.others.contains(&caller.name);
         match self.bootstrap_cluster {
             _ if self.others.is_empty() => true,
             None => is_listed,
-            // A member that was added later keeps the cluster from being bootstrapped a second time. Over TLS it needs a
-            // certificate that is bound to the cluster, because any server of the CA can claim the cluster's id.
+            // Also trust an unlisted member that was added later, so that the cluster is not bootstrapped twice. Over
+            // TLS its certificate must name the cluster id, because any server with a certificate from the CA can claim
+            // that id in a handshake.
             Some(own) => {
                 caller.cluster == own && (is_listed || certificate.is_none_or(|shown| shown.is_bound_to(own)))
             }
@@ -614,7 +633,7 @@ impl Raft for JoiningNodeService {
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let hello = request.get_ref();
         Self::authenticate(&request, &hello.name, Some(ClusterId::new(hello.cluster_id)))?;
-        // Ignore handshakes to a fallback URL: they do not imply that a member belongs at this address.
+        // Ignore a peer that is only trying a fallback URL: its configuration has no member at this address.
         let Some(caller) = Caller::from_handshake(hello).filter(|_| !hello.is_search) else {
             return Err(Self::not_yet());
         };
@@ -625,7 +644,7 @@ impl Raft for JoiningNodeService {
             warn!(
                 caller = caller.name,
                 cluster = %caller.cluster,
-                "ignoring a node that expects a member at this address; if this node belongs to that cluster, list the caller \
+                "ignoring a node that expects a member at this address; if this node belongs to that cluster, list that node \
                  with its current peer URL in --initial-cluster"
             );
         }
@@ -688,7 +707,7 @@ impl Raft for JoiningNodeService {
     }
 }
 
-/// Decides a join request against `membership`.
+/// Decides whether to admit, refuse or allow the bootstrap of the node that sent a join request, given `membership`.
 pub(crate) fn evaluate_join(
     cluster: ClusterId,
     membership: &Membership,
@@ -701,15 +720,15 @@ pub(crate) fn evaluate_join(
     match lograft_node::check_join(cluster, membership, joining_node) {
         // Give the harmless advice first: restoring the whole cluster discards all writes since the backup.
         JoinVerdict::Refused(_) if asks.is_restored => JoinVerdict::Refused(format!(
-            "belongs to cluster {cluster}, but {name} was restored from a backup. If only {name} has lost its data, give it \
+            "that member belongs to cluster {cluster}, but {name} was restored from a backup. If only {name} has lost its data, give it \
              an empty directory and run `lograft member replace {name}`. Only if the backup is to replace the whole cluster, stop \
              each member of cluster {cluster}, and restore the backup there, too"
         )),
         JoinVerdict::Awaited if asks.is_restored => JoinVerdict::Refused(format!(
-            "belongs to cluster {cluster}, which expects {name} to join with an empty directory, not a restored backup: \
+            "that member belongs to cluster {cluster}, which expects {name} to join with an empty directory, not a restored backup: \
              start {name} with an empty data directory"
         )),
-        // The request is only a probe, from a node that has already bootstrapped its own cluster.
+        // Feature level 0 marks a probe from a node that has already bootstrapped its own cluster. Never admit it.
         JoinVerdict::Awaited if asks.feature_level == 0 => JoinVerdict::Refused(format!(
             "cluster {cluster} expects {name} to join with an empty directory after `lograft member replace` or `add`: move \
              this data directory away and restart the node"

@@ -9,10 +9,11 @@
 //! are lost. Forwarded requests that were sent have an unknown outcome; unsent ones are returned to the node. The link
 //! then redials all of the peer's URLs concurrently, with bounded exponential backoff for each.
 //!
-//! A healthy session is replaced when the peer's URL changes and, with TLS, hourly and after a certificate reload. It
-//! keeps serving until its replacement is connected. New entries then wait until those in flight are acknowledged,
-//! because the peer would reject entries that arrive out of order. Other messages do not wait: the old session's
-//! streams are closed, and their remaining responses are read in the background.
+//! A *session* is one pair of these connections. A healthy session is replaced when the peer's URL changes and, with
+//! TLS, hourly and after a certificate reload. The old session keeps serving until its replacement is connected. New
+//! entries then wait until those in flight are acknowledged, because the peer would reject entries that arrive out of
+//! order. Other messages do not wait: the old session's streams are closed, and their remaining responses are read in
+//! the background.
 //!
 //! When the link is no longer needed, the actor closes the outbox, which tears the link down permanently.
 
@@ -46,23 +47,24 @@ use lograft_net::wording;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 
-/// The initial and maximum backoff between connection attempts to a URL. A joining node listens for longer than this
-/// before it bootstraps ([`crate::peer::join`]).
+/// The initial and maximum backoff between connection attempts to a URL. The maximum must stay below the time for which
+/// a new node listens for peers before it bootstraps ([`crate::peer::join`]).
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(320));
 
-/// How long a peer has to answer a handshake. Pings detect a dead connection sooner.
+/// How long a peer has to answer a handshake. HTTP/2 pings detect a dead connection sooner.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a replaced session may take to deliver its entries, and then its remaining responses. Pings detect a dead
-/// connection sooner.
+/// How long connections that are being replaced may take to deliver their entries in flight, and then again their
+/// remaining responses. HTTP/2 pings detect a dead connection sooner.
 ///
-/// 1 min: all entries that the core allows in flight take 34 s at 2 Mbit/s.
+/// 1 min: sending the most entries that the Raft core allows in flight takes 34 s at 2 Mbit/s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Capacity of the channels between this task and the connection. Small, so that the outbox bounds the backlog.
+/// Capacity of the channels between the link task and its gRPC streams. Kept small, so that a backlog stays in the
+/// peer's outbox, where size limits apply.
 const WIRE_QUEUE: usize = 8;
 
-/// Flow control windows: large enough for everything the core allows in flight.
+/// The HTTP/2 flow control window of each stream and connection. Fits all entries that the Raft core allows in flight.
 const WINDOW_BYTES: u32 = 16 << 20;
 
 /// A link to one peer.
@@ -94,7 +96,8 @@ struct Session {
     data: RaftClient<Channel>,
     control: RaftClient<Channel>,
     handshake_info: HandshakeInfo,
-    /// The durable state that the peer has seen this node report.
+    /// The minimum state that this node's disk must contain, judging by the messages that the peer has received from
+    /// it.
     watermark: DiskWatermark,
 }
 
@@ -124,7 +127,7 @@ enum LinkError {
     Closed,
     #[error("two different processes respond at the peer URL")]
     TwoProcesses,
-    #[error("a replaced connection did not deliver its responses in time")]
+    #[error("timed out waiting for responses on the old connection after reconnecting to the peer")]
     NotDrained,
     #[error(transparent)]
     ActorGone(#[from] ActorGone),
@@ -139,7 +142,7 @@ type OpenForwards = Mutex<BTreeSet<ForwardId>>;
 impl Link {
     /// Connects and sends messages until the outbox is closed, the actor stops or the task is aborted.
     pub async fn run(self) {
-        // Only the first failure of an outage is a warning.
+        // Only the first failure of an outage is logged as a warning.
         let mut has_warned = false;
         loop {
             let Err(broken) = self.connect_and_deliver(&mut has_warned).await;
@@ -164,12 +167,12 @@ impl Link {
         }
     }
 
-    /// Connects to the peer, and sends messages over that session and its replacements until one fails.
+    /// Connects to the peer and sends messages, renewing the connections when needed, until the link fails.
     async fn connect_and_deliver(&self, has_warned: &mut bool) -> Result<Never, LinkError> {
         self.actor.report(Event::Unreachable { to: self.peer.id }).await?;
         let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
         loop {
-            info!(peer = %self.peer.name, url = session.url, "linked");
+            info!(peer = %self.peer.name, url = session.url, "connected to the peer");
             self.actor.handshake(self.peer.id, session.handshake_info.clone(), session.watermark).await?;
             session = self.deliver(session).await?;
         }
@@ -215,7 +218,7 @@ impl Link {
         std::future::pending().await
     }
 
-    /// Dials `url` after `pause`. Returns both arguments along with the result.
+    /// Dials `url` after `pause`. Returns `url` and `pause` with the result, so that the caller can schedule a retry.
     async fn attempt<'a>(
         &self,
         url: &'a String,
@@ -240,12 +243,12 @@ impl Link {
     async fn moved_from(&self, url: &str) {
         let mut urls = self.urls.clone();
         if urls.wait_for(|urls| !urls.iter().any(|known| known == url)).await.is_err() {
-            // The outbox is closed, too, which ends the link.
+            // The actor has dropped this peer. It closes the outbox too, and that ends the link.
             std::future::pending().await
         }
     }
 
-    /// Opens both connections of a link.
+    /// Opens the data and control connections to `url`, and checks that both reach the same process.
     async fn connect(&self, url: &str) -> Result<Session, LinkError> {
         let ((data, other), (control, answer)) = tokio::try_join!(self.dial(url), self.dial(url))?;
         if (other.incarnation, other.run_id) != (answer.incarnation, answer.run_id) {
@@ -295,7 +298,8 @@ impl Link {
         Ok((client, answer))
     }
 
-    /// Serves a session until it breaks or its replacement is connected, and tears it down. Returns the replacement.
+    /// Sends messages over the connections of `session` until they fail or new connections are ready to replace them.
+    /// Then tears the session down, and returns the new one.
     async fn deliver(&self, session: Session) -> Result<Session, LinkError> {
         let outstanding = OpenForwards::default();
         self.outbox.link_up();
@@ -327,7 +331,8 @@ impl Link {
         next
     }
 
-    /// Waits until the session at `url` should be replaced, and connects its replacement.
+    /// Waits until the connections to `url` should be replaced, because the peer has moved or must be authenticated
+    /// again. Then opens new connections.
     async fn replacement(&self, url: &str) -> Session {
         tokio::select! {
             () = self.moved_from(url) => {}
@@ -336,8 +341,8 @@ impl Link {
         self.find(&mut false).await
     }
 
-    /// Serves a session until its replacement can take over. Closes its request streams, and returns the replacement and the
-    /// responses that remain to be read.
+    /// Runs the streams of `session` until new connections are ready to take over. Then closes the request streams, and
+    /// returns the new session and the old response streams, which remain to be read.
     async fn serve(
         &self,
         session: Session,
@@ -368,12 +373,13 @@ impl Link {
                 Err(broken) = self.deliver_entries(entries) => return Err(broken),
                 next = replacement => next,
             };
-            // The stream of entries is closed now, and the peer ends it after its last acknowledgement.
+            // The request stream for entries is now closed. The peer ends the response stream after its last
+            // acknowledgement.
             let _ = timeout(DRAIN_TIMEOUT, acknowledgements).await;
             Ok(next)
         };
-        // These tasks keep running while entries drain. Without the keepalives on the forward stream, HTTP/2 pings
-        // would time out behind the entries.
+        // These tasks keep running while the entries in flight drain. In particular, the keepalives on the forward
+        // stream must still be read. Otherwise HTTP/2 pings are sent, which can time out queued behind the entries.
         let others = async {
             tokio::try_join!(
                 self.deliver_urgent(control, &heartbeats, &last_heartbeat),
@@ -389,20 +395,21 @@ impl Link {
         Ok((next, responses))
     }
 
-    /// Reads the streams of a replaced session to their end, and reports the outcome of its forwarded requests.
+    /// Reads the response streams of replaced connections to their end, and reports the outcome of the forwarded
+    /// requests that were sent on them.
     ///
-    /// A follower suspects the leader only if the leader's newest stream is reset. Resetting these streams after a
-    /// timeout is therefore safe: the replacement's streams are newer.
+    /// Resetting these streams after a timeout is safe. A follower suspects a leader failure only if the leader's
+    /// newest stream is reset, and the newest streams are on the new connections.
     async fn drain(self, responses: Responses, outstanding: OpenForwards) {
         let Responses { heartbeats, entries, mut forwards } = responses;
         let forwards = async {
             let answered =
                 timeout(DRAIN_TIMEOUT, self.receive_forward_responses(&mut forwards, &outstanding));
             let Err(broken) = answered.await.unwrap_or(Err(LinkError::NotDrained));
-            // An actor that has exited needs no outcomes.
+            // Ignore the error: the actor has already stopped.
             let _ = self.fail_forwards(outstanding, &broken).await;
         };
-        // The Raft core already treats these requests as lost.
+        // Discard `AppendEntries` responses: the Raft core already treats their requests as lost.
         let discard = |appends: Streaming<_>| timeout(DRAIN_TIMEOUT, appends.count());
         let _ = tokio::join!(forwards, discard(heartbeats), discard(entries));
     }
@@ -434,8 +441,8 @@ impl Link {
         forwards: mpsc::Sender<v1::ForwardRequest>,
         outstanding: &OpenForwards,
     ) -> Result<Never, LinkError> {
-        // This loop can be cancelled at any await, so reserve a slot in both channels first. A request taken from the
-        // outbox is then sent or reported without another await.
+        // This loop can be cancelled at any await, so first reserve capacity in the actor's queue and in the stream. A
+        // request taken from the outbox is then sent or reported without another await, and cannot be lost.
         let mut report = self.actor.reserve().await?;
         loop {
             let permit = forwards.reserve().await.map_err(|_| LinkError::Ended)?;
@@ -473,8 +480,8 @@ impl Link {
         });
     }
 
-    /// Sends `TimeoutNow` in a background task. The leader repeats it at each heartbeat until the handover takes
-    /// effect.
+    /// Sends `TimeoutNow` in a background task, without retries. The leader repeats the request at each heartbeat until
+    /// leadership is transferred.
     fn hand_over(&self, mut client: RaftClient<Channel>, request: TimeoutNow) {
         let port = self.actor.clone();
         let peer = self.peer.id;
@@ -511,9 +518,9 @@ impl Link {
         }
     }
 
-    /// Reads exactly the entries that the request refers to, or returns `None`. If they were overwritten, this node is
-    /// no longer the leader and must not send them. If they are unreadable, the node must catch the peer up another
-    /// way.
+    /// Reads the entries of `request` from the log. Returns `None` if any of them was compacted, was overwritten or is
+    /// unreadable. Overwritten entries mean that this node is no longer the leader. Unreadable entries are reported to
+    /// the node, which must then catch the peer up without them.
     async fn read(&self, request: &AppendEntries) -> Result<Option<Vec<Entry>>, ActorGone> {
         let (Some(first), Some(last)) = (request.entries.first(), request.entries.last()) else {
             return Ok(None);
@@ -526,8 +533,8 @@ impl Link {
                 let corrupt = |index| Event::EntryCorrupt { index, reason: error.to_string() };
                 match &error {
                     ReadError::Corrupt { index, .. } => self.actor.report(corrupt(*index)).await?,
-                    // An I/O error does not identify the unreadable entry, so report the first. If a later one is at
-                    // fault, the next attempt starts closer to it.
+                    // An I/O error does not identify the unreadable entry, so report the first entry of the range. If
+                    // a later entry is at fault, the next read starts closer to that entry.
                     ReadError::Io { .. } => self.actor.report(corrupt(first)).await?,
                     ReadError::Gone { .. } | ReadError::PastEnd { .. } | ReadError::Replaced { .. } => {
                         debug!(peer = %self.peer.name, %error, "entries to replicate were compacted or overwritten");
@@ -562,11 +569,12 @@ impl Link {
         answers: &mut Streaming<v1::ForwardResponse>,
         outstanding: &OpenForwards,
     ) -> Result<Never, LinkError> {
-        // Reserve a slot in the actor's queue first, so that a response that was read cannot be lost if the link fails.
+        // Reserve capacity in the actor's queue first, so that a response that was read cannot be lost if the link
+        // fails.
         let mut report = self.actor.reserve().await?;
         while let Some(answer) = answers.message().await? {
             let id = ForwardId(answer.id);
-            // Ignore keepalives, and a response to a request that was never sent or already has one.
+            // Ignore keepalives, duplicate responses, and responses to requests that were never sent.
             if outstanding.lock().unwrap_or_else(PoisonError::into_inner).remove(&id) {
                 report.forward_done(id, wire::forward_response_from_wire(answer, &self.peer.name));
                 report = self.actor.reserve().await?;
@@ -575,7 +583,7 @@ impl Link {
         Err(LinkError::Ended)
     }
 
-    /// Reports the forwarded requests that will get no response.
+    /// Reports each outstanding forwarded request to the actor as failed, because its stream has ended.
     async fn fail_forwards(&self, outstanding: OpenForwards, broken: &LinkError) -> Result<(), ActorGone> {
         for id in outstanding.into_inner().unwrap_or_else(PoisonError::into_inner) {
             let failure = match broken {
@@ -595,7 +603,8 @@ impl Link {
     }
 }
 
-/// Pings a connection on which nothing has arrived for `silence`, and closes it if the ping takes as long again.
+/// Enables HTTP/2 keepalive: a connection is pinged after `silence` without incoming data, and closed if the ping is
+/// not acknowledged within another `silence`.
 pub(super) fn keep_alive(silence: Duration) -> impl FnOnce(Endpoint) -> Endpoint {
     move |endpoint| {
         endpoint.http2_keep_alive_interval(silence).keep_alive_timeout(silence).keep_alive_while_idle(true)
@@ -615,8 +624,8 @@ async fn learn_of_removal(actor: &PeerHandle, status: &Status) {
     }
 }
 
-/// Passes a response that arrived on the link to `peer` on to the node. A response from any other node is refused and
-/// counted: one member must not be able to vote or acknowledge for another.
+/// Passes a response from `peer` to the actor. A response that names any other sender is dropped and counted as a
+/// refused message: one member must not be able to vote or acknowledge for another.
 async fn respond(
     actor: &PeerHandle,
     peer: NodeId,
@@ -626,7 +635,7 @@ async fn respond(
     if envelope.from == peer {
         return actor.report(Event::PeerResponse { envelope, response }).await;
     }
-    warn!(%peer, from = %envelope.from, "refused a response whose sender is not the linked peer");
+    warn!(%peer, from = %envelope.from, "refused a response whose sender id does not match the connected peer");
     actor.refused().await
 }
 

@@ -1,12 +1,12 @@
 //! The leader's liveness heartbeats, which let followers distinguish a failed leader from a busy one.
 //!
-//! Raft heartbeats are sent between the actor's turns and can be late, because the actor may share its thread with
-//! clients. Liveness heartbeats use a dedicated thread and connection. A follower's failure detector counts them like
-//! any other traffic from the leader. A leader whose actor hangs still sends them, and is replaced after an election
-//! timeout.
+//! Raft heartbeats are sent by the actor's event loop and can be late, because the actor may share its thread with
+//! client requests. Liveness heartbeats use a dedicated thread and connection. A follower's failure detector counts
+//! them like any other traffic from the leader. A leader whose actor hangs still sends liveness heartbeats, but no Raft
+//! heartbeats, so it is replaced after an election timeout.
 //!
-//! Liveness heartbeats have no responses to wait for. After a packet loss, the next one therefore triggers a TCP fast
-//! retransmit, instead of waiting for the retransmission timer of 200 ms or more.
+//! Liveness heartbeats are sent without waiting for responses. If a packet is lost, the next heartbeat therefore
+//! triggers a TCP fast retransmit, which avoids the retransmission timeout of 200 ms or more.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -32,13 +32,14 @@ use lograft_proto::v1::raft_client::RaftClient;
 
 /// The interval between liveness heartbeats.
 ///
-/// 50 ms: eight fit into the shortest timeout of the failure detector.
+/// 50 ms: eight heartbeats fit into the shortest timeout of the failure detector.
 const INTERVAL: Duration = Duration::from_millis(50);
 
 /// The delay before a failed liveness stream is reopened.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// The thread that sends all liveness heartbeats. `None` if it failed to start: each link's thread then sends them.
+/// The single-thread runtime that sends all liveness heartbeats. `None` if it failed to start, in which case the
+/// heartbeats are sent from the runtime of each peer link.
 static THREAD: LazyLock<Option<Runtime>> = LazyLock::new(|| {
     Builder::new_multi_thread().worker_threads(1).thread_name("lograft-liveness").enable_all().build().ok()
 });
@@ -90,7 +91,8 @@ impl LivenessSender {
             v1::LivenessRequest { cluster_id: cluster.get(), from: from.get(), to: to.get(), incarnation };
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // End the stream when this call is dropped: the connection's task drives it and would otherwise keep it open.
+        // End the request stream when this future is dropped. The connection's background task polls the stream, and
+        // would otherwise keep sending heartbeats.
         let (_open, closed) = oneshot::channel::<()>();
         let requests = IntervalStream::new(ticks).map(move |_| request).take_until(closed);
         RaftClient::new(channel).liveness(requests).await.map(drop)

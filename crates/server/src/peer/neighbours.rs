@@ -14,13 +14,13 @@ use lograft_net::wording;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 
-/// How long a member may take to answer once it is connected.
+/// The timeout of a status request to a member, not counting the time to connect.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// How long connecting to a member may take.
 ///
-/// 2 s, less than the dialer allows: a client is waiting (5 s by default), and the links have already resolved the
-/// name.
+/// 2 s, less than the dialer's own timeouts, because a client is waiting (5 s by default). DNS needs no allowance: the
+/// peer links have already resolved and cached the host name.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Cached connections for status requests to other members, by URL. Clones share the cache.

@@ -1,8 +1,8 @@
 //! The handshake of a connection to a peer without TLS.
 //!
-//! An accepted TCP connection proves little: a proxy without a backend accepts it, and so does the kernel for a process that
-//! hangs. The dialer therefore sends the HTTP/2 preface itself, and waits for the server's response before it chooses an
-//! address.
+//! An accepted TCP connection proves little: a proxy without a backend accepts it, and so does the kernel for a process
+//! that hangs. The dialer therefore sends the HTTP/2 preface itself, and waits for the server's response before it
+//! chooses an address.
 
 use std::future::poll_fn;
 use std::io;
@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use lograft_net::{Duplex, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-/// What every HTTP/2 client sends first (RFC 9113, section 3.4).
+/// The connection preface, which every HTTP/2 client sends first (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Sends the HTTP/2 preface and waits for the server's response. Returns a stream on which an HTTP/2 client can start
@@ -28,7 +28,7 @@ pub(super) async fn exchange(mut stream: Stream) -> io::Result<Box<dyn Duplex>> 
     Ok(Box::new(PrefaceSent { stream, skip_bytes: PREFACE.len() }))
 }
 
-/// Discards the preface that the HTTP/2 client writes.
+/// A stream on which the HTTP/2 preface was already sent. Discards the second copy that the HTTP/2 client writes.
 struct PrefaceSent {
     stream: Stream,
     skip_bytes: usize,

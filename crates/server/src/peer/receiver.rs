@@ -30,26 +30,26 @@ use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_actor::tasks::{blocking, spawn};
 use lograft_proto::v1;
 
-/// The largest snapshot that a node accepts: far more than fits into a node's memory.
+/// The largest snapshot that a node accepts. A sanity limit, far above what fits into a node's memory.
 const MAX_FILE_BYTES: u64 = 1 << 40;
 
 /// The largest snapshot chunk accepted. This version sends chunks a quarter of that size.
 const MAX_CHUNK_BYTES: usize = 1 << 20;
 
-/// Responses that may wait between a stream and its connection. If the sender does not read them, this node stops
-/// reading its chunks.
+/// How many responses a snapshot stream may buffer. If the snapshot sender does not read its responses, this node stops
+/// reading chunks.
 const RESPONSE_QUEUE: usize = 16;
 
-/// A stream ends after waiting this long for its next message.
+/// A snapshot stream is aborted after waiting this long for its next message.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a partial snapshot is kept, so that another stream can resume it.
 const PARTIAL_FILE_TTL: Duration = Duration::from_secs(120);
 
-/// How often the last acknowledgement is repeated while the file is checked and installed.
+/// How often the last acknowledgement is repeated as a keepalive while a received snapshot is verified and installed.
 const REPEAT: Duration = Duration::from_secs(1);
 
-/// The most threads that check a file, so that the other cores keep serving.
+/// The maximum number of threads that verify a received snapshot, so that the other cores can keep serving requests.
 const CHECK_THREADS: usize = 2;
 
 /// The snapshot receiver, shared by all streams. Clones share its state.
@@ -60,19 +60,19 @@ pub(crate) struct Receiver {
     incoming: Arc<Mutex<IncomingFile>>,
     /// Identifies the stream that may write to the incoming snapshot.
     turns: Arc<watch::Sender<Turn>>,
-    /// True once the node has answered every request and accepts no more.
+    /// Becomes true during shutdown, once the node has answered every request and accepts no more.
     stopping: watch::Receiver<bool>,
 }
 
-/// The file that is being received.
+/// The state of the snapshot file that is being received.
 #[derive(Debug, Default)]
 enum IncomingFile {
     #[default]
     Nothing,
     /// The snapshot is partial, or complete but unverified.
     Part(SnapshotReceiver<HostOs>),
-    /// The snapshot is complete and verified. Once renamed it would be loaded at startup, so its sender is
-    /// authenticated again first.
+    /// The snapshot is complete and verified, but still has its temporary name. Its sender is authenticated again
+    /// before the rename, because the next startup loads any snapshot that has its final name.
     Verified(SnapshotReceiver<HostOs>, SnapshotFile<HostOs>),
     /// The snapshot is durable under its final name, but not installed yet, for example because a deposed leader sent
     /// it.
@@ -106,7 +106,8 @@ impl Receiver {
         Self { actor, files, incoming: Arc::default(), turns, stopping }
     }
 
-    /// Reads a stream, and returns the responses.
+    /// Starts receiving a snapshot from `requests` in a background task. Returns the channel of responses to the
+    /// sender.
     pub(super) fn open(
         &self,
         auth: PeerAuth,
@@ -132,7 +133,7 @@ impl Receiver {
         let Some(first) = next_message(&mut requests).await? else { return Ok(()) };
         let (envelope, install) = self.read(&first).await?;
         self.authenticate_sender(&mut auth, envelope).await?;
-        // The node validates the envelope, term and index before any file I/O.
+        // The node validates the cluster id, node ids, term and index before any file I/O.
         let asked = PeerRequest::Install(install.clone());
         match self.actor.call(envelope, asked).await.map_err(gone)? {
             Err(Refusal::SnapshotNeeded(_)) => {}
@@ -157,7 +158,7 @@ impl Receiver {
         result
     }
 
-    /// Decodes a message. A malformed one is refused and counted.
+    /// Decodes a snapshot message. A malformed message is refused, and counted in the metrics.
     async fn read(&self, message: &v1::InstallSnapshotRequest) -> Result<(Envelope, InstallRequest), Status> {
         match wire::install_from_wire(message) {
             Ok(read) => Ok(read),
@@ -165,7 +166,8 @@ impl Receiver {
         }
     }
 
-    /// Refuses and counts a message whose sender fails authentication or was removed during the transfer.
+    /// Authenticates the snapshot sender, which may have been removed during the transfer. A failure is counted as a
+    /// refused message.
     async fn authenticate_sender(&self, auth: &mut PeerAuth, envelope: Envelope) -> Result<(), Status> {
         match auth.check(envelope.from).await {
             Ok(()) => Ok(()),
@@ -195,7 +197,8 @@ impl Receiver {
         }
     }
 
-    /// Makes a new stream the only writer, preempting older ones. Fails if the current writer has a higher term.
+    /// Makes a new stream the only writer of the incoming snapshot, preempting older streams. Returns the stream's
+    /// sequence number. Fails if the current writer has a higher term.
     fn take_turn(&self, term: Term) -> Result<u64, Status> {
         let taken = self.turns.send_if_modified(|turn| {
             let is_newer = term >= turn.term;
@@ -207,7 +210,7 @@ impl Receiver {
         if taken { Ok(self.turns.borrow().number) } else { Err(replaced()) }
     }
 
-    /// Deletes the partial snapshot unless another stream resumes it in time.
+    /// Deletes the partial snapshot after [`PARTIAL_FILE_TTL`], unless another stream has started by then.
     async fn clean_up(&self, turn: u64) {
         let (mut turns, mut stopping) = (self.turns.subscribe(), self.stopping.clone());
         tokio::select! {
@@ -282,7 +285,7 @@ impl Stream<'_> {
         self.unless_over(begun).await?.map_err(|error| receive_error_status(&error))
     }
 
-    /// Writes the data of a message. Returns where the next chunk must begin.
+    /// Writes one chunk to the partial snapshot. Returns the offset at which the next chunk must begin.
     async fn take(
         &self,
         mut held: IncomingGuard,
@@ -314,10 +317,11 @@ impl Stream<'_> {
     async fn finish(&self, mut held: IncomingGuard) -> Result<Membership, Status> {
         let mut auth = self.auth.clone();
         loop {
-            // Authenticate at every step: the sender controls how long verification takes, through the snapshot's size.
+            // Authenticate the sender again at every step. It may be removed from the cluster meanwhile, and can
+            // prolong verification by sending a large snapshot.
             self.receiver.authenticate_sender(&mut auth, self.envelope).await?;
             if let IncomingFile::Whole(file, membership) = &*held {
-                assert_eq!(file.id, self.install.file.id, "the received snapshot is the announced one");
+                assert_eq!(file.id, self.install.file.id, "the received snapshot must be the announced one");
                 return Ok(membership.clone());
             }
             let (cluster, announced) = (self.receiver.files.cluster(), self.install.file);
@@ -361,12 +365,11 @@ impl Stream<'_> {
     }
 
     async fn answer(&self, answer: v1::InstallSnapshotResponse) -> Result<(), Status> {
-        // Ignore a send error: the next wait detects that the sender has disconnected.
+        // Ignore a send error: the next `unless_over` or `next_message` detects that the sender has disconnected.
         self.unless_over(self.answers.send(Ok(answer))).await.map(drop)
     }
 
-    /// Runs `work`, which takes a while, and repeats the last acknowledgement to show the sender that this node is
-    /// alive.
+    /// Runs slow `work`, and meanwhile repeats the last acknowledgement so that the snapshot sender does not time out.
     async fn repeating<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         let mut repeat = interval_at(Instant::now() + REPEAT, REPEAT);
@@ -403,7 +406,7 @@ async fn over(
     tokio::select! {
         _ = turns.wait_for(|now| now.number != turn) => replaced(),
         () = answers.closed() => Status::cancelled("the snapshot sender disconnected"),
-        // A dropped sender means that the node has stopped.
+        // A closed `stopping` channel also means that the node has stopped.
         _ = stopping.wait_for(|stop| *stop) => Status::unavailable("the node is shutting down"),
     }
 }

@@ -38,10 +38,10 @@ pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
     fn status(&self) -> futures_util::future::BoxFuture<'_, Result<v1::StatusResponse, Status>>;
 }
 
-/// How long a member tries to confirm the current membership before it refuses a joining node, which waits meanwhile.
+/// How long a member tries to confirm that its membership is current before it refuses a joining node.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The service of package `lograft.v1` on the peer port.
+/// Implements the `lograft.v1.Raft` gRPC service on the peer port.
 #[derive(Clone, Debug)]
 pub struct RaftService {
     actor: PeerHandle,
@@ -51,8 +51,8 @@ pub struct RaftService {
     registry: Option<Arc<Registry>>,
     /// Provides this node's status to other members.
     status_source: Option<Arc<dyn StatusSource>>,
-    /// Connects to nodes of another cluster that dial this address. Taken while in use, so only one probe runs at a
-    /// time.
+    /// Sends a probing join request to a node of another cluster that dials this address. `None` while a probe is
+    /// running, so that only one runs at a time.
     dialer: Arc<Mutex<Option<Dialer>>>,
     /// The end of the period in which this node checks whether it has taken the address of another cluster's member.
     probation_ends: Instant,
@@ -60,7 +60,7 @@ pub struct RaftService {
     receiver: Receiver,
     /// Rate-limits log messages about peers.
     recent_logs: Arc<RecentLines>,
-    /// True once the node has answered every request and accepts no more.
+    /// Becomes true during shutdown, once the node has answered every request and accepts no more.
     stopping: watch::Receiver<bool>,
 }
 
@@ -71,9 +71,9 @@ impl RaftService {
     ///
     /// The service sends `handshake_info` in handshakes, and stores received snapshots in `files`.
     ///
-    /// When `stopping` becomes true, each stream of forwarded requests ends after the responses that it still has to
-    /// deliver. The peer then closes the link. The stream of appends stays open until then: if it ended first, the peer
-    /// would tear the link down and lose those responses.
+    /// When `stopping` becomes true, each stream of forwarded requests delivers its remaining responses and ends. The
+    /// peer then closes the link. The `AppendEntries` streams stay open until then, because a peer tears down the whole
+    /// link when any stream ends, and would lose those responses.
     pub fn new(
         actor: PeerHandle,
         handle: NodeHandle,
@@ -116,8 +116,8 @@ impl RaftService {
         Self { status_source: Some(source), ..self }
     }
 
-    /// Makes a node that bootstrapped its cluster check, for the duration `lasts`, whether it has taken the address of
-    /// another cluster's member.
+    /// Enables a check for nodes that have bootstrapped a cluster: for the duration `lasts`, a handshake from another
+    /// cluster makes the node ask whether it is running in place of a member of that cluster.
     pub(crate) fn on_probation(self, dialer: Dialer, lasts: Duration) -> Self {
         Self { dialer: Arc::new(Mutex::new(Some(dialer))), probation_ends: Instant::now() + lasts, ..self }
     }
@@ -127,15 +127,15 @@ impl RaftService {
         PeerAuth::new(call, &self.actor, self.registry.clone())
     }
 
-    /// Refuses and counts a caller whose certificate belongs to no member.
-    /// With `must_be_known`, the member must already be in this node's configuration.
+    /// Checks that the caller's certificate belongs to a member, and counts a refused message if not. With
+    /// `must_be_known`, the member must already be in this node's configuration.
     pub(super) async fn authenticate(&self, auth: &mut PeerAuth, must_be_known: bool) -> Result<(), Status> {
         let checked = if must_be_known { auth.check_known().await } else { auth.check(UNNAMED).await };
         let Err(refusal) = checked else { return Ok(()) };
         Err(self.refuse(UNNAMED, &refusal).await)
     }
 
-    /// Refuses and counts a message that is not for this node.
+    /// Checks that a message is addressed to this cluster and node, and counts a refused message if not.
     async fn admit(&self, envelope: Envelope) -> Result<(), Status> {
         match envelope.check(self.actor.identity()) {
             Ok(()) => Ok(()),
@@ -143,7 +143,7 @@ impl RaftService {
         }
     }
 
-    /// Refuses and counts a message whose certificate does not match the claimed sender.
+    /// Checks that the caller's certificate matches the claimed sender, and counts a refused message if not.
     async fn authenticate_sender(&self, mut auth: PeerAuth, from: NodeId) -> Result<(), Status> {
         match auth.check(from).await {
             Ok(()) => Ok(()),
@@ -151,8 +151,8 @@ impl RaftService {
         }
     }
 
-    /// Refuses a caller whose certificate matches no member. A removed member also ends up here, and is notified of its
-    /// removal.
+    /// Refuses a caller that failed authentication. If the caller is a removed member, the returned status notifies it
+    /// of its removal.
     async fn refuse_unauthenticated(
         &self,
         from: NodeId,
@@ -180,7 +180,7 @@ impl RaftService {
         else {
             return;
         };
-        // Ignore handshakes to a fallback URL: they do not imply that a member belongs at this address.
+        // Ignore a peer that is only trying a fallback URL: its configuration has no member at this address.
         if Instant::now() >= self.probation_ends || hello.is_search {
             return;
         }
@@ -215,13 +215,14 @@ impl RaftService {
         }
     }
 
-    /// Decides a join request against the newest and the committed configuration. Returns the verdict and both.
+    /// Decides a join request against the newest and the committed configuration. Returns the verdict, the newest
+    /// configuration and the committed one.
     async fn evaluate_join(
         &self,
         asks: &v1::JoinRequest,
     ) -> Result<(JoinVerdict, Membership, Membership), Status> {
         let cluster = self.actor.identity().cluster;
-        // A configuration that may not be committed yet can refuse a new directory, but never admits one.
+        // An uncommitted configuration is enough to refuse a joining node, but only a committed one may admit it.
         let newest = self.members(ClientRequest::NewestMembers).await?;
         let committed = self.members(ClientRequest::Members).await?;
         let verdict = match evaluate_join(cluster, &newest, asks) {
@@ -235,8 +236,8 @@ impl RaftService {
         Ok((verdict, newest, committed))
     }
 
-    /// Confirms with a read barrier that this node's membership is current. Returns `false` if no quorum responds, in
-    /// which case no better answer is available.
+    /// Confirms with a read barrier that this node's membership is current. Returns `false` if no quorum responds. The
+    /// caller must then rely on the local membership.
     async fn catches_up(&self, newest: &Membership) -> Result<bool, Status> {
         match self
             .handle
@@ -286,8 +287,8 @@ impl Raft for RaftService {
         let watermark = wire::watermark_from_wire(hello.watermark);
         if let Err(refusal) = auth.check(peer).await {
             if ![0, self.handshake_info.fixed().incarnation].contains(&watermark.incarnation) {
-                // The caller knows another incarnation of this node, so this node's record of removals does not apply
-                // to it.
+                // The caller expects a different data directory on this node. This directory's record of removed
+                // members may not apply to the caller, so do not notify it of a removal.
                 return Err(self.refuse(peer, &refusal).await);
             }
             return Err(self
@@ -327,7 +328,8 @@ impl Raft for RaftService {
             info!(name = asks.name, ?verdict, peer_urls = ?asks.peer_urls, "a member announced a new peer URL");
         }
         let membership = match verdict {
-            // This node was added later, and has only the member list from its join response.
+            // This node joined after the bootstrap and has not caught up: it has only the member list from its join
+            // response, which is not enough to allow a bootstrap.
             JoinVerdict::MayBootstrap if self.handshake_info.fixed().added_index > LogIndex::ZERO => {
                 return Err(lags());
             }
@@ -352,7 +354,8 @@ impl Raft for RaftService {
                     .iter()
                     .any(|member| member.name == asks.name && !member.copy_urls.is_empty())
                 {
-                    // A copy of the directory must not take the member's address.
+                    // Two processes run with copies of the member's data directory. The copy must not change the
+                    // member's URL.
                     return Err(refused(&Refusal::DuplicateProcess { name: asks.name }));
                 }
                 let peer_urls = lograft_types::check_peer_urls(&asks.name, &asks.peer_urls);
@@ -362,7 +365,8 @@ impl Raft for RaftService {
             JoinVerdict::Awaited => {
                 let (name, incarnation) = (asks.name.clone(), asks.incarnation);
                 let feature_level = asks.feature_level;
-                // Pin the member to the incarnation of this data directory.
+                // Record the id of this data directory in the configuration, so that no other directory can act as the
+                // member.
                 self.change(MemberChange::Pin { name, incarnation, feature_level }).await?
             }
         };
@@ -386,8 +390,8 @@ impl Raft for RaftService {
         let v1::MemberStatusRequest { cluster_id, from, to, run_id } = *request.get_ref();
         let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
         if from == self.actor.identity().node {
-            // A probe of whether a URL leads back to this node. The kind of refusal shows whether it reached the same
-            // process.
+            // The sender has this node's id, so it is probing whether a URL leads back to itself. The kind of refusal
+            // shows the sender whether it reached its own process or a duplicate.
             let HandshakeInfo { name, run_id: own, .. } = self.handshake_info.fixed();
             return Err(refused(&match run_id {
                 other if other != 0 && other != *own => Refusal::DuplicateProcess { name: name.clone() },
@@ -479,8 +483,8 @@ impl Raft for RaftService {
             slots.add_permits(1);
             Ok(wire::forward_response_to_wire(reply.id, reply.result))
         });
-        // Keepalives make the follower's HTTP/2 pings unnecessary. On a slow link they would time out behind its
-        // entries.
+        // Send keepalives, so that the follower never needs an HTTP/2 ping on this connection. On a slow network, a
+        // ping can time out queued behind other data.
         let mut keepalives =
             interval_at(Instant::now() + self.election_timeout / 4, self.election_timeout / 4);
         keepalives.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -504,9 +508,10 @@ impl Raft for RaftService {
     }
 }
 
-/// Waits for a slot and consumes it. Cancel safe.
+/// Waits for a permit to read one more request. The caller adds the permit back when it sends the response. Cancel
+/// safe.
 async fn use_slot(slots: &Semaphore) {
-    slots.acquire().await.expect("the slots are never closed").forget();
+    slots.acquire().await.expect("the semaphore should never be closed").forget();
 }
 
 pub(super) fn refused(refusal: &Refusal) -> Status {

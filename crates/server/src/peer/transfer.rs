@@ -44,16 +44,16 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// How many bytes may be sent before they are acknowledged.
 ///
-/// 2 MiB: a gigabit link with a round trip of 16 ms stays busy, and so do the disks at both ends. The
-/// stream's window at the peer is as large.
+/// 2 MiB keeps a gigabit network with a 16 ms round trip busy, as well as the disks at both ends. The peer's HTTP/2
+/// stream window has the same size.
 const WINDOW_BYTES: u64 = 2 << 20;
 
 /// A transfer is aborted after this long without an acknowledgement.
 ///
-/// 20 s: a worn-out disk may take seconds for a flush, and a slow network takes 2 MiB in this time at 100 KiB/s.
+/// 20 s: a worn-out disk may take seconds to flush, and sending the 2 MiB window at 100 KiB/s takes this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The initial and maximum backoff before a failure is reported.
+/// The initial and maximum delay before a failed transfer is reported to the node, which then retries it.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(3200));
 
 /// How often a running transfer logs its progress.
@@ -185,8 +185,8 @@ impl SnapshotSender {
         self.actor.report(Event::TransferFailed { to, term }).await
     }
 
-    /// After a failed transfer, notifies the node if the local snapshot is corrupt. Otherwise the peer's disk or the
-    /// network is at fault, and the same snapshot is sent again.
+    /// After a failed transfer, verifies the local snapshot and notifies the node if it is corrupt. If the snapshot is
+    /// intact, the peer's disk or the network was at fault, and the same snapshot is sent again.
     async fn check_file(&self, id: SnapshotId) -> Result<(), ActorGone> {
         let files = self.files.clone();
         match blocking(move || files.find_corruption(id)).await {
@@ -235,7 +235,7 @@ impl SnapshotSender {
         Ok(last)
     }
 
-    /// Reads the peer's responses up to the last one.
+    /// Reads the peer's acknowledgements and records them in `progress`. Returns the peer's final response.
     async fn listen(
         &self,
         transfer: Transfer,

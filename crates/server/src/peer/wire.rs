@@ -21,7 +21,8 @@ pub(super) use forward::{
     shutdown_status,
 };
 
-/// The version of the peer protocol. Raise it for a change that a feature level cannot make compatible.
+/// The version of the peer protocol. Increment it only for an incompatible change that cannot be gated on the cluster's
+/// feature level.
 pub(super) const PROTOCOL: u32 = 1;
 
 /// Checks the protocol version in a handshake, a join request, or the response to one.
@@ -29,7 +30,7 @@ pub(super) const fn check_protocol(theirs: u32) -> Result<(), Refusal> {
     if theirs == PROTOCOL { Ok(()) } else { Err(Refusal::OtherProtocol { ours: PROTOCOL, theirs }) }
 }
 
-/// Extracts a message's envelope. Every peer message has the same envelope fields.
+/// Extracts the envelope fields that every peer message has: cluster id, sender, recipient and data directory id.
 macro_rules! envelope {
     ($message:expr) => {
         lograft_node::Envelope {
@@ -328,7 +329,7 @@ pub(super) fn timeout_now_response_from_wire(wire: &v1::TimeoutNowResponse) -> (
     (envelope!(wire), Response::TimeoutNow(TimeoutNowResponse { term: Term::new(wire.term) }))
 }
 
-/// Builds the message that announces a snapshot. Each chunk is the same message with data.
+/// Builds the message that announces a snapshot. Each chunk is sent as a copy of this message with its data added.
 pub(super) fn install_to_wire(
     envelope: Envelope,
     term: Term,
@@ -349,7 +350,7 @@ pub(super) fn install_to_wire(
     }
 }
 
-/// Decodes a snapshot's metadata from a message. The key count is missing, because only the file has it.
+/// Decodes a snapshot's metadata from a message. The key count is set to 0, because only the snapshot file has it.
 pub(super) fn install_from_wire(
     wire: &v1::InstallSnapshotRequest,
 ) -> Result<(Envelope, InstallRequest), Refusal> {
@@ -406,8 +407,8 @@ pub(super) enum InstallAnswer {
     Last(InstallSnapshotResponse),
 }
 
-/// Decodes a snapshot response. Fails if no correct peer would send it in this term, because the node would drop it and
-/// keep waiting.
+/// Decodes a response to a snapshot that was sent in `term`. Fails if the response has a lower term or an implausible
+/// number. The node ignores such responses, so the transfer must fail here or it never ends.
 pub(super) fn install_response_from_wire(
     wire: &v1::InstallSnapshotResponse,
     term: Term,

@@ -1,4 +1,4 @@
-//! The bodies of requests and responses, as the listener sees them.
+//! Request and response body wrappers that track a connection's activity and its unsent response bytes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use super::usage::{ConnectionUsage, OpenRequest, Unread};
 /// A large response is passed to the HTTP library in parts of this size, because the library copies each part.
 const PART_BYTES: usize = 64 * KIB;
 
-/// A response that the HTTP library has not asked for yet counts as this many unread bytes.
+/// A response body that the HTTP library has not polled yet counts as this many bytes that the client has not read.
 const UNPOLLED_BYTES: usize = KIB;
 
-/// A request body. Receiving its data resets the connection's flood counter.
+/// A request body. Receiving its data counts as useful work, which resets the connection's frame flood detection.
 #[derive(Debug)]
 pub(super) struct IncomingBody {
     pub(super) body: Incoming,
@@ -49,7 +49,8 @@ impl Body for IncomingBody {
     }
 }
 
-/// The body of a response. Its bytes keep the request's reservation, and count as unread, until they are written.
+/// A response body. Until its bytes are written to the connection, they hold the request's memory reservation and count
+/// as not yet read by the client.
 #[derive(Debug)]
 pub(crate) struct OutgoingBody {
     body: axum::body::Body,
@@ -57,7 +58,8 @@ pub(crate) struct OutgoingBody {
     rest: Bytes,
     request: OpenRequest,
     reservation: Option<Reservation>,
-    /// Set while the body waits for the HTTP library to poll it, which stops while the client's window is closed.
+    /// Set while the body waits to be polled. The HTTP library stops polling while the client's flow-control window is
+    /// full, so a waiting body counts as not read by the client.
     unpolled: Option<Unread>,
 }
 
@@ -118,7 +120,7 @@ impl Body for OutgoingBody {
     }
 }
 
-/// Response bytes that hold their memory permit, and count as unread, until they are dropped.
+/// Response bytes that hold their memory permit, and count as not read by the client, until they are dropped.
 struct Sent {
     bytes: Bytes,
     _unread: Unread,

@@ -45,10 +45,10 @@ use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 
 /// The HTTP/2 flow-control window of a stream. It fits a whole request, so that a Set never waits for a window update.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// The HTTP/2 flow-control window of a connection. Bytes are read as soon as they arrive and then count against the
-/// request's reservation, so this bounds only the bytes that are not read yet.
+/// The HTTP/2 flow-control window of a connection. It bounds only the bytes that the server has not read yet. The
+/// server reads bytes as soon as they arrive, and then counts them against the request's memory reservation.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// How long the head of an HTTP/1.1 request may take, from the end of the request before it.
+/// The timeout for receiving the headers of an HTTP/1.1 request, measured from the end of the previous request.
 const HEAD: Duration = Duration::from_secs(90);
 /// A silent HTTP/2 connection is pinged after this time, and closed if it does not respond within the same time
 /// again.
@@ -65,7 +65,7 @@ pub(crate) struct Timeouts {
     pub(crate) first_bytes: Duration,
     /// How long a client may leave a response unread.
     ///
-    /// 1 min: a List of 3 MiB arrives at 50 KiB/s.
+    /// 1 min is enough to receive a 3 MiB List response at 50 KiB/s.
     pub(crate) unread: Duration,
     /// How long an HTTP/2 connection may stay open without a request.
     ///
@@ -77,7 +77,7 @@ pub(crate) struct Timeouts {
     pub(crate) age: Duration,
     /// How long a connection may finish its open requests after its certificate has become invalid.
     ///
-    /// 10 s: longer than a request takes.
+    /// 10 s is longer than a request normally takes.
     pub(crate) close_grace: Duration,
 }
 
@@ -101,7 +101,7 @@ const MAX_LATE_FRAMES: usize = 16 << 10;
 
 /// How many bytes of an unread response the HTTP library buffers per stream.
 ///
-/// 64 KiB: 625 MiB if ten thousand clients read nothing of their watches. The library's own limit is 400 KiB.
+/// 64 KiB adds up to 625 MiB if ten thousand clients stop reading their watches. The library's default is 400 KiB.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 type Http = auto::Builder<TokioExecutor>;
@@ -109,7 +109,7 @@ type Http = auto::Builder<TokioExecutor>;
 /// Builds a server for HTTP/1.1 and HTTP/2, which it distinguishes by a connection's first bytes.
 fn http(max_streams: u32) -> Http {
     let mut http = auto::Builder::new(TokioExecutor::new());
-    // Keep the library's buffer small, so that the rest of a response waits where admission control counts it.
+    // Keep the HTTP library's buffer small. Admission control counts response bytes only until they enter that buffer.
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(2 * MAX_HEAD_BYTES);
     http.http2()
         .timer(TokioTimer::new())
@@ -242,7 +242,7 @@ async fn serve_stream(
                     served.as_mut().graceful_shutdown();
                 }
             }
-            // Only client connections have a maximum age. A peer link is renewed by the node that dialed it.
+            // Only client connections have a maximum age. A peer connection is replaced by the node that opened it.
             () = &mut aged, if is_client && !aged.is_elapsed() => {
                 debug!("closing connection gracefully: maximum age reached");
                 leaving.store(true, Ordering::Relaxed);
@@ -257,7 +257,7 @@ async fn serve_stream(
                 cut.set(Some(sleep(timeouts.close_grace)));
             }
             Some(()) = OptionFuture::from(cut.as_mut().as_pin_mut()), if cut.is_some() => return,
-            // The sender is never used: it is dropped when the server stops.
+            // Nothing is ever sent on this channel. It completes when the server stops and drops the sender.
             _ = stopping.changed(), if !stopped => {
                 stopped = true;
                 served.as_mut().graceful_shutdown();
@@ -295,7 +295,7 @@ impl IdleTime {
     }
 }
 
-/// Answers each request with `error`, for a short time.
+/// Rejects a connection: answers each request with `error`, and closes the connection after [`TURN_AWAY`].
 pub(super) async fn turn_away(stream: Stream, error: Error) {
     let http = http(1);
     let served = serve_http(
@@ -303,11 +303,11 @@ pub(super) async fn turn_away(stream: Stream, error: Error) {
         stream,
         Handler { target: Target::Reject(error), usage: Arc::default(), is_closing: Arc::default() },
     );
-    // A client that has sent no request by then gets no response.
+    // Ignore the timeout: a client that has sent no request in time is disconnected without a response.
     let _ = timeout(TURN_AWAY, served).await;
 }
 
-/// The only instantiation of the generic connection type, so that both protocols are compiled once.
+/// Serves HTTP on a boxed stream. All connections use this function, so the generic HTTP code is compiled only once.
 fn serve_http(
     http: &Http,
     stream: Box<dyn Duplex>,

@@ -1,8 +1,8 @@
 //! How many connections a port may have, and what happens to those over the limit.
 //!
-//! A connection over the limit is accepted, receives an error, and is closed. In the listen backlog it would wait
-//! without explanation, although another node may have a free slot. If too many rejected connections are open, further
-//! ones are closed without an error.
+//! A connection over the limit is accepted, receives an error, and is closed, so that its client can try another node.
+//! If it stayed in the listen backlog, the client would wait without an explanation. If too many rejected connections
+//! are open, further connections are closed without an error.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -21,18 +21,19 @@ use lograft_service::{Error, Reason};
 /// How many connections over the limit may wait for their error response at a time.
 const MAX_PENDING_REJECTIONS: usize = 16;
 
-/// A shortage ends once it has not recurred for this long, so that an intermittent shortage is logged only once.
+/// A shortage of connections or file descriptors counts as over after this long without a recurrence. So an
+/// intermittent shortage is logged only once.
 const SHORTAGE_COOLDOWN: Duration = Duration::from_secs(5);
 
-/// The default limit of client connections. Each takes about 30 KiB.
+/// The default limit of client connections. Each connection uses about 30 KiB of memory.
 const DEFAULT_MAX_CLIENTS: usize = 10_000;
 
-/// The connection limit of the peer port. Clusters are much smaller; the rest is for health probes, and for links that
-/// are being re-established.
+/// The connection limit of the peer port. It is far above the size of a cluster, to allow for health probes and for
+/// peers that are reconnecting.
 const MAX_PEERS: usize = 64;
 
-/// Descriptors kept for the log, its directory, the links to peers, the listeners and the runtime, if an operator sets
-/// the number of client connections.
+/// The file descriptors reserved for the log, the data directory, outbound peer connections, the listeners and the
+/// runtime. This reserve applies only if `--max-connections` is set.
 const OTHER_DESCRIPTORS: usize = 64;
 
 /// The connection limits of the client and peer ports. The metrics port has the same limit as the client port.
@@ -59,14 +60,14 @@ impl ConnectionLimits {
     }
 }
 
-/// The connection limit divided by this is the number of slots reserved for addresses with fewer than
-/// [`FEW_CONNECTIONS`], so that a single address cannot lock out all others.
+/// One in this many of a port's allowed connections is reserved for addresses that have fewer than
+/// [`FEW_CONNECTIONS`] open, so that a single address cannot lock out all others.
 const RESERVED_SLOTS_DIVISOR: usize = 10;
 
-/// An address with fewer connections than this may use the reserved slots.
+/// An address with fewer open connections than this may use the reserved part of the connection limit.
 const FEW_CONNECTIONS: usize = 8;
 
-/// The connection slots of a port, shared by all its listeners.
+/// Enforces the connection limit of a port, across all of the port's listeners.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlots {
     free: Arc<Semaphore>,
@@ -82,7 +83,7 @@ pub(crate) struct ConnectionSlots {
     refused: AtomicU64,
 }
 
-/// A connection's slot, released on drop.
+/// A permit that counts one connection against the port's connection limit until it is dropped.
 pub(super) struct ConnectionSlot {
     _permit: OwnedSemaphorePermit,
     from: IpAddr,
@@ -103,9 +104,9 @@ impl Drop for ConnectionSlot {
 
 /// The admission decision for a new connection.
 pub(super) enum SlotResult {
-    /// The connection got a slot.
+    /// The connection is within the limit and will be served.
     Served(ConnectionSlot),
-    /// No slot is available: the connection receives this error and is closed.
+    /// The connection limit is reached: the connection receives this error and is closed.
     TurnedAway(OwnedSemaphorePermit, Error),
     /// Too many rejections are pending: the connection is closed without an error.
     Closed,
@@ -139,7 +140,7 @@ impl ConnectionSlots {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a slot for a connection from this address, if one is available to it.
+    /// Admits a connection from `from`. Returns `None` if the connection limit allows no more from that address.
     fn try_take(self: Arc<Self>, from: IpAddr) -> Option<ConnectionSlot> {
         let from = network(from);
         let mut addresses = self.addresses();

@@ -3,7 +3,7 @@
 //! Each frame costs CPU time, however small it is. The HTTP library handles some frame types internally, so they can
 //! only be counted in the byte stream.
 
-/// The bytes of a frame's head after its length: the type, the flags and the stream.
+/// The size of an HTTP/2 frame header after its length field: the type, the flags and the stream id.
 const REST_OF_HEAD: usize = 6;
 
 /// The parser's position within a stream of HTTP/2 frames.

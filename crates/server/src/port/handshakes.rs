@@ -13,13 +13,13 @@ use tracing::warn;
 
 use lograft_actor::rate_limited_log::RateLimitedLog;
 
-/// How many handshakes may compute before other tasks get to run.
+/// How many TLS handshakes may use the CPU before other tasks get to run.
 ///
-/// 4: beside 200 connections that only perform handshakes, an open connection then waits 45 ms, against seconds
-/// without a limit (measured in a debug build).
+/// With a limit of 4, a flood of handshakes from 200 connections delays an established connection by 45 ms. Without a
+/// limit, the delay is seconds (measured in a debug build).
 const MAX_CONCURRENT: usize = 4;
 
-/// The handshakes of one port.
+/// Schedules the TLS handshakes of one port, and counts their failures.
 #[derive(Debug)]
 pub(crate) struct Handshakes {
     /// The port's name in logs: `clients`, `peers` or `observers`.
@@ -45,7 +45,7 @@ impl Handshakes {
         let mut handshake = pin!(handshake);
         loop {
             let turn = self.turns.acquire().await;
-            // All tasks that are ready now run first.
+            // Yield, so that all other ready tasks run before this handshake step.
             yield_now().await;
             let polled = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
             drop(turn);

@@ -19,13 +19,13 @@ use axum::http::{Request, Version};
 use lograft_config::{HttpUrl, ServerConfig};
 use lograft_service::{Error, Reason, quote};
 
-/// The probe paths of load balancers and kubelets. They are exempt from the check: responses are a word or two.
+/// The health check paths. They are exempt from the `Host` header check, because their responses reveal no data.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/health"];
 
 /// A host name longer than this is not repeated in the error's `--allowed-host` suggestion.
 const MAX_SUGGESTED_BYTES: usize = 100;
 
-/// Top-level domains that no site on the internet can have. The last one is that of services in Kubernetes.
+/// Top-level domains that no site on the internet can have. Kubernetes services use `svc`.
 const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "local", "internal", "svc"];
 
 /// The node's own public host names: those it advertises, and those from `--allowed-host`. An entry with a leading dot

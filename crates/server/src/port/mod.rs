@@ -1,8 +1,8 @@
 //! From socket to request: the accept loop, and the resource limits of each connection.
 //!
 //! A port speaks HTTP/2 (gRPC, or curl with prior knowledge) and HTTP/1.1, distinguished by their first bytes, with TLS
-//! or without. The gRPC library's own server does not fit: it ends a request at the client's deadline without reporting a
-//! write's outcome, and it hides the accept loop, which must survive whatever a connection does.
+//! or without. The gRPC library's own server is not used, for two reasons. It ends a request at the client's deadline
+//! without reporting a write's outcome. And it hides the accept loop, which must survive any connection's failure.
 //!
 //! A connection can exhaust three resources, and each has one guard:
 //!
@@ -74,7 +74,7 @@ const OBSERVER_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Grace(pub(crate) Duration);
 
-/// Who connects to a port.
+/// The kind of caller that a port serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
     /// Clients that read and write keys.
@@ -97,7 +97,7 @@ impl Audience {
     /// The limit of concurrent requests and streams on one HTTP/2 connection. Further requests wait in the client.
     const fn max_streams(self) -> u32 {
         match self {
-            // One connection may hold all watches of a node, and still make ordinary calls.
+            // Allow one connection to carry the node's maximum number of watches, plus ordinary requests.
             Self::Clients => (MAX_WATCHES + MAX_EXECUTING) as u32,
             // A peer link has two streams and a few unary calls.
             Self::Peers | Self::Observers => 64,
@@ -105,7 +105,7 @@ impl Audience {
     }
 }
 
-/// What a port serves.
+/// The request handlers of a port.
 #[derive(Clone)]
 pub(crate) enum Routes {
     /// The client API, under admission control.
@@ -114,18 +114,18 @@ pub(crate) enum Routes {
     Router(Router),
 }
 
-/// What a port serves, and its limits. All listeners of the port share it.
+/// The request handlers and limits of a port, shared by all of the port's listeners.
 #[derive(Clone)]
 pub(crate) struct Port {
     audience: Audience,
     routes: Routes,
-    /// How often a connection was throttled.
+    /// Counts and logs the times that a connection was throttled for an HTTP/2 frame flood.
     throttled: Arc<RateLimitedLog>,
     timeouts: Timeouts,
     tls: Option<Arc<Tls>>,
     handshakes: Arc<Handshakes>,
     audit: Option<Arc<AuditLog>>,
-    /// Requests addressed to another cluster are rejected. `None` while the node does not know its cluster id.
+    /// This node's cluster id; `None` until it is known. Requests addressed to another cluster are rejected.
     cluster: Option<ClusterId>,
     /// The id of the cluster whose backup this cluster was restored from.
     replaced: Option<ClusterId>,
@@ -265,10 +265,10 @@ impl Port {
     }
 }
 
-/// Accepts connections and serves them until `shutdown` is ready. Then it accepts no more, lets each connection
-/// finish its requests, for at most the port's grace, and returns.
+/// Accepts and serves connections until `shutdown` completes. Then stops accepting, and waits for the open requests to
+/// finish, for at most the port's grace period.
 ///
-/// No connection can end this loop, whatever it does.
+/// An error or panic in one connection never stops the accept loop.
 pub(crate) async fn serve(listener: Listener, port: Port, shutdown: impl Future<Output = ()>) {
     let (stop, stopping) = watch::channel(());
     let mut connections = JoinSet::new();

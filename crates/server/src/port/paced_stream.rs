@@ -1,5 +1,5 @@
-//! A connection's stream that batches writes, and yields to other connections after a turn's worth of I/O. A connection
-//! that floods the node with frames is throttled.
+//! A connection's stream that batches writes, and yields to other connections after a bounded amount of I/O. The I/O
+//! between two yields is called a turn. A connection that floods the node with HTTP/2 frames is throttled.
 
 use std::io;
 use std::pin::Pin;
@@ -18,12 +18,13 @@ const MAX_UNSENT_BYTES: usize = 64 << 10;
 
 /// A connection yields to the others after reading this many bytes.
 ///
-/// 32 KiB: processing that much in the smallest frames takes a millisecond.
+/// Processing 32 KiB of minimum-size HTTP/2 frames takes about a millisecond.
 const TURN_BYTES: usize = 32 << 10;
 
-/// After this many frames without useful work, the connection waits for a [`PAUSE`] per [`TURN_FRAMES`] further frames.
+/// A connection is throttled after this many HTTP/2 frames without useful work. It then waits for one [`PAUSE`] per
+/// [`TURN_FRAMES`] further frames.
 ///
-/// 4096: allows for 64 MiB that remain of a large body whose request was rejected.
+/// 4096 frames let a client finish sending 64 MiB of a rejected request's body without being throttled.
 const FLOOD_FRAMES: usize = 4096;
 
 /// How many frames a throttled connection may send per pause. Processing them takes 0.1 ms.
@@ -32,16 +33,17 @@ const TURN_FRAMES: usize = 512;
 /// The pause of a throttled connection. 100 ms: twenty flooding connections then use 1 % of a CPU.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A connection yields to the others after sending this many bytes, which takes as long as a turn of reading.
+/// A connection yields to the others after sending this many bytes. That takes about as long as reading [`TURN_BYTES`].
 const TURN_SENT_BYTES: usize = 256 << 10;
 
-/// A connection yields to the others after starting this many requests. Each costs as much as a hundred small frames.
+/// A connection yields to the others after starting this many requests. A request costs as much CPU time as a hundred
+/// small HTTP/2 frames.
 const TURN_REQUESTS: usize = 32;
 
-/// The shorter turn of a connection that sends many small requests. The HTTP library reads all available bytes before
-/// it starts any request, and then starts all of them before other connections run.
+/// A connection that sends many small requests yields after reading only this many bytes. The lower limit is needed
+/// because the HTTP library first reads all available bytes, and then starts all the requests in them without yielding.
 ///
-/// 8 KiB: some seventy requests without a body.
+/// 8 KiB holds about seventy requests without a body.
 const CROWDED_TURN_BYTES: usize = 8 << 10;
 
 /// A send buffer larger than this is freed once it is empty, because most connections are idle.
@@ -49,8 +51,8 @@ const KEPT_BYTES: usize = 4 << 10;
 
 /// A stream that buffers writes until [`PacedStream::send`].
 ///
-/// The HTTP/2 library flushes after almost every response. So a connection with many open requests would spend most of
-/// its time in system calls, with a few hundred bytes in each.
+/// The HTTP/2 library flushes after almost every response. Without this buffer, a connection with many open requests
+/// would spend most of its time in system calls that each write a few hundred bytes.
 #[derive(Debug)]
 pub(super) struct PacedStream<S>(Arc<Mutex<Inner<S>>>);
 
@@ -59,13 +61,13 @@ struct Inner<S> {
     stream: S,
     unsent: BytesMut,
     usage: Arc<ConnectionUsage>,
-    /// Bytes read in the current turn.
+    /// The bytes read since the connection last yielded to other connections.
     read_bytes: usize,
-    /// Bytes sent in the current turn.
+    /// The bytes sent since sending last yielded to other connections.
     sent_bytes: usize,
-    /// How many requests the connection had started when the current turn began.
+    /// How many requests the connection had started when it last resumed reading after a yield.
     begun: usize,
-    /// Whether the previous turn consisted mostly of small requests.
+    /// Whether the bytes read before the last yield were mostly small requests. If so, the connection yields sooner.
     is_crowded: bool,
     turn: Turn,
     pause: Option<Pin<Box<Sleep>>>,
@@ -76,9 +78,10 @@ struct Inner<S> {
 enum Turn {
     /// The connection may read.
     Own,
-    /// The turn is over. Reads stay pending, because the HTTP library polls repeatedly before its task yields.
+    /// The connection must yield. Reads keep returning `Pending` until it has, because the HTTP library polls several
+    /// times before its task yields.
     Ended,
-    /// The task has yielded, so the next read starts a new turn.
+    /// The task has yielded, so the next read starts with a fresh read budget.
     Next,
 }
 
@@ -97,7 +100,7 @@ impl<S: AsyncWrite + Unpin> PacedStream<S> {
             read_bytes: 0,
             sent_bytes: 0,
             begun: 0,
-            // Start with the short turn: a new connection may flood at once.
+            // Start with the smaller read budget, because a new connection may send a flood of requests at once.
             is_crowded: true,
             turn: Turn::Own,
             pause: None,
@@ -161,7 +164,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
 }
 
 impl<S> Inner<S> {
-    /// Returns `Ready` if the connection may read: it is not throttled, and its turn is not over.
+    /// Returns `Ready` if the connection may read: it is not throttled, and need not yield to other connections.
     fn wait(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
@@ -176,7 +179,7 @@ impl<S> Inner<S> {
             Turn::Own => {}
             Turn::Ended => return Poll::Pending,
             Turn::Next => {
-                // The requests that were read in the last turn have all begun by now.
+                // All requests that were read before the yield have started by now, so `requests` counts them.
                 self.is_crowded = requests * TURN_BYTES / TURN_REQUESTS >= self.read_bytes;
                 (self.read_bytes, self.begun, self.turn) = (0, begun, Turn::Own);
                 return Poll::Ready(());

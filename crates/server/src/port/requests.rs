@@ -26,16 +26,18 @@ use super::body::{IncomingBody, OutgoingBody};
 use super::usage::{ConnectionUsage, OpenRequest};
 use crate::tls::Certificate;
 
-/// A request that is rejected, or has to wait for others of its connection, counts as this many frames of a flood.
+/// For flood detection, a request counts as this many HTTP/2 frames if it is rejected, or if it has to wait behind
+/// other requests on its connection.
 ///
-/// 128: a connection that only opens requests is soon throttled. One response to an admitted request resets the count.
+/// With 128, a connection that only opens requests is soon throttled. A response to an admitted request resets the
+/// count.
 const WAITING_FRAMES: usize = 128;
 
-/// No reservation covers the response to a request that was not admitted. So that response is sent without a body if
-/// its connection has more than this many unread bytes.
+/// If a client has left more than this many response bytes unread, its rejected requests get responses without a body.
+/// A rejected request has no memory reservation, so nothing else limits the memory that these responses use.
 const MAX_UNRESERVED_BYTES: usize = 64 << 10;
 
-/// What serves the requests of one connection.
+/// The destination to which the requests of one connection are dispatched.
 pub(super) enum Target {
     Api(Box<Port>, Session),
     /// The peer port, or the client port of a node that is still bootstrapping. The routes of the peer port find the
@@ -45,7 +47,7 @@ pub(super) enum Target {
     Reject(Error),
 }
 
-/// The service of one connection.
+/// The HTTP service that handles the requests of one connection.
 pub(super) struct Handler {
     pub(super) target: Target,
     pub(super) usage: Arc<ConnectionUsage>,
@@ -103,11 +105,11 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
     }
 }
 
-/// The response to a request, while it is produced.
+/// The future that produces the response to a request.
 pub(super) struct Responding {
     served: BoxFuture<'static, Served>,
     request: Option<OpenRequest>,
-    /// Set for peer requests, which need no reservation: the peer port limits its streams instead.
+    /// Set for peer requests, which need no memory reservation: the peer port limits its concurrent streams instead.
     is_admitted: bool,
     /// Whether to send `connection: close`. `None` over HTTP/2, which uses GOAWAY instead.
     is_closing: Option<Arc<AtomicBool>>,
@@ -119,7 +121,7 @@ impl Future for Responding {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Served { mut response, reservation } = ready!(self.served.poll_unpin(context));
-        let request = self.request.take().expect("a future is not polled after it is ready");
+        let request = self.request.take().expect("a future must not be polled after completion");
         let is_admitted = self.is_admitted || reservation.is_some();
         if is_admitted {
             request.0.reset_flood_counter();
@@ -139,7 +141,7 @@ impl Future for Responding {
         }
         if self.needs_date {
             let date = HeaderValue::try_from(httpdate::fmt_http_date(system_time()));
-            response.headers_mut().insert(DATE, date.expect("a date is ASCII"));
+            response.headers_mut().insert(DATE, date.expect("an HTTP date should be ASCII"));
         }
         Poll::Ready(Ok(response.map(|body| OutgoingBody::new(body, request, reservation))))
     }

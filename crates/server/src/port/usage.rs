@@ -15,18 +15,19 @@ pub(crate) struct ConnectionUsage {
     pub(super) throttled: Arc<RateLimitedLog>,
     open: AtomicUsize,
     begun: AtomicUsize,
-    /// Frames received since the connection last did useful work.
+    /// The HTTP/2 frames received since the connection last did useful work, such as delivering a request body.
     idle_frames: AtomicUsize,
-    /// Response bytes that are not written yet, by the parity of the period in which they were produced.
+    /// The response bytes that the client has not read yet. Two counters alternate, one per timeout period, so that
+    /// bytes left over from the previous period can be detected.
     unread_bytes: [AtomicUsize; 2],
     period: AtomicUsize,
 }
 
-/// A request, from its head until its response body is dropped.
+/// A guard that counts a request as open, from the arrival of its headers until its response body is dropped.
 #[derive(Debug)]
 pub(super) struct OpenRequest(pub(super) Arc<ConnectionUsage>);
 
-/// Response bytes that wait for the client.
+/// A guard that counts response bytes as not yet read by the client, until it is dropped.
 #[derive(Debug)]
 pub(super) struct Unread {
     usage: Arc<ConnectionUsage>,
@@ -59,7 +60,8 @@ impl ConnectionUsage {
         self.idle_frames.store(0, Ordering::Relaxed);
     }
 
-    /// Whether more than `limit` frames have arrived without useful work. If so, `forgiven` of them no longer count.
+    /// Whether more than `limit` HTTP/2 frames have arrived without useful work. If so, subtracts `forgiven` from the
+    /// frame count, so that the connection can read that many frames after its pause.
     pub(super) fn is_flooding(&self, limit: usize, forgiven: usize) -> bool {
         if self.idle_frames.load(Ordering::Relaxed) <= limit {
             return false;
@@ -80,10 +82,10 @@ impl ConnectionUsage {
         self.unread_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
     }
 
-    /// Starts the next period. Returns whether response bytes have stayed unread for a whole period.
+    /// Starts the next timeout period. Returns whether the client has left response bytes unread for a whole period.
     pub(super) fn next_period(&self) -> bool {
         let next = self.period.load(Ordering::Relaxed) + 1;
-        // Read before the next period begins, because that one uses the same counter.
+        // Read the previous period's counter first, because the next period reuses that counter.
         let is_stale = self.unread_bytes[next % 2].load(Ordering::Relaxed) > 0;
         self.period.store(next, Ordering::Relaxed);
         is_stale

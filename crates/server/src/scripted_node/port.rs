@@ -1,4 +1,4 @@
-//! Ports of a scripted node, for real connections.
+//! Listening ports for a mock node with scripted responses, so that tests can use real connections.
 #![cfg_attr(not(test), expect(dead_code, reason = "other crates need only plain client ports"))]
 
 use std::convert::Infallible;
@@ -43,7 +43,7 @@ const MAX_CONNECTIONS: usize = 1000;
 pub struct Port {
     /// The address that the port listens on.
     pub address: SocketAddr,
-    /// How the node behaves.
+    /// The script that determines the mock node's responses.
     pub script: Script,
     pub(crate) handle: NodeHandle,
     /// The client API; `None` on the peer port.
@@ -90,10 +90,10 @@ impl Port {
         .await
     }
 
-    /// Opens this node's port for observers, for as many connections as 1024 file descriptors allow.
+    /// Opens this node's metrics port, with the connection limit that results from 1024 file descriptors.
     pub(crate) async fn open_for_observers(&self) -> Self {
         let connections = ConnectionLimits::new(1024, None, true).clients;
-        let routes = Routes::Api(self.front_end.clone().expect("a client port"));
+        let routes = Routes::Api(self.front_end.clone().expect("must be a client port"));
         let port = port::Port::new(Audience::Observers, routes, connections, GRACE);
         Self::serve(self.handle.clone(), self.script.clone(), self.front_end.clone(), port, ANY_ADDRESS).await
     }
@@ -126,7 +126,7 @@ impl Port {
         port: impl FnOnce(Routes) -> port::Port,
     ) -> Self {
         let (handle, front_end) = (config.handle.clone(), front_end(config));
-        // A new service first catches up with a barrier, which tests should not have to expect.
+        // A new service sends a read barrier before its first request. Trigger it here, so that tests do not see it.
         let remote = Remote { address: None, certificate_name: None, is_private: true, is_observer: false };
         let read = http::Request::get("/v1/kv/k?serializable=true").body(axum::body::Body::empty()).unwrap();
         front_end.connect(remote).serve(read).await;
@@ -153,7 +153,7 @@ impl Port {
 
     /// The memory that the requests to this port hold.
     pub(crate) fn reserved_bytes(&self) -> usize {
-        self.front_end.as_ref().expect("the peer port reserves nothing").admission().reserved_bytes()
+        self.front_end.as_ref().expect("must be a client port").admission().reserved_bytes()
     }
 
     /// Starts a graceful shutdown.

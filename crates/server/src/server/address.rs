@@ -2,11 +2,11 @@
 //!
 //! This runs at every start, because the member may have moved, or an operator may have changed its URL meanwhile. The
 //! current URL comes from `--initial-advertise-peer-urls`, or from the member's entry in `--initial-cluster`. That list
-//! may be years out of date, so it is used only if the member is reachable there and not at its URL in the cluster
-//! configuration.
+//! may be years out of date. So its URL is used only if the member is reachable at that URL, and is not reachable at
+//! its URL in the cluster configuration.
 //!
-//! A member that has a leader sends the change to it. Without one, the leader may be unable to reach the member, so it
-//! asks the other members in turn to forward the change.
+//! A member that has a leader sends the change to the leader. A member without a leader may be unreachable for the
+//! leader, so the member asks each of the other members to forward the change.
 
 use std::time::Duration;
 
@@ -25,9 +25,9 @@ use lograft_proto::v1::raft_client::RaftClient;
 use lograft_storage::{Directory, MemberState, Meta};
 use lograft_types::MemberChange;
 
-/// How long a leader may take to answer.
+/// The timeout for a response from the leader, or from a probed peer URL.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between two rounds of requests.
+/// The pause between two rounds of attempts to announce this member's peer URL.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The member warns after this many failed rounds of announcing its address, and again every [`ROUNDS_TO_REMINDER`].
 const ROUNDS_TO_WARNING: usize = 2;
@@ -59,7 +59,7 @@ pub(super) fn reached_at(meta: &Meta) -> Option<String> {
 #[derive(Clone, Debug)]
 pub(super) struct OwnAddress {
     name: String,
-    /// Identifies this process.
+    /// A random id that distinguishes this process from other runs of the same member.
     pub(super) run_id: u64,
     /// The peer URL that the settings claim for this member, if any.
     stated: Option<AddressClaim>,
@@ -80,19 +80,22 @@ struct AddressClaim {
 enum Source {
     /// `--initial-advertise-peer-urls`.
     Flag,
-    /// `--initial-cluster`: used only if the member is not reachable at its URL in the cluster configuration.
+    /// `--initial-cluster`. Its URL is used only if the member is unreachable at its URL in the cluster configuration.
     List,
     /// The listen URL: used only if no leader can reach the member at all.
     Listener,
 }
 
 impl OwnAddress {
-    /// Derives the address from the settings. A default address never replaces one that peers can reach. A displaced
-    /// member has always moved, because it could not have started otherwise.
+    /// Derives the peer address from the settings. A default URL never replaces a URL that peers can reach.
+    ///
+    /// A displaced member (one that stopped because its address belongs to another cluster's member) can only restart
+    /// at a new URL. So its URL is always treated as explicitly given.
     pub(super) fn from_config(config: &ServerConfig, meta: &Meta) -> Self {
         let displaced = (meta.member_state == MemberState::Displaced).then_some(&config.peer_url);
         let given = config.given_peer_url().or(displaced);
-        // The listen URL is a fallback, but only if it identifies this machine to the peers.
+        // Fall back to the listen URL only if peers can connect to it. A wildcard address never qualifies, and a
+        // loopback address qualifies only if all recorded peer URLs of this member are loopback too.
         let is_local = |url: &String| HttpUrl::parse(url).is_ok_and(|url| url.is_loopback());
         let means_this = |url: &&HttpUrl| {
             !url.is_unspecified() && (!url.is_loopback() || known_peer_urls(meta).iter().all(is_local))
@@ -140,7 +143,7 @@ impl OwnAddress {
             let mut refusals = Vec::new();
             match self.ask_the_leader(&handle, &dialer).await {
                 Ok(peer_url) => return peer_url,
-                // A node that has stopped needs no address.
+                // The node is shutting down, so there is no need to announce its address.
                 Err(RequestError::ShuttingDown) => return std::future::pending().await,
                 Err(why) => refusals.push(why.to_string()),
             }
@@ -148,7 +151,8 @@ impl OwnAddress {
             let header = status.header;
             let (own, others): (Vec<_>, Vec<_>) =
                 status.members.into_iter().partition(|member| member.id == header.node);
-            // Any setting may be stale. If this member cannot reach itself, peers try the URLs from its handshakes.
+            // The URL from the settings may be stale, so announce it only if this member can connect to itself there.
+            // Otherwise the peers try the URLs that this member sends in its handshakes.
             if let Some(AddressClaim { moved, .. }) = &self.stated
                 && self.is_only_at(&dialer, header, &own, &moved.peer_url).await
             {
@@ -208,7 +212,8 @@ impl OwnAddress {
             }
         }
         if *source == Source::List && !self.is_here(dialer, status.header, &peer_url).await {
-            // Keep the configured URL: the leader reaches it, even if this member cannot connect to itself there.
+            // Keep the URL in the cluster configuration. This member cannot connect to itself there, but it has a
+            // leader, so the leader can.
             return Ok(configured.into_iter().next().unwrap_or_default());
         }
         info!(peer_url, "this member has moved: updating its peer URL in the cluster configuration");
@@ -278,8 +283,8 @@ impl OwnAddress {
         self.who_is_at(dialer, own, url).await == Some(Occupant::This)
     }
 
-    /// Finds out whether this process or a copy of this member listens at `url`. It sends a request with the member's
-    /// own id as the sender, which the two reject with different errors.
+    /// Determines which process listens at `url`: this one, or another with a copy of this member's data directory.
+    /// Sends a request with this member's own id as the sender. The two processes reject it with different errors.
     async fn who_is_at(&self, dialer: &Dialer, own: Header, url: &str) -> Option<Occupant> {
         let channel = dialer.connect(&self.name, url).await.ok()?;
         let asked = async {
@@ -301,7 +306,7 @@ impl OwnAddress {
     }
 }
 
-/// Which process of a member is at a URL.
+/// Which process of this member listens at a probed URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Occupant {
     /// This process.
@@ -312,7 +317,7 @@ enum Occupant {
 
 /// Persists this member's confirmed peer URL, and the URL at which a peer first reaches it. Never returns.
 ///
-/// Each is written at most once, and only after a move, because the write blocks the actor's thread.
+/// Each URL is written at most once, and only if it has changed, because the write blocks the actor's thread.
 pub(super) async fn remember(
     moving: &mut JoinSet<String>,
     reached_at: &mut watch::Receiver<Option<String>>,
@@ -320,7 +325,7 @@ pub(super) async fn remember(
 ) {
     let mut reached = None;
     loop {
-        let before = directory.meta().expect("the directory has an identity").clone();
+        let before = directory.meta().expect("the directory should have metadata").clone();
         let mut meta = before.clone();
         tokio::select! {
             biased;
@@ -346,7 +351,8 @@ fn known_at(peer_url: String, meta: Meta) -> Meta {
     if peer_url.is_empty() || known_peer_urls(&meta) == [peer_url.clone()] {
         return meta;
     }
-    // A displaced node that has left the other cluster's address is a member again, and restarts its probation.
+    // A displaced node had stopped because its address belonged to another cluster's member. At its new address it is a
+    // regular member again, and the period in which such a conflict stops it starts over.
     let meta = match meta.member_state {
         MemberState::Displaced => mark_bootstrapped_alone(Meta { member_state: MemberState::Member, ..meta }),
         _ => meta,

@@ -26,10 +26,11 @@ use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
 use lograft_net::HttpUrl;
 
-/// How long a node that bootstrapped a cluster alone still stops if its address belongs to another cluster's member.
+/// The probation period of a node that bootstrapped a single-node cluster, in seconds. During this period, the node
+/// stops if it finds that its address belongs to a member of another cluster.
 ///
-/// One day: by then, absent members have reconnected. Later, the likelier cause is a wrong address in the other
-/// cluster, which must not stop this node.
+/// One day is long enough for that cluster's members to connect. A later conflict more likely means that the other
+/// cluster has a wrong address, and that must not stop this node.
 const PROBATION_S: u64 = 24 * 3600;
 
 /// Locks the data directory and checks that it belongs to this node. An empty directory is initialized, and the node
@@ -41,9 +42,9 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
     check_symlinks(&config.data_dir).map_err(StartError::DanglingSymlink)?;
     let is_alone = config.others().is_empty();
     if is_alone && !config.may_bootstrap() && !Directory::is_initialized(&config.data_dir) {
-        // Checked before anything is created: if the directory was only moved away, nothing may take its place.
+        // Fail before creating anything, so that a directory that was only moved away can be moved back.
         return Err(ConfigError::Contradiction(
-            "--initial-cluster-state existing: no member to contact: list the cluster's members in --initial-cluster"
+            "--initial-cluster-state existing: no member to contact; list the cluster's members in --initial-cluster"
                 .to_owned(),
         )
         .into());
@@ -53,7 +54,8 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
         Some(meta) => {
             let has_moved = meta.peer_url.as_ref() != Some(&config.peer_url.to_string());
             match check_member_state(directory.path(), meta) {
-                // At another peer URL, a displaced node may run as a separate cluster.
+                // The node stopped because its address belonged to another cluster's member. At a new peer URL, it may
+                // run as a separate cluster.
                 Err(StartError::Displaced { .. }) if has_moved => {}
                 checked => checked?,
             }
@@ -88,8 +90,8 @@ pub(crate) fn check_member_state(path: &Path, meta: &Meta) -> Result<(), StartEr
     }
 }
 
-/// Creates the data directory of an initial member without contacting the others, for a caller that creates the
-/// directories of all initial members. An existing directory is left unchanged.
+/// Creates the data directory of an initial member without contacting the other members. Use it only when creating the
+/// directories of all initial members together. An existing directory is left unchanged.
 ///
 /// # Errors
 /// [`StartError`]: the directory cannot be used, or belongs to another node.
@@ -129,7 +131,7 @@ fn initial_member_meta(
     Ok(if is_alone { mark_bootstrapped_alone(meta) } else { meta })
 }
 
-/// Starts the probation of a node that bootstrapped a cluster alone: see [`probation_left`].
+/// Records the time at which this node bootstrapped a single-node cluster. See [`probation_left`].
 pub(super) fn mark_bootstrapped_alone(meta: Meta) -> Meta {
     Meta { bootstrapped_alone_s: Some(seconds_since_1970()), ..meta }
 }
@@ -142,7 +144,8 @@ fn seconds_since_1970() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Returns how much longer a node that bootstrapped alone stops if its address belongs to another cluster's member.
+/// Returns the remaining probation period of a node that bootstrapped a single-node cluster, or `None` if there is
+/// none. During this period, the node stops if its address belongs to a member of another cluster.
 pub(super) fn probation_left(meta: &Meta) -> Option<Duration> {
     let lasted_s = seconds_since_1970().saturating_sub(meta.bootstrapped_alone_s?);
     PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
@@ -158,7 +161,7 @@ pub(super) async fn become_member(
     directory: &mut Directory,
     tls: &PortsTls,
 ) -> Result<(), StartError> {
-    let new = directory.meta().expect("the directory has an owner").clone();
+    let new = directory.meta().expect("the directory should have metadata").clone();
     let is_restored = new.member_state == MemberState::Restored;
     let bootstrap_cluster = match config.may_bootstrap() {
         _ if is_restored => Some(new.cluster_id),
@@ -171,7 +174,7 @@ pub(super) async fn become_member(
         feature_level: config.feature_level,
         bootstrap_cluster,
         others: if is_restored { restored_with(config, &new)? } else { config.others() },
-        // For a restored node, members of the old cluster may still try to connect to this address.
+        // False for a restored node, because members of the old cluster may still connect to its address.
         has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
         is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
         is_restored,
@@ -196,7 +199,7 @@ pub(super) async fn become_member(
     let mut ports = Ports::new(config, waiting.clone(), waiting, routes).serve(listeners, tls, &stopping);
     systemd::ready(bootstrapping(&missing.borrow()).message());
     let outcome = joining_node.ask(&mut called, &awaited).await;
-    // The ports are bound again when the node serves.
+    // Close the ports. They are bound again when the node starts serving as a member.
     ports.shutdown().await;
     directory.update(member_meta(config, new, outcome?, directory.path())?)?;
     Ok(())
@@ -245,13 +248,14 @@ fn member_meta(
 /// Returns the names and peer URLs of a restored cluster's other members. URLs in the settings override restored ones.
 ///
 /// # Errors
-/// Fails if the settings list a node that the restore did not: each would bootstrap its own cluster with the same keys.
+/// Fails if the settings list a node that is not a member of the restored cluster. The two nodes would otherwise
+/// bootstrap separate clusters with the same keys.
 fn restored_with(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, String)>, ConfigError> {
     let listed: BTreeMap<String, String> = config.others().into_iter().collect();
     if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
         return Err(ConfigError::OtherDirectory(format!(
             "--initial-cluster lists {name}, and the backup was restored for a cluster without it: restore it into an empty \
-             directory with this --initial-cluster, or start the node with the flags of the restore"
+             directory with this --initial-cluster, or start the node with the flags that were passed to the restore"
         )));
     }
     let others = meta.members.iter().filter(|member| member.id != meta.node_id);
@@ -287,7 +291,8 @@ pub fn in_memory_warning(dir: &Path) -> Option<String> {
     })
 }
 
-/// Returns the metadata of a new directory that belongs to no cluster yet. Its incarnation is random, and never 0.
+/// Returns the metadata of a new data directory that belongs to no cluster yet. Its incarnation (the id that
+/// distinguishes it from the member's other directories) is random, and never 0.
 pub(crate) fn new_meta(config: &ServerConfig) -> Meta {
     Meta {
         format_version: FORMAT_VERSION,
@@ -336,7 +341,7 @@ fn with_corruption_advice(dir: &Path, name: &str, start_state: &StartState, erro
     StartError::CorruptLog { error, advice }
 }
 
-/// A data directory, read and ready to be written.
+/// A data directory after recovery, with its state loaded and its log open for writing.
 pub(super) struct OpenDirectory {
     pub(super) directory: Directory,
     pub(super) files: SnapshotFiles,
@@ -347,7 +352,7 @@ pub(super) struct OpenDirectory {
 
 /// Opens the directory, loads the newest snapshot, and recovers and flushes the log.
 pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<OpenDirectory, StartError> {
-    let meta = directory.meta().expect("the directory has an identity");
+    let meta = directory.meta().expect("the directory should have metadata");
     let identity = meta.identity();
     directory.check_log()?;
     let files = SnapshotFiles::new(directory.path(), identity.cluster);
@@ -372,7 +377,7 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
             "truncated a torn write at the end of the log; it was never acknowledged"
         );
     }
-    // Drop snapshots that the log does not reach back to, as after installing a snapshot from the leader.
+    // Ignore snapshots older than the start of the log. They remain after a snapshot from the leader is installed.
     start_state.files.retain(|file| file.last.index >= recovered.log_start.index);
     info!(
         entries = recovered.entries.len(),

@@ -1,6 +1,6 @@
 //! `--disable-auth`: recovers access after the tokens and certificates of all operators are lost.
 //!
-//! A person who can start a member can read its disk, and so all keys. So the node may act as an operator.
+//! This grants no new access: a person who can start a member can already read all keys from its disk.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use lograft_service::{Admission, Error, MethodPolicy, Remote, RequestHead, Service};
 use tracing::warn;
 
-/// The pause between two attempts.
+/// The pause between two attempts to disable authentication.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Disables authentication as soon as the cluster accepts writes. Never returns.

@@ -1,4 +1,4 @@
-//! What the service layer and the peers need from each other and from the server: TLS, warnings, and the status of members.
+//! Adapters that give the service layer and the peer service access to TLS status, warnings and member status.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -19,7 +19,7 @@ use tonic::Status;
 #[derive(Debug)]
 pub(super) struct ServerEnvironment {
     pub(super) exposure: Exposure,
-    /// Unsafe settings that were found at startup.
+    /// Warnings about unsafe settings that were found at startup.
     pub(super) startup_warnings: Vec<String>,
     pub(super) neighbours: Neighbours,
 }
@@ -45,12 +45,12 @@ impl Environment for ServerEnvironment {
     }
 }
 
-/// Whether a leader with this blocker also rejects the writes of its followers' clients.
+/// Whether a leader that rejects its own clients' writes for `reason` also rejects writes forwarded by followers.
 const fn rejects_forwarded_writes(reason: Reason) -> bool {
     match reason {
         Reason::DiskFull | Reason::QuorumDiskFull | Reason::CommitStalled => true,
-        // The followers can commit without the leader's disk, each node audits only its own clients, and a leader that
-        // stops hands over first.
+        // These reasons do not affect forwarded writes. The followers can commit without the leader's disk. Each node
+        // audits only its own clients. A leader that is shutting down transfers leadership first.
         Reason::DiskStuck
         | Reason::AuditLog
         | Reason::ShuttingDown

@@ -39,7 +39,7 @@ pub enum StartError {
     NotAwaited(#[from] JoinRefusal),
     /// The snapshot of a restored directory was lost or corrupted before the first start.
     #[error(
-        "{path} was restored from a backup, but its snapshot is unusable: {why}: move the directory away, and restore \
+        "{path} was restored from a backup, but its snapshot is unusable: {why}; move the directory away, and restore \
          the backup again"
     )]
     BackupLost {
@@ -57,7 +57,7 @@ pub enum StartError {
         /// The data directory.
         path: PathBuf,
     },
-    /// The data directory is a stale copy: the node has acknowledged more than it contains.
+    /// The data directory is a stale copy: it lacks votes or entries that the node has already acknowledged.
     #[error(
         "{path} is an outdated copy that lacks votes or entries which the node has acknowledged: if the newer \
          directory still exists, start the node with it and delete this copy; only if it is lost, run `lograft member \
@@ -69,7 +69,7 @@ pub enum StartError {
         /// The member's name.
         name: String,
     },
-    /// The node bootstrapped a cluster alone, at the address of another cluster's member.
+    /// The node bootstrapped a single-node cluster at an address that belongs to a member of another cluster.
     #[error(
         "{path} belongs to a cluster that its node bootstrapped alone, at the address of member {name} of another \
          cluster: to join that cluster, move the directory away and run `lograft member replace {name}`; to keep a \
@@ -86,7 +86,7 @@ pub enum StartError {
     Tls {
         /// The port's name: `clients`, `peers` or `observers`.
         audience: &'static str,
-        /// Which file, and what is wrong with it.
+        /// A message that names the TLS file and describes its problem.
         why: String,
     },
     /// The audit log cannot be opened.
@@ -107,7 +107,7 @@ pub enum StartError {
     },
     /// An address cannot be listened on.
     #[error(
-        "cannot listen on {address} for {what}: {source}: is another program using the port? Choose another with {flag}"
+        "cannot listen on {address} for {what}: {source}; if the port is in use, choose another with {flag}"
     )]
     Listen {
         /// The socket address that could not be bound.

@@ -1,8 +1,7 @@
 //! One complete node: its directory, its log, the actor, the links to its peers and both ports.
 //!
-//! The order of a start is essential: lock the directory, recover the log and flush what was recovered, and only then
-//! open ports. Otherwise a node could make a promise based on data that is only in the page cache, and then lose that
-//! data.
+//! The startup order is essential: lock the directory, recover the log, flush the recovered data, and only then open
+//! the ports. Otherwise a node could acknowledge a vote or entry that is only in the page cache, and then lose it.
 
 mod address;
 mod directory;
@@ -52,11 +51,11 @@ pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
 pub(crate) use directory::{check_backup, check_member_state, new_meta};
 pub use error::StartError;
 
-/// How long shutdown may take, beyond an election timeout, before the server warns that the disk delays it. Handing
-/// over leadership takes an election timeout at most, and the actor then answers requests for two seconds at most.
+/// If shutdown takes longer than an election timeout plus this time, the server warns that the disk is delaying it. The
+/// leadership transfer takes at most an election timeout, and answering the pending requests at most two more seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The most threads that serve clients by default. With more, the one actor would be the bottleneck.
+/// The upper bound on the default number of client threads. With more threads, the single actor is the bottleneck.
 const MAX_CLIENT_THREADS: usize = 4;
 
 /// A running node. Dropping it stops the node at once, as a crash would.
@@ -74,7 +73,7 @@ pub struct Server {
     moving: JoinSet<String>,
     /// The URL at which a peer last reached this member.
     reached_at: watch::Receiver<Option<String>>,
-    /// The threads that serve clients, if clients have threads of their own.
+    /// The dedicated runtime that serves clients; `None` if clients share the actor's runtime.
     client_runtime: Option<Runtime>,
     stop_timeout: Duration,
     /// This node's peer URL, according to the settings.
@@ -101,7 +100,7 @@ impl Server {
         let audit = open_audit(&config)?;
         let directory = members_directory(&config, &tls).await?;
         let OpenDirectory { directory, files, start_state, log, recovered } = open(&config, directory)?;
-        let meta = directory.meta().expect("the directory has an identity");
+        let meta = directory.meta().expect("the directory should have metadata");
         if let Some(peers) = &tls.peers {
             peers.set_cluster(meta.cluster_id);
         }
@@ -187,7 +186,7 @@ impl Server {
         })
     }
 
-    /// The handle by which this process reaches the node.
+    /// Returns the handle for sending requests to the node from within this process.
     pub fn handle(&self) -> &NodeHandle {
         &self.handle
     }
@@ -197,8 +196,8 @@ impl Server {
         &self.client_addresses
     }
 
-    /// Runs until `stop` completes, then finishes the requests that it can, flushes the log and returns. Returns earlier
-    /// if the node halts or is removed from the cluster.
+    /// Runs until `stop` completes, then answers pending requests for a short grace period, flushes the log and
+    /// returns. Returns earlier if the node halts or is removed from the cluster.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> ActorEnd {
         let mut stop = std::pin::pin!(stop);
         let end = tokio::select! {
@@ -220,7 +219,7 @@ impl Server {
                 }
             }
             end = &mut self.actor => end,
-            // If one of these tasks panicked unnoticed, the node would stay up but be unreachable.
+            // Propagate panics of these tasks. Otherwise the node would keep running but be unreachable.
             () = raise_panics(&mut self.background) => unreachable!("raise_panics never returns"),
             () = raise_panics(&mut self.ports) => unreachable!("raise_panics never returns"),
             () = address::remember(&mut self.moving, &mut self.reached_at, &mut self.directory) => {
@@ -247,7 +246,7 @@ impl Server {
     /// Records in the directory why its node has stopped permanently, so that every later start is refused at once.
     fn record_final_state(&mut self, member_state: MemberState) {
         let Some(meta) = self.directory.meta().cloned() else { return };
-        // Record the URL, because a displaced node may restart at another one.
+        // Record the peer URL that conflicts with another cluster: the node may restart only at a different URL.
         let peer_url = if member_state == MemberState::Displaced {
             Some(self.peer_url.clone())
         } else {
@@ -268,11 +267,11 @@ impl Drop for Server {
     }
 }
 
-/// Creates the threads that serve clients and observers, or returns `None` if there are none. `threads` is their number,
-/// by default half of the machine's cores.
+/// Creates the dedicated runtime for the client and metrics ports, or returns `None` if its thread count is 0.
+/// `threads` defaults to half of the machine's cores, up to [`MAX_CLIENT_THREADS`].
 ///
-/// With threads of their own, clients that list much do not delay heartbeats. On fewer than four cores, handing each
-/// request to another thread costs more than it gains.
+/// Dedicated threads keep large List requests from delaying heartbeats. On fewer than four cores the default is 0,
+/// because passing each request to another thread costs more than it gains.
 fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
     let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
     let by_default = if cores < 4 { 0 } else { (cores / 2).min(MAX_CLIENT_THREADS) };
@@ -280,7 +279,7 @@ fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
     (threads > 0).then(|| {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         runtime.worker_threads(threads).thread_name("lograft-clients").enable_all();
-        runtime.build().expect("the client runtime can be started")
+        runtime.build().expect("failed to start the client runtime")
     })
 }
 
@@ -319,7 +318,7 @@ fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
     ))
 }
 
-/// Logs and returns the settings that are unsafe for as long as this process runs.
+/// Logs and returns warnings about unsafe settings that cannot change while this process runs.
 fn startup_warnings(config: &ServerConfig) -> Vec<String> {
     let disables_auth = config.disable_auth.then(|| {
         "started with --disable-auth: every start with this flag disables authentication in the whole cluster; enable \
@@ -344,7 +343,7 @@ fn exposure(config: &ServerConfig, tls: &PortsTls) -> Exposure {
     exposure
 }
 
-/// Lets the peer service ask other members about senders that it does not know.
+/// Configures the peer service to ask the other members whether an unknown sender belongs to the cluster.
 fn with_registry(
     raft: RaftService,
     config: &ServerConfig,
@@ -397,7 +396,8 @@ fn spawn_log(log: Log<HostOs>, metrics: Arc<Metrics>) -> (LogThread, watch::Rece
 }
 
 fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
-    let ticks = |ms: u64| u32::try_from(ms.div_ceil(TICK_MS)).expect("checked with the configuration");
+    let ticks =
+        |ms: u64| u32::try_from(ms.div_ceil(TICK_MS)).expect("a validated timeout should fit in u32 ticks");
     let limits = config.limits;
     let Timings { heartbeat_interval_ms, election_timeout_ms } = config.timings;
     NodeConfig {

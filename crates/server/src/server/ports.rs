@@ -51,7 +51,7 @@ impl PortsTls {
     }
 }
 
-/// Who verifies the certificate of a port.
+/// Returns the checks for a port's own certificate, which depend on whether peers or clients connect to the port.
 fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
     match audience {
         Audience::Peers => Verifier::Peers { member: config.name.clone(), cluster: OnceLock::new() },
@@ -65,7 +65,7 @@ fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
     }
 }
 
-/// The sockets of each port. Nothing accepts their connections yet.
+/// The bound sockets of each port, before their accept loops start.
 pub(super) struct Listeners {
     pub(super) clients: Vec<Bound>,
     pub(super) peers: Vec<Bound>,
@@ -81,9 +81,12 @@ impl Listeners {
         client_runtime: Option<&Runtime>,
     ) -> Result<Self, StartError> {
         let client_runtime = client_runtime.map_or_else(Handle::current, |own| own.handle().clone());
-        // A socket belongs to the runtime in which it was made.
+        // Bind on the client runtime, because a tokio socket is driven by the runtime that created it.
         let there = async |urls: &[HttpUrl], what, flag| {
-            client_runtime.spawn(bind(urls.to_vec(), what, flag)).await.expect("binding does not panic")
+            client_runtime
+                .spawn(bind(urls.to_vec(), what, flag))
+                .await
+                .expect("the bind task should not panic")
         };
         let clients = there(&config.listen_client_urls, "clients", "--listen-client-urls").await?;
         let peers = bind(config.listen_peer_urls.clone(), "peers", "--listen-peer-urls").await?;
@@ -152,7 +155,7 @@ fn connection_limits(config: &ServerConfig) -> ConnectionLimits {
 async fn bind(urls: Vec<HttpUrl>, what: &'static str, flag: &'static str) -> Result<Vec<Bound>, StartError> {
     let mut bound = Vec::new();
     for url in urls {
-        let address = url.socket_addr().expect("checked with the configuration");
+        let address = url.socket_addr().expect("a validated listen URL should have a socket address");
         let listener = Listener::bind(address).await;
         let listener = listener.map_err(|source| StartError::Listen {
             address: address.to_string(),

@@ -47,7 +47,7 @@ pub(crate) fn bootstrap_client_router(awaited: watch::Receiver<Vec<String>>) -> 
     }))
 }
 
-/// The peer port of a bootstrapping node. It reads no stream, and only small requests.
+/// The peer port's routes while the node is bootstrapping. They accept only small unary requests, and no streams.
 pub(crate) fn bootstrap_peer_router(service: JoiningNodeService) -> Routes {
     let raft = RaftServer::new(service).max_decoding_message_size(MAX_UNAUTHENTICATED_BYTES);
     for_peers(tonic::service::Routes::new(raft))
@@ -76,7 +76,7 @@ fn for_peers(services: tonic::service::Routes) -> Routes {
     )
 }
 
-/// Replaces tonic's own errors for a message over the size limit and for an unknown method with those of the client port.
+/// Replaces tonic's errors for an oversized message or an unknown method with the errors that the client port returns.
 fn with_reason(path: &str, response: Response) -> Response {
     let Some(status) = Status::from_header_map(response.headers()) else { return response };
     let error = match status.code() {

@@ -15,7 +15,7 @@ const MAX_SHOWN_BYTES: usize = 256;
 /// The scheme of a URI that names a member of one cluster: `lograft://CLUSTER/NAME`, with the cluster's id.
 const MEMBER_SCHEME: &str = "lograft://";
 
-/// A certificate whose signatures were checked elsewhere.
+/// The parsed fields of an X.509 certificate. Parsing does not verify its signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Certificate {
     common_name: Option<String>,
@@ -71,7 +71,7 @@ impl Certificate {
         })
     }
 
-    /// Whether this CA has signed the certificate `der`. Checks the signature, because a CA may be rekeyed under one name.
+    /// Whether this CA issued the certificate `der`. Checks the signature too, because two CA keys may share a name.
     pub(super) fn has_issued(&self, der: &[u8]) -> bool {
         let Ok((_, key)) = SubjectPublicKeyInfo::from_der(&self.public_key) else { return false };
         X509Certificate::from_der(der).is_ok_and(|(_, issued)| {
@@ -106,7 +106,7 @@ impl Certificate {
         }
     }
 
-    /// Returns advice if the certificate names `member` in another cluster, as after a restore; otherwise an empty string.
+    /// Returns advice if the certificate names `member` in another cluster, as after a restore; otherwise `""`.
     pub(crate) fn advice(&self, member: &str, cluster: Option<ClusterId>) -> String {
         match cluster {
             Some(cluster) if self.bound_to().any(|(_, name)| name == member) => format!(
@@ -143,14 +143,14 @@ impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let owner = match (self.names.as_slice(), &self.common_name) {
             ([], Some(name)) => format!("{name:?}"),
-            ([], None) => "nobody".to_owned(),
+            ([], None) => "an unnamed subject".to_owned(),
             (names, _) => names.join(", "),
         };
         f.write_str(&sanitize(&owner, MAX_SHOWN_BYTES))
     }
 }
 
-/// Formats a time of a certificate as in RFC 3339.
+/// Formats a certificate's validity timestamp in RFC 3339 format.
 pub(super) fn date(time: SystemTime) -> String {
     lograft_os::clock::date(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }

@@ -22,7 +22,7 @@ pub(super) fn client(
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config
         .expect(
-            "the provider supports the default TLS \
+            "the provider should support the default TLS \
             versions",
         )
         .dangerous()

@@ -54,7 +54,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest sleep while waiting for a certificate to expire, because the wall clock may be adjusted.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A certificate that expires within this time is reported.
+/// The node warns about a certificate that expires within this time.
 const WARNING: Duration = Duration::from_secs(30 * DAY.as_secs());
 
 /// How often the warning about an expiring certificate is repeated.
@@ -72,7 +72,7 @@ const READABLE_BY_OTHERS: u32 = 0o004;
 /// The TLS record type of a handshake, and so the first byte of every TLS connection.
 pub(crate) const HANDSHAKE: u8 = 22;
 
-/// The TLS configuration of a port. That of the peer port is also used to connect to other nodes.
+/// The TLS configuration of a port. The peer port's configuration is also used to connect to other nodes.
 #[derive(Debug)]
 pub(crate) struct Tls {
     files: PortTls,
@@ -86,9 +86,10 @@ pub(crate) struct Tls {
 struct Current {
     loaded: Arc<Credentials>,
     versions: Vec<Version>,
-    /// Why the files on disk are not the ones in use.
+    /// Why the last reload rejected the TLS files on disk; `None` if those files are in use.
     rejection: Option<String>,
-    /// Why the certificate in use will be refused. Cached, because any client can ask for the status.
+    /// The reasons why peers or clients will reject the current certificate. Cached, because any client can request
+    /// them with the status, and computing them verifies signatures.
     defects: Vec<String>,
 }
 
@@ -100,8 +101,8 @@ struct Credentials {
     client: Option<Arc<ClientConfig>>,
     /// The CAs trusted for client certificates; `None` if no client certificate is required.
     ca_roots: Option<Arc<RootCertStore>>,
-    /// The certificates in the CA file. First the one that issued `chain`, or else the one that expires last. Of those with
-    /// the same name and key, only the one that expires last.
+    /// The certificates in the CA file. The first is the CA that issued `chain` or, failing that, the CA that expires
+    /// last. If several certificates have the same name and key, only the one that expires last is kept.
     cas: Vec<Certificate>,
     /// The node's certificate, followed by its intermediates.
     chain: Vec<CertificateDer<'static>>,
@@ -119,7 +120,8 @@ pub(crate) struct PeerCertificate {
     pub(crate) certificate: Arc<Certificate>,
     /// The leaf certificate, followed by its intermediates.
     chain: Vec<CertificateDer<'static>>,
-    /// The expiry times of the chain's certificates. Some may be irrelevant: a root, or an intermediate of another CA.
+    /// The expiry times of the chain's certificates. An expiry only triggers a new verification, because the chain may
+    /// include certificates that are not needed, such as a root or another CA's intermediate.
     ends: BTreeSet<SystemTime>,
     ca_roots: Option<Arc<RootCertStore>>,
 }
@@ -137,7 +139,7 @@ impl PeerCertificate {
     }
 }
 
-/// A new connection.
+/// An accepted connection on a TLS port.
 pub(crate) enum AcceptedStream {
     /// A TLS connection, with the certificate that the remote side presented, if any.
     Tls(Box<server::TlsStream<Stream>>, Option<PeerCertificate>),
@@ -158,7 +160,7 @@ impl Tls {
         Ok(Self { files, verifier, current, replaced: watch::Sender::new(()) })
     }
 
-    /// From now on, the certificate of a peer port must not be bound to another cluster than this one.
+    /// Sets the cluster id. From then on, a peer certificate whose URI names another cluster counts as invalid.
     pub(crate) fn set_cluster(&self, id: ClusterId) {
         if let Verifier::Peers { cluster, .. } = &self.verifier {
             cluster.get_or_init(|| id);
@@ -232,14 +234,14 @@ impl Tls {
         member: &str,
         cluster: Option<ClusterId>,
     ) -> io::Result<client::TlsStream<Stream>> {
-        let config = self.loaded().client.clone().expect("a peer port has a CA file");
+        let config = self.loaded().client.clone().expect("a peer port must have a CA file");
         // The verifier ignores the server name, and an IP address is not sent as SNI.
         let name = stream.peer_addr()?.ip().into();
         let stream =
             TlsConnector::from(config).connect(name, stream).await.map_err(tls::client_handshake_error)?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let shown =
-            Certificate::read(shown.expect("a verified peer has a certificate")).map_err(io::Error::other)?;
+        let shown = Certificate::read(shown.expect("a verified peer must have a certificate"))
+            .map_err(io::Error::other)?;
         if !shown.identifies(member, cluster) {
             return Err(io::Error::other(format!(
                 "the peer's certificate is for {shown}, not for {member}{}",
@@ -254,7 +256,7 @@ impl Tls {
         self.loaded().expires()
     }
 
-    /// When the CA that the port depends on expires (see [`Credentials::cas`]); `None` without a CA file.
+    /// When the port's main CA expires (the first of [`Credentials::cas`]); `None` without a CA file.
     pub(crate) fn ca_expires(&self) -> Option<SystemTime> {
         self.loaded().cas.first().map(Certificate::expires)
     }
@@ -353,15 +355,15 @@ impl Credentials {
         &self.parsed[0]
     }
 
-    /// When the node's certificate expires, or one of its intermediates.
+    /// The earliest expiry of the node's certificate and its intermediates.
     fn expires(&self) -> SystemTime {
-        self.parsed.iter().map(Certificate::expires).min().expect("there is a certificate")
+        self.parsed.iter().map(Certificate::expires).min().expect("the chain should not be empty")
     }
 
     /// Warns of CAs that have expired or will soon. Lograft ignores the dates of a CA, but OpenSSL and Go do not.
     fn ca_warnings(&self, file: &Path) -> impl Iterator<Item = String> {
         let (file, main) = (file.display(), self.cas.first());
-        // Any other CA in the file may be left over from a rotation, or still sign for clients or peers.
+        // The file's other CAs may be left over from a rotation, or may still issue client or peer certificates.
         let other = self.cas.iter().skip(1).min_by_key(|ca| ca.expires());
         let other = other.filter(|ca| ca.expires() <= system_time() + WARNING).map(|ca| {
             let tense = if ca.expires() < system_time() { "expired" } else { "expires" };
@@ -374,7 +376,8 @@ impl Credentials {
     }
 }
 
-/// The warning for a certificate that has expired or will soon. `which`: the words before "certificate".
+/// Returns a warning if a certificate has expired or expires soon. `which` is the start of the message, and identifies
+/// the certificate.
 fn expiry_warning(which: &str, expires: SystemTime) -> Option<String> {
     match expires.duration_since(system_time()) {
         Ok(left) if left > WARNING => None,
@@ -386,7 +389,7 @@ fn expiry_warning(which: &str, expires: SystemTime) -> Option<String> {
     }
 }
 
-/// Reads files again when they have changed, and warns every day before a certificate expires. Never returns.
+/// Reloads TLS files when they change, and warns daily about certificates that expire soon. Never returns.
 pub(crate) async fn keep_fresh(ports: Vec<Arc<Tls>>) {
     let (mut warned, mut reloads) = (Instant::now(), reload::subscribe());
     loop {
@@ -405,7 +408,7 @@ pub(crate) async fn keep_fresh(ports: Vec<Arc<Tls>>) {
 
 fn versions(files: &PortTls) -> Vec<Version> {
     let version = |path: &Path| {
-        // A pipe is read only once, so it has no new versions.
+        // Ignore anything but regular files: a pipe can be read only once, so it must not trigger a reload.
         let metadata = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file)?;
         Some((metadata.modified().ok()?, metadata.len(), metadata.mode()))
     };
@@ -419,12 +422,11 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
     let (ca_roots, cas) = files.trusted_ca.as_deref().map(|file| load_cas(file, &cert)).transpose()?.unzip();
 
     let server = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
-    let server = server.expect("the provider supports the default TLS versions");
+    let server = server.expect("the provider should support the default TLS versions");
     let server = match &ca_roots {
         Some(ca_roots) => {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(ca_roots), tls::provider());
-            server
-                .with_client_cert_verifier(verifier.build().expect("a CA file has at least one certificate"))
+            server.with_client_cert_verifier(verifier.build().expect("a CA file must contain a certificate"))
         }
         None => server.with_no_client_auth(),
     };
@@ -444,7 +446,7 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
     })
 }
 
-/// Reads a CA file: for the verifiers, and for [`Credentials::cas`].
+/// Reads a CA file. Returns the root store for verification, and the parsed CAs, ordered as in [`Credentials::cas`].
 fn load_cas(
     file: &Path,
     chain: &[CertificateDer<'_>],

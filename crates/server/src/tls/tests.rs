@@ -150,7 +150,7 @@ async fn mixing_up_http_and_https_gives_a_clear_error() {
     assert_error_contains(to_plain, "the port does not speak TLS: use http://");
     assert_error_contains(
         get(plain.address.to_string(), ours.client_files(None)).await,
-        "no endpoint with https://",
+        "no endpoint uses https://",
     );
 }
 
@@ -306,7 +306,7 @@ fn a_key_is_never_replaced_by_one_of_another_kind() {
         (issuer.issue_node("ca", &[], YEAR).unwrap_err(), "belongs to a CA"),
         (issuer.issue_client("lone", YEAR).unwrap_err(), "without a certificate"),
         (provide(dir, ["node", "ann"], &[]).unwrap_err(), "belongs to a client"),
-        (provide(dir, ["node", "admin"], &[]).unwrap_err(), "the name of the client"),
+        (provide(dir, ["node", "admin"], &[]).unwrap_err(), "reserved for the admin client"),
     ] {
         assert!(error.contains(expected_text), "{error:?} does not say {expected_text:?}");
     }
@@ -322,7 +322,7 @@ fn a_ca_signs_only_with_the_key_of_its_own_certificate() {
     CertificateAuthority::open(old.dir.path()).expect("while one replaces the other, the file has both");
     std::fs::copy(new.cert(), old.cert()).unwrap();
     let error = CertificateAuthority::open(old.dir.path()).unwrap_err();
-    assert!(error.contains("does not belong to a certificate in"), "{error}");
+    assert!(error.contains("does not match any certificate in"), "{error}");
 }
 
 #[test]

@@ -14,10 +14,10 @@ use tokio_rustls::rustls::{Error, RootCertStore};
 use super::certificate::date;
 use super::{Credentials, system_time};
 
-/// Who verifies the certificate of a port.
+/// The party that will verify a port's certificate. It determines which checks the node runs on that certificate.
 #[derive(Debug)]
 pub(crate) enum Verifier {
-    /// Clients. The node does not know which CAs they trust or which names they use, so it assumes its own settings.
+    /// Clients. The node cannot know which CAs and host names they use, so it checks against its own settings.
     Clients {
         /// The hosts that the node advertises.
         hosts: Vec<String>,
@@ -28,7 +28,7 @@ pub(crate) enum Verifier {
     Peers {
         /// The name of this member.
         member: String,
-        /// Empty while the node is bootstrapping.
+        /// This node's cluster id; unset while the node is bootstrapping.
         cluster: OnceLock<ClusterId>,
     },
 }
@@ -49,10 +49,10 @@ enum Check {
 type Defects = BTreeMap<Check, String>;
 
 impl Verifier {
-    /// Why `new` must not replace `old`: it fails a check that `old` passes.
+    /// Returns why the certificate `new` must not replace `old`, if `new` fails a check that `old` passes.
     ///
-    /// A check that both fail does not count. Either the real verifiers are configured differently from this node, or there is
-    /// nothing to lose. For the same reason, anything may replace an expired certificate.
+    /// A check that both certificates fail is ignored: either the real clients and peers verify differently from this
+    /// node, or the replacement makes nothing worse. Likewise, any certificate may replace an expired one.
     pub(super) fn regression(&self, old: &Credentials, new: &Credentials) -> Option<String> {
         let (old_roots, new_roots) = match self {
             Self::Peers { .. } => (old.ca_roots.clone(), new.ca_roots.clone()),
@@ -72,10 +72,11 @@ impl Verifier {
         (!reasons.is_empty() && !before.contains_key(&Check::NotAfter)).then(|| reasons.join("; "))
     }
 
-    /// Why the certificate in use is certain to be refused. Expiry has a warning of its own.
+    /// Returns the reasons why peers or clients will certainly reject the current certificate. Expiry is omitted,
+    /// because it has a separate warning.
     pub(super) fn certain_defects(&self, current: &Credentials) -> Vec<String> {
         let (mut defects, is_peer) = (self.defects(current), matches!(self, Self::Peers { .. }));
-        // rustls stops at the first defect, so it would only repeat one that is known already.
+        // Skip chain verification if it would only repeat a known defect: rustls reports just the first one.
         let checks_chain = is_peer && defects.keys().all(|check| matches!(check, Check::Name(_)));
         let chain = self.chain_defect(current, current.ca_roots.clone().filter(|_| checks_chain));
         defects.retain(|check, _| match check {
@@ -86,7 +87,7 @@ impl Verifier {
         defects.into_values().chain(chain).collect()
     }
 
-    /// Why the chain does not verify; `None` also if there are no CAs to verify it against.
+    /// Returns why the certificate chain fails verification; `None` if it passes, or if there are no CAs to check.
     fn chain_defect(&self, credentials: &Credentials, roots: Option<Arc<RootCertStore>>) -> Option<String> {
         let (roots, chain) = (roots.filter(|roots| !roots.is_empty())?, &credentials.chain);
         let verified = verify_server(&roots, chain).and_then(|()| match self {
@@ -96,7 +97,7 @@ impl Verifier {
         verified.err().as_ref().map(tls::explain)
     }
 
-    /// The defects that show without verifying a signature.
+    /// Returns the certificate's defects that can be found without verifying a signature.
     fn defects(&self, credentials: &Credentials) -> Defects {
         let (own, now, is_peer) = (credentials.own(), system_time(), matches!(self, Self::Peers { .. }));
         let mut defects = Defects::new();
@@ -154,7 +155,7 @@ fn is_valid_for(leaf: &CertificateDer<'_>, host: &str) -> bool {
     verify_server_name(&leaf, &host).is_ok()
 }
 
-/// Verifies a server's chain, whatever its names are.
+/// Verifies a server's certificate chain, without checking its host names.
 fn verify_server(roots: &RootCertStore, chain: &[CertificateDer<'static>]) -> Result<(), Error> {
     let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let (leaf, algorithms) =
@@ -169,6 +170,6 @@ pub(super) fn verify_client(
 ) -> Result<(), Error> {
     let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), tls::provider());
-    let verifier = verifier.build().expect("a CA file has at least one certificate");
+    let verifier = verifier.build().expect("a CA file must contain a certificate");
     verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).map(drop)
 }

@@ -4,10 +4,11 @@ use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Txn};
 use lograft_types::MemberChange;
 use serde::Serialize;
 
-/// A denial's path and keys are truncated to this length, so that unauthenticated clients cannot fill the disk.
+/// The audit log truncates the path and keys of a denied request to this length, so that unauthenticated clients cannot
+/// fill the disk.
 const MAX_REFUSED_CHARS: usize = 200;
 
-/// A denial lists at most this many keys, and as many ranges.
+/// The audit log line of a denied request lists at most this many keys, and as many ranges.
 const MAX_REFUSED_KEYS: usize = 4;
 
 /// One audited action of a client.
@@ -22,7 +23,7 @@ pub(crate) struct AuditEvent {
     pub(super) ranges: Vec<(String, Option<String>)>,
     /// The action's object, if not a key: a lease, a role, a user, a member, a certificate or a denied request.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) request: Option<String>,
+    pub(super) target: Option<String>,
     /// How many denials of this user were not logged since the previous line, because of rate limiting.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) omitted: u64,
@@ -40,7 +41,7 @@ fn text(bytes: &[u8]) -> String {
 impl AuditEvent {
     /// The event for a leadership transfer to the member `name`, or to any member if `name` is empty.
     pub(crate) fn leader_transfer(name: &str) -> Self {
-        Self { change: "move leader", request: Some(name.to_owned()), ..Self::default() }
+        Self { change: "move leader", target: Some(name.to_owned()), ..Self::default() }
     }
 
     /// The event for a membership change.
@@ -50,19 +51,19 @@ impl AuditEvent {
             MemberChange::Promote { member } => Some(format!("promote {member}")),
             MemberChange::Remove { member } => Some(format!("remove {member}")),
             MemberChange::Update { member, .. } => Some(format!("update {member}")),
-            // Only the leader pins members, never a client.
+            // Only the leader binds a member to its data directory, so this is never a client action.
             MemberChange::Pin { .. } => None,
         });
         Self {
             change: "members",
-            request: Some(descriptions.collect::<Vec<_>>().join(", ")),
+            target: Some(descriptions.collect::<Vec<_>>().join(", ")),
             ..Self::default()
         }
     }
 
     /// The event for disabling authentication by starting a node with `--disable-auth`.
     pub(crate) fn auth_force_disabled() -> Self {
-        Self { change: "auth disable", request: Some("--disable-auth".to_owned()), ..Self::default() }
+        Self { change: "auth disable", target: Some("--disable-auth".to_owned()), ..Self::default() }
     }
 
     /// The event for taking a backup.
@@ -81,13 +82,14 @@ impl AuditEvent {
         event
     }
 
-    /// Turns the event into a denial of the request `line`, and limits the number and length of its keys.
+    /// Marks the event as a denied request, and limits the number and length of its keys. `line` is the request's HTTP
+    /// method and path.
     pub(crate) fn denied(mut self, user: Option<String>, line: Option<&str>) -> Self {
-        (self.user, self.change, self.request) = (user, "refused", line.map(str::to_owned));
+        (self.user, self.change, self.target) = (user, "refused", line.map(str::to_owned));
         self.keys.truncate(MAX_REFUSED_KEYS);
         self.ranges.truncate(MAX_REFUSED_KEYS);
         let bounds = self.ranges.iter_mut().flat_map(|(start, end)| std::iter::once(start).chain(end));
-        for text in self.keys.iter_mut().chain(bounds).chain(&mut self.request) {
+        for text in self.keys.iter_mut().chain(bounds).chain(&mut self.target) {
             if let Some((end, _)) = text.char_indices().nth(MAX_REFUSED_CHARS) {
                 text.truncate(end);
             }
@@ -132,16 +134,16 @@ impl AuditEvent {
                 "txn"
             }
             Command::Grant { lease, .. } => {
-                change.request = Some(lease.to_string());
+                change.target = Some(lease.to_string());
                 "lease grant"
             }
             Command::Revoke { lease, .. } => {
-                change.request = Some(lease.to_string());
+                change.target = Some(lease.to_string());
                 "lease revoke"
             }
             Command::Access(access) => {
                 let (action, name) = describe_auth_change(access);
-                change.request = name.cloned();
+                change.target = name.cloned();
                 action
             }
             Command::CompactTombstones { .. } | Command::Bump { .. } | Command::Checkpoint(_) => return None,

@@ -29,7 +29,8 @@ use tracing::error;
 
 use super::AuditEvent;
 
-/// How many certificates are remembered. Beyond that the set is cleared, and each login is recorded again.
+/// How many client certificates are remembered, so that only the first login with each is audited. At this limit the
+/// set is cleared, and logins are audited again.
 const MAX_CERTIFICATES: usize = 10_000;
 
 /// The longest delay before the number of omitted denials is written to the audit log.
@@ -41,12 +42,12 @@ pub struct AuditLog {
     path: PathBuf,
     file: Mutex<LogFile>,
     is_required: bool,
-    /// Whether the last attempt to write a line failed.
+    /// Whether the last attempt to write to the audit log failed.
     is_failing: AtomicBool,
     failures: RateLimitedLog,
     /// Denials are rate-limited per user, so that one user cannot suppress the lines of others.
     refusals: Mutex<BTreeMap<Option<String>, Refusals>>,
-    /// [`OMITTED_REPORT_DELAY`], except in tests.
+    /// The delay before omitted denials are reported: [`OMITTED_REPORT_DELAY`], except in tests.
     omitted_report_delay: Duration,
     /// Rate-limits the errors about reopening the file.
     problems: RecentLines,
@@ -88,7 +89,8 @@ struct Line<'a> {
 }
 
 impl AuditLog {
-    /// Opens the audit log, or creates it with mode 0600. If `is_required`, changes that cannot be recorded are rejected.
+    /// Opens the audit log, or creates it with mode 0600. If `is_required`, changes that cannot be recorded are
+    /// rejected.
     ///
     /// # Errors
     /// Fails if the file cannot be opened or created.
@@ -107,14 +109,14 @@ impl AuditLog {
         })
     }
 
-    /// How many lines could not be written.
+    /// How many lines could not be written to the audit log.
     pub(crate) fn missing(&self) -> u64 {
         self.failures.total()
     }
 
-    /// Records an event.
+    /// Appends an event to the audit log.
     pub(crate) fn record(&self, from: Option<IpAddr>, change: &AuditEvent, revision: Option<Revision>) {
-        // A failure is logged and counted.
+        // The error can be ignored, because `write` has already logged and counted it.
         let _ = self.write(from, change, revision, false);
     }
 
@@ -126,7 +128,7 @@ impl AuditLog {
         if self.is_required { self.write(from, change, None, true).map_err(blocker) } else { Ok(()) }
     }
 
-    /// Whether [`Self::announce`] currently fails.
+    /// Returns the reason why [`Self::announce`] currently fails, or `None` if it does not.
     ///
     /// After a failure, each call tries to append a line. A node that a load balancer has taken out of service receives
     /// no writes, and would otherwise never notice that the log has recovered.
@@ -138,13 +140,13 @@ impl AuditLog {
         self.append(None, &resumed, None, false).err().map(blocker)
     }
 
-    /// Records a denied request, unless its user has had too many lately.
+    /// Records a denied request, subject to a per-user rate limit.
     pub(crate) fn record_denial(self: &Arc<Self>, from: Option<IpAddr>, event: AuditEvent) {
         let mut refusals = self.refusals();
         let own = refusals.entry(event.user.clone()).or_default();
         if !own.lines.should_log(format!(
             "{from:?} {:?} {:?} {:?}",
-            event.request,
+            event.target,
             event.keys.first(),
             event.ranges.first()
         )) {
@@ -165,7 +167,7 @@ impl AuditLog {
         self.record(from, &AuditEvent { omitted, ..event }, None);
     }
 
-    /// Records how many denials of a user were omitted, if any.
+    /// Records how many of a user's denials were omitted by rate limiting, if any.
     fn record_omitted(&self, user: Option<String>) {
         let mut refusals = self.refusals();
         let own = refusals.entry(user.clone()).or_default();
@@ -194,9 +196,9 @@ impl AuditLog {
         let is_new = known.insert(id.to_owned());
         drop(known);
         if is_new {
-            let request = Some(format!("certificate {id}"));
+            let target = Some(format!("certificate {id}"));
             let user = common_name.map(str::to_owned);
-            self.record(from, &AuditEvent { user, change: "login", request, ..AuditEvent::default() }, None);
+            self.record(from, &AuditEvent { user, change: "login", target, ..AuditEvent::default() }, None);
         }
     }
 
@@ -224,7 +226,7 @@ impl AuditLog {
     ) -> io::Result<()> {
         let time = humantime::format_rfc3339_millis(system_time()).to_string();
         let line = Line { time, from, change, revision, begins };
-        let line = serde_json::to_string(&line).expect("an audit line has only strings and numbers");
+        let line = serde_json::to_string(&line).expect("an audit line should serialize to JSON");
         let mut file = self.file();
         self.follow(&mut file);
         let written = file.write(&line);
@@ -268,12 +270,12 @@ impl LogFile {
         Ok(Self { file, id: Self::id(&metadata), is_torn: Self::ends_torn(path, &metadata) })
     }
 
-    /// Whether a file ends within a line, as after a full disk.
+    /// Whether the file ends with a partial line, as it may after the disk was full.
     fn ends_torn(path: &Path, metadata: &Metadata) -> bool {
         let Some(last) = metadata.len().checked_sub(1).filter(|_| metadata.is_file()) else { return false };
         let mut byte = [0];
         let read = File::open(path).and_then(|file| file.read_exact_at(&mut byte, last));
-        // The process may lack read permission on the audit log.
+        // A read error is ignored, because the process may have only write permission on the audit log.
         read.is_ok() && byte != *b"\n"
     }
 
@@ -456,7 +458,7 @@ mod tests {
         }
         assert!((1..100).contains(&lines(&path)), "{}", lines(&path));
         let first = std::fs::read_to_string(&path).unwrap();
-        let expected = r#""user":"ann","change":"refused","request":"GET /v1/kv/0","revision":null}"#;
+        let expected = r#""user":"ann","change":"refused","target":"GET /v1/kv/0","revision":null}"#;
         assert!(first.lines().next().unwrap().ends_with(expected), "{first}");
     }
 

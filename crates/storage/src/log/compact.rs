@@ -64,8 +64,8 @@ impl<O: Os> Log<O> {
         if through <= self.state.start().index {
             return;
         }
-        assert!(through <= self.state.committed, "only committed entries are dropped");
-        let term = self.state.term_at(through).expect("a committed entry is in the log");
+        assert!(through <= self.state.committed, "only committed entries may be compacted");
+        let term = self.state.term_at(through).expect("a committed entry should be in the log");
         self.state.begin_after(EntryId::new(term, through));
         self.locked().compact(through);
     }

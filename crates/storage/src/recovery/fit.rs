@@ -52,7 +52,8 @@ fn begin_after<F>(found: &mut Scan<F>, known: Option<EntryId>) {
         (None, Some(term)) => EntryId::new(term, start.index),
         // The term before the lowest entry was removed with its segment, so the log starts after that entry.
         (None, None) => {
-            let lowest = found.entries.first().expect("a log that reaches back has an entry").id;
+            let lowest =
+                found.entries.first().expect("a log with an unknown start term should have an entry").id;
             found.entries.remove(0);
             found.index.compact(lowest.index);
             lowest

@@ -136,7 +136,7 @@ pub(super) enum Role {
 }
 
 const START_LOST: &str = "the start of the segment is corrupt: a later record proves that it was durable";
-const START_SKIPPED: &str = "the segment has no start record, but a later one has";
+const START_SKIPPED: &str = "the segment has no start record, but a later segment has one";
 
 /// The role of a segment, by how it begins, whether a later segment is started, and the proof in the segment
 /// itself.

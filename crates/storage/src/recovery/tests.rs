@@ -113,10 +113,10 @@ fn only_a_prepared_segment_is_left_of_a_log_that_was_begun() {
     for id in [1, 2] {
         remove(&os, id);
     }
-    assert!(refusal(&os).2.contains("no started segment is left"));
+    assert!(refusal(&os).2.contains("all segments with a start record are missing"));
     // Even without the `log.started` marker, the segment's number proves that there were earlier ones.
     os.remove(&dir().join(STARTED_FILE)).unwrap();
-    assert!(refusal(&os).2.contains("no started segment is left"));
+    assert!(refusal(&os).2.contains("all segments with a start record are missing"));
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn a_segment_without_a_start_before_one_that_has_it() {
         }
         let (file, _, reason) = refusal(&os);
         assert_eq!(file, path(1));
-        assert!(reason.contains("a later one has"), "{reason}");
+        assert!(reason.contains("a later segment has one"), "{reason}");
     }
 }
 

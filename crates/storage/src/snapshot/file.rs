@@ -234,7 +234,10 @@ impl<F: ReadFile> OpenFile<F> {
         let header_bytes = header_bytes.ok_or_else(|| frame.corrupt("the snapshot header is missing"))?;
         let header = SnapshotHeader::decode(&first[..header_bytes]).map_err(|defect| frame.defect(defect))?;
         if header.keys != trailer.end.keys {
-            let reason = format!("the header has {} keys, the trailer {}", header.keys, trailer.end.keys);
+            let reason = format!(
+                "the header counts {} keys, but the trailer counts {}",
+                header.keys, trailer.end.keys
+            );
             return Err(frame.corrupt(reason));
         }
         let id = SnapshotId { index: header.last.index, crc32c: trailer.crc32c };
@@ -328,7 +331,8 @@ impl<F: ReadFile> Frame<'_, F> {
             blocks.push(Block { start, lines_end, end: block_end });
         }
         if keys != trailer.end.keys {
-            let reason = format!("the blocks have {keys} keys, the trailer {}", trailer.end.keys);
+            let reason =
+                format!("the blocks contain {keys} keys, but the trailer counts {}", trailer.end.keys);
             return Err(self.corrupt(reason));
         }
         if trailer.expected_crc(crc32c) != trailer.crc32c {

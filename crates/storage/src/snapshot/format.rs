@@ -285,7 +285,7 @@ impl Trailer {
 }
 
 fn line(value: &impl Serialize) -> Vec<u8> {
-    let mut bytes = serde_json::to_vec(value).expect("frame lines always serialize to JSON");
+    let mut bytes = serde_json::to_vec(value).expect("a snapshot's framing lines should serialize to JSON");
     bytes.push(b'\n');
     bytes
 }

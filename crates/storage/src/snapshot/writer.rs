@@ -136,7 +136,7 @@ impl<O: Os> SnapshotWriter<O> {
             WriterStage::Sync(mut output, id) => {
                 output.sync().map_err(io("sync"))?;
                 let size_bytes = self.contents.bytes();
-                let check = self.check.take().expect("a file is read back once");
+                let check = self.check.take().expect("a snapshot file must be read back only once");
                 let read_back = ReadBack::new(self.os.clone(), self.temporary.clone(), id, size_bytes, check);
                 self.stage = WriterStage::ReadBack(read_back);
                 more(0)

@@ -614,7 +614,7 @@ fn a_snapshot_whose_keys_do_not_rise_from_block_to_block_is_corrupt() {
     };
     let error =
         load_checked(&write(header(&store), Box::new(one_by_one))).expect_err("the snapshot is corrupt");
-    assert!(error.contains("block before"), "{error}");
+    assert!(error.contains("across blocks"), "{error}");
 }
 
 #[test]

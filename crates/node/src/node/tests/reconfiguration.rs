@@ -107,7 +107,7 @@ fn a_new_leader_waits_for_all_members_before_refusing_a_change_for_lack_of_quoru
         bench.ticks(10);
         bench.acknowledge_heartbeat(N2);
     }
-    assert!(refusal_reason(&bench, removed).contains("too far behind, or unable to write: n3:"));
+    assert!(refusal_reason(&bench, removed).contains("too far behind, or unable to write: n3."));
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn an_address_without_tls_is_refused_once_a_member_has_one_with_it() {
         let refused = bench.ask(change(vec![plain]));
         bench.acknowledge_heartbeat(N2);
         let error = bench.error(refused).expect("a refusal").to_string();
-        assert!(error.contains("has no TLS, and n2 is at https://n2:1"), "{error}");
+        assert!(error.contains("does not use TLS, but member n2 does (https://n2:1"), "{error}");
     }
 }
 
@@ -424,7 +424,7 @@ fn a_change_that_no_quorum_could_commit_is_refused() {
     let why = refusal_reason(&bench, token);
     assert_eq!(
         why,
-        "no majority could commit the change; down, too far behind, or unable to write: n3: start them, check their disks, or remove them first"
+        "no majority could commit the change. These voters are down, too far behind, or unable to write: n3. Start them, check their disks, or remove them first"
     );
 }
 

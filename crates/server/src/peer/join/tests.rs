@@ -161,9 +161,9 @@ fn a_node_that_has_not_restored_the_backup_is_distinguished_from_one_with_other_
         JoinAnswer::Nothing(why) => why,
         other => panic!("{other:?}"),
     };
-    assert!(why(&restored, new(77, false)).contains("restore the backup there, too"));
+    assert!(why(&restored, new(77, false)).contains("restore the same backup on it"));
     assert!(why(&restored, new(78, true)).contains("another backup"));
-    assert!(why(&empty, new(CLUSTER.get(), true)).contains("restore the backup here, too"));
+    assert!(why(&empty, new(CLUSTER.get(), true)).contains("restore the same backup here"));
     // The other nodes may still run from an earlier restore of the same backup, with the same cluster id.
     for cluster in [CLUSTER.get(), 78] {
         let refused = v1::JoinResponse {

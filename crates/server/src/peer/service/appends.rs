@@ -21,8 +21,8 @@ use lograft_proto::v1;
 
 /// Starts passing `requests` to the actor, with at most `max_requests` in flight. Returns the response stream.
 ///
-/// A successful commit notice gets no response. Each response reports whether this node has clients waiting for
-/// commits.
+/// A request that only announces a new commit index (a commit notice) gets no response if it succeeds. Each response
+/// reports whether this node has clients waiting for commits.
 ///
 /// # Errors
 /// Fails with `UNAVAILABLE` if the node has stopped.
@@ -33,7 +33,7 @@ pub(super) async fn open(
     requests: Streaming<v1::AppendEntriesRequest>,
     max_requests: usize,
 ) -> Result<BoxStream<v1::AppendEntriesResponse>, Status> {
-    // One extra slot, for the refusal of an invalid message.
+    // Capacity for one response per request in flight, plus the refusal of an invalid message.
     let (answers, answered) = mpsc::channel(max_requests + 1);
     let reply_to = actor.stream_opened(&answers, activity).await.map_err(gone)?;
     let (slots, notice) = (Arc::new(Semaphore::new(max_requests)), Arc::default());
@@ -75,9 +75,9 @@ struct AppendReceiver {
     answers: mpsc::Sender<PeerResult>,
     /// One permit for each request that may be in flight.
     slots: Arc<Semaphore>,
-    /// The number of slots.
+    /// The maximum number of requests in flight on this stream.
     max_requests: usize,
-    /// The request id of the latest commit notice, until its response is produced.
+    /// The id of the latest request that only announces a commit index. Cleared when its response is produced.
     notice: Arc<Mutex<Option<u64>>>,
 }
 
@@ -105,7 +105,7 @@ impl AppendReceiver {
                     }
                     Err(refusal) => {
                         let _ = self.actor.refused().await;
-                        // The channel has a slot reserved for this refusal.
+                        // The channel has spare capacity for this refusal.
                         let _ = self.answers.try_send(Err(refusal));
                     }
                 },
@@ -127,7 +127,7 @@ impl AppendReceiver {
         Ok((envelope, request))
     }
 
-    /// Waits for a slot, uses it up, and returns the next message.
+    /// Waits until the limit on requests in flight allows another, and then reads the next message.
     async fn next_message(
         &self,
         stream: &mut Streaming<v1::AppendEntriesRequest>,
@@ -136,9 +136,10 @@ impl AppendReceiver {
         stream.message().await
     }
 
-    /// The sender has closed its side but still expects its responses. Returns whether all were delivered.
+    /// Waits for the outstanding responses after the sender has closed its request stream. Returns whether all were
+    /// delivered.
     async fn answered(&self) -> bool {
-        // The end of the stream has used up one slot.
+        // Reading the end of the stream consumed one permit, which is never returned.
         let others = u32::try_from(self.max_requests - 1).unwrap_or(u32::MAX);
         tokio::select! {
             _ = self.slots.acquire_many(others) => true,

@@ -17,7 +17,7 @@ use lograft_actor::ForwardResult;
 use lograft_actor::tenants::Tenant;
 use lograft_proto::v1;
 
-/// Hands the requests of one stream to the actor, each with one of the `slots`.
+/// Passes the forwarded requests of one stream to the actor. Each request in flight holds one permit of `slots`.
 pub(super) async fn receive(
     service: RaftService,
     mut auth: PeerAuth,
@@ -33,7 +33,7 @@ pub(super) async fn receive(
         };
         let message = tokio::select! {
             message = next => message,
-            // Needed even while all slots are in use, because then none will be released.
+            // The response stream was dropped. It releases the permits, so waiting for one could block forever.
             () = answers.closed() => return,
             // The node is shutting down: it has answered every accepted request and accepts no more.
             _ = stopping.wait_for(|stop| *stop) => return,
@@ -55,7 +55,7 @@ pub(super) async fn receive(
             Err(status) => Err(RequestError::Refused(status.message().to_owned())),
         };
         if let Err(error) = taken {
-            // The channel has a slot for each request in flight.
+            // The channel has capacity for one response per request in flight.
             let _ = answers.try_send(ForwardResult { id, result: Err(error) });
         }
     }
@@ -64,7 +64,7 @@ pub(super) async fn receive(
 /// Decodes and validates a forwarded request. A command that cannot be applied must not enter the log, where it would
 /// stop every node.
 ///
-/// The node that admitted the command has checked it against its own size limits.
+/// Only the absolute size limit is enforced here. The forwarding node has already applied its own configured limits.
 pub(in crate::peer) fn forwarded_request(
     message: v1::ForwardRequest,
 ) -> Result<ForwardRequest, RequestError> {
@@ -89,10 +89,12 @@ pub(in crate::peer) fn forwarded_request(
         }
         Some(Request::Changes(json)) => match serde_json::from_slice(&json) {
             Ok(changes) => Ok(ForwardRequest::Change(changes)),
-            Err(error) => {
-                Err(RequestError::NotChanged(format!("{error}: do all nodes run the same version?")))
-            }
+            Err(error) => Err(RequestError::NotChanged(format!(
+                "cannot decode the forwarded membership change ({error}): do all nodes run the same version?"
+            ))),
         },
-        None => Err(RequestError::Refused("request unknown to this version: upgrade this node".to_owned())),
+        None => Err(RequestError::Refused(
+            "the forwarded request type is unknown to the leader's version: upgrade the leader".to_owned(),
+        )),
     }
 }

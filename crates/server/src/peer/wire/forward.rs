@@ -24,7 +24,7 @@ pub(in crate::peer) fn forward_to_wire(envelope: Envelope, forward: Forward) -> 
             Request::HandOver(v1::HandOverRequest { to: to.map_or(0, NodeId::get) })
         }
         ForwardRequest::Change(changes) => {
-            Request::Changes(serde_json::to_vec(&changes).expect("changes are plain data").into())
+            Request::Changes(serde_json::to_vec(&changes).expect("member changes should serialize").into())
         }
     };
     v1::ForwardRequest {
@@ -72,7 +72,7 @@ fn not_changed(message: String) -> v1::ForwardError {
 }
 
 fn applied_to_wire(id: EntryId, Outcome { revision, effect }: Outcome) -> v1::Applied {
-    let json = serde_json::to_vec(&effect.without_prev_value()).expect("an effect is plain data");
+    let json = serde_json::to_vec(&effect.without_prev_value()).expect("an effect should serialize");
     v1::Applied { term: id.term.get(), index: id.index.get(), revision: revision.get(), outcome: json.into() }
 }
 
@@ -92,7 +92,7 @@ fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
             let message = reason.clone();
             return v1::ForwardError { reason: Reason::NotHandedOver.into(), message, leader_id };
         }
-        // Snapshot requests are never forwarded.
+        // `SnapshotFailed` cannot occur here, because snapshot requests are never forwarded.
         RequestError::Refused(_)
         | RequestError::NotUnderstood { .. }
         | RequestError::NothingApplied
@@ -134,7 +134,7 @@ pub(in crate::peer) fn forward_response_from_wire(
 fn applied_from_wire(applied: v1::Applied) -> Result<ForwardResponse, ForwardFailure> {
     let (id, revision) = (entry_id(applied.term, applied.index), Revision::new(applied.revision));
     let effect = serde_json::from_slice(&applied.outcome)
-        .map_err(|_| lost("the leader's response has a result unknown to this version: upgrade"))?;
+        .map_err(|_| lost("the leader's response has a result unknown to this version: upgrade this node"))?;
     Ok(ForwardResponse::Applied { id, outcome: Outcome { revision, effect } })
 }
 

@@ -289,7 +289,7 @@ fn pitfall_19_a_committed_entry_is_never_replaced() {
 }
 
 #[test]
-#[should_panic(expected = "only committed entries are dropped")]
+#[should_panic(expected = "only committed entries may be compacted")]
 fn what_may_still_be_replaced_is_not_dropped() {
     let (_, mut log) = long_log();
     log.commit(LogIndex::new(200));

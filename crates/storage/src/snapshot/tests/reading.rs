@@ -153,11 +153,12 @@ fn inconsistent_files_with_valid_checksums_are_refused() {
     assert_eq!(frame(|end| end.blocks.push(u64::MAX)), described);
     assert!(frame(|end| end.blocks[1] += 1).contains("the end of a block"));
     assert!(frame(|end| end.blocks[1] = 1).contains("the end of a block"));
-    assert!(frame(|end| end.keys = 3).ends_with("the blocks have 2 keys, the trailer 3"));
+    assert!(frame(|end| end.keys = 3).ends_with("the blocks contain 2 keys, but the trailer counts 3"));
     let wrong_count = [blocks[0].clone(), (blocks[1].0.clone(), u64::MAX)];
-    assert!(refused(&craft(&wrong_count, |end| end.keys = 2)).contains("the blocks have"));
+    assert!(refused(&craft(&wrong_count, |end| end.keys = 2)).contains("the blocks contain"));
     assert!(
-        refused(&with_header("\"keys\":2", "\"keys\":3")).ends_with("the header has 3 keys, the trailer 2")
+        refused(&with_header("\"keys\":2", "\"keys\":3"))
+            .ends_with("the header counts 3 keys, but the trailer counts 2")
     );
 }
 

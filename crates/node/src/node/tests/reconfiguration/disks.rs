@@ -12,7 +12,7 @@ fn a_voter_is_not_removed_beside_one_whose_disk_hangs_unnoticed() {
         bench.ticks(10);
         [N2, N3].into_iter().for_each(|id| bench.acknowledge_heartbeat(id));
     }
-    assert!(refusal_reason(&bench, removed).contains("in time: n3:"), "{}", refusal_reason(&bench, removed));
+    assert!(refusal_reason(&bench, removed).contains("in time (n3)"), "{}", refusal_reason(&bench, removed));
     assert_eq!(appended(&bench), before);
 
     // An earlier probe does not count for a new request.
@@ -102,7 +102,7 @@ fn a_voter_is_not_replaced_beside_one_whose_disk_is_full() {
     (0..20).for_each(|_| replicate_to_all(&mut bench));
     let replaced = bench.ask(change(vec![remove("n2"), add("n2", "http://n2:2")]));
     assert!(
-        refusal_reason(&bench, replaced).contains("unable to write: n3:"),
+        refusal_reason(&bench, replaced).contains("unable to write: n3."),
         "{}",
         refusal_reason(&bench, replaced)
     );
@@ -131,5 +131,9 @@ fn a_stalled_change_names_the_members_that_it_waits_for() {
     bench.ticks(6);
     bench.acknowledge_heartbeat(N3);
     let third = bench.ask(change(vec![add("n4", "http://n4:1")]));
-    assert!(refusal_reason(&bench, third).contains("it waits for n3:"), "{}", refusal_reason(&bench, third));
+    assert!(
+        refusal_reason(&bench, third).contains("it is waiting for n3;"),
+        "{}",
+        refusal_reason(&bench, third)
+    );
 }
