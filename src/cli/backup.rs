@@ -171,11 +171,17 @@ fn refuse_terminal(file: &Path) -> Result<(), Failure> {
 fn corruption_message(path: &Path, parts: usize, corrupt: usize, newer_parts: usize) -> String {
     let path = path.display();
     match (corrupt - newer_parts, newer_parts) {
-        (0, newer) => format!("{path}: {newer} of {parts} parts were written by a newer version"),
-        (corrupt, 0) => format!("{path}: {corrupt} of {parts} parts are corrupt"),
+        (0, newer) => format!(
+            "{path}: {newer} of {parts} parts were written by a newer version (each snapshot and \
+            the log count as one part)"
+        ),
+        (corrupt, 0) => format!(
+            "{path}: {corrupt} of {parts} parts are corrupt (each snapshot and the log count as one part)"
+        ),
         (corrupt, newer) => {
             format!(
-                "{path}: {corrupt} of {parts} parts are corrupt, and {newer} were written by a newer version"
+                "{path}: {corrupt} of {parts} parts are corrupt, and {newer} were written by a newer version (each \
+                 snapshot and the log count as one part)"
             )
         }
     }

@@ -113,7 +113,9 @@ impl Folders {
         let folder = self.dir.join(name);
         let is_client_folder = Pair::at(&folder, name).cert.exists() && !folder.join(CLIENTS_FILE).exists();
         if is_client_folder || [CLIENTS, ADMIN].contains(&name) {
-            return Err(format!("the folder {name} is for clients: choose another name for the node"));
+            return Err(format!(
+                "the folder {name} is for clients' certificates: choose another name for the node"
+            ));
         }
         // Open the CA before creating the folder, so that a failure does not reserve the name.
         let ca = CertificateAuthority::open(&self.dir)?;

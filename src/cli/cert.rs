@@ -12,7 +12,7 @@ use lograft_types::check_name;
 pub(super) const CERT_NOTES: &str = "\
 Examples:
   lograft cert ca                          create a CA: certs/ca.crt and certs/ca.key
-  lograft cert node n1 --host 10.0.0.1     create certs/n1.crt and certs/n1.key, for both ports of n1
+  lograft cert node n1 --host 10.0.0.1     create certs/n1.crt and certs/n1.key, for client and peer TLS
   lograft cert client ann                  create certs/ann.crt and certs/ann.key
   lograft cert all n1 n2 n3                create a CA and certificates for the nodes and the client admin
   lograft cert all n1 n2 n3 --folders      use one folder per node and client: copy certs/n1 to n1
@@ -20,8 +20,8 @@ Examples:
 Copy ca.crt and the node's own certificate and key to each node. Keep ca.key private: it can sign any
 certificate. The CA in --peer-trusted-ca-file should sign only this cluster's nodes, so use a separate CA or
 tokens for clients. --folders creates a client CA: pass its clients.crt to --trusted-ca-file.
-To renew a certificate, issue it again and replace the files; the node needs no restart, and existing hosts
-are kept. A node certificate never overwrites a client certificate, or vice versa.
+To renew a certificate, issue it again and replace the files; the node needs no restart, and the old
+certificate's host names are kept. A node certificate never overwrites a client certificate, or vice versa.
 A node certificate is always valid for the node's name and localhost; --host adds further hosts.";
 
 #[derive(Debug, Subcommand)]

@@ -171,7 +171,8 @@ fn describe(plan: &Plan, event: &Event) -> String {
         Event::PermanentlyRemoved { node } => {
             let plan::NodePlan { name, log_file, .. } = &plan.nodes[*node];
             format!(
-                "{name} will not be restarted: it was removed, or its data directory is stale or was replaced; see {}",
+                "{name} will not be restarted: it was removed from the cluster, or its data directory is stale or \
+                 was replaced; see {}",
                 log_file.display()
             )
         }

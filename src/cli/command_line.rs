@@ -309,8 +309,8 @@ pub struct LogArgs {
 /// Arguments of `lograft cluster`. Flags after `--` are passed to each node.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Ports: node 1 serves clients on 2379 and peers on 2380. Node i from 2 to 6 adds i0000
-(22379 and 22380, 32379 and 32380, …), node i from 7 to 9 adds i00 (3079 and 3080, …).
+Ports: node 1 serves clients on 2379 and peers on 2380. Nodes 2 to 6 prefix these ports with their
+number (node 2: 22379 and 22380). Nodes 7 to 9 add 100 times their number (node 7: 3079 and 3080).
 With --base-client-port P, node i serves clients on P + 2(i − 1) and peers on the next
 port.
 

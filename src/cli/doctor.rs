@@ -125,11 +125,14 @@ fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
     let mut findings = match verify(dir) {
         Ok(found) => {
             let whole = match found.count() {
-                (parts, 0) => Finding::ok(format!("{shown} is intact: {parts} parts verified")),
+                (parts, 0) => {
+                    Finding::ok(format!("{shown} is intact: {parts} parts verified (snapshots and log)"))
+                }
                 (parts, corrupt) => Finding::error(format!(
-                    "{corrupt} of {parts} parts of {shown} are corrupt: run `lograft verify {shown}` for details; \
-                     keep the directory, and recover into a new one with `lograft member replace NAME` if the other \
-                     members are a majority, or else with `lograft restore` from a backup{}",
+                    "{corrupt} of {parts} parts of {shown} are corrupt (each snapshot and the log count as one \
+                     part): run `lograft verify {shown}` for details. Keep the directory, and recover into a new \
+                     one: use `lograft member replace NAME` if the other members are a majority, or else `lograft \
+                     restore` with a backup{}",
                     diagnosis::see(diagnosis::LOG_CORRUPT)
                 )),
             };
@@ -194,7 +197,7 @@ fn sizes(dir: &Path) -> (u64, u64) {
 /// Measures the flush latency of 4 KiB writes, in microseconds.
 fn flushes(dir: &Path) -> std::io::Result<Histogram<u64>> {
     let path = dir.join("doctor.tmp");
-    let mut times = Histogram::new(3).expect("three significant digits should be supported");
+    let mut times = Histogram::new(3).expect("the histogram should support three significant digits");
     // Never follow an existing path: the node's user could plant a symlink here, and doctor may run as root.
     drop(std::fs::remove_file(&path));
     let measured = File::create_new(&path).and_then(|mut file| {

@@ -391,8 +391,8 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
             if changed {
                 let revision = whole_revision.map_or(0, |header| header.revision);
                 print_stderr(&format!(
-                    "keys changed during the listing: it is complete as of revision {revision}, and may include \
-                     later changes"
+                    "keys changed during the listing: the output is complete as of revision {revision}, and may \
+                     include later changes"
                 ));
             }
             if incomplete {

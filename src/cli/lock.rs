@@ -34,13 +34,13 @@ Examples:
 The command gets LOGRAFT_LOCK_KEY, LOGRAFT_LOCK_LEASE and LOGRAFT_LOCK_REVISION in its environment. The lock is
 lost if no quorum is reachable for the TTL, or if its key is deleted or overwritten. The command then gets
 SIGTERM, and SIGKILL after 5 seconds. Without a terminal, its whole process group is signaled. This covers
-child processes, unless they start their own process group (so use `timeout --foreground`). The group also
-gets SIGTERM if `lograft lock` or the command is killed.
+child processes, unless they start their own process group (`timeout` does, unless run with --foreground).
+The group also gets SIGTERM if `lograft lock` or the command is killed.
 
 A command may keep running briefly after losing the lock. To fence its writes, use
 `lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"`, which fails once the lease has expired or been revoked.
 To break a lock, use `lograft lease revoke`: deleting only the key leaves the lease valid until the holder
-notices. Each waiter also has a key, and fails if that key is deleted.
+notices. Each waiting client also has a key, and gives up with an error if that key is deleted.
 
 The exit code is that of the command, or 128 plus the signal number.";
 
@@ -297,7 +297,7 @@ async fn hold(lock: Lock, stop: &mut Signals) -> Result<(), Failure> {
 
 fn why_lost(lock: &Lock) -> &'static str {
     if lock.lease().is_held() {
-        "its key was deleted, was overwritten without its lease, or is no longer readable"
+        "its key was deleted, was overwritten without its lease, or is no longer readable by this user"
     } else {
         "its lease was revoked or not renewed in time: no quorum was reachable, or the token is no longer valid"
     }

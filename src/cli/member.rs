@@ -33,8 +33,8 @@ changes nothing and prints the start command again.";
 
 const REMOVE_NOTES: &str = "\
 The command returns once the cluster no longer depends on the member. The member exits with code 6, and its
-data directory cannot be reused. A leader transfers leadership first. Removal is rejected for the last voter,
-or if the remaining running members would not be a majority.";
+data directory cannot be reused. If the member is the leader, it transfers leadership first. Removal is
+rejected for the last voter, or if the remaining running members would not be a majority.";
 
 const REPLACE_NOTES: &str = "\
 Use this when a member's data directory is lost, corrupt or to be discarded. One atomic membership change
@@ -43,8 +43,9 @@ with code 6. Start the replacement with the printed command, or with the old fla
 The change is rejected if the other running members are not a majority.";
 
 const UPDATE_NOTES: &str = "\
-The URLs replace the member's current peer URLs. Move its data directory to the new host, and start it there
-with the same --name. A node with an empty data directory cannot take over the member: use `member replace`.";
+The URLs replace the member's current peer URLs. Move the data directory to the new host, and start the member
+there with the same --name.
+A node with an empty data directory cannot take over the member: use `member replace`.";
 
 const PROMOTE_NOTES: &str = "\
 Promotes a learner that was added with --no-auto-promote. Fails if the learner has not caught up.";
@@ -256,7 +257,8 @@ fn print_with_command(
     let words = start_command(&changed.members, name, kind)?;
     if words.iter().any(|word| word.starts_with("https://")) {
         print_stderr(
-            "the new member also needs its TLS flags: add --peer-cert-file and the others to this command",
+            "the new member also needs its TLS flags: add --peer-cert-file, --peer-key-file and \
+             --peer-trusted-ca-file to the printed command",
         );
     }
     let command: Vec<String> = words.iter().map(|word| quoted(word)).collect();

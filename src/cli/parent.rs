@@ -17,6 +17,8 @@ pub(super) fn stop_on_stdin_eof() {
     };
     let thread = std::thread::Builder::new().name("parent".to_owned()).spawn(watch);
     if let Err(error) = thread {
-        tracing::warn!("cannot watch stdin: {error}: this node will outlive its parent");
+        tracing::warn!(
+            "cannot watch stdin: {error}: this node will not shut down when its parent process exits"
+        );
     }
 }

@@ -46,7 +46,7 @@ pub fn move_leader(args: &MoveLeaderArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let moved = run(
         async { Ok(client.transfer_leadership(args.to.clone()).await?) },
-        "interrupted: leadership may still move",
+        "interrupted: leadership may still move to the target member",
     )?;
     output::print(&render::moved(args.client.write_out, moved))
 }

@@ -21,7 +21,7 @@ pub const WATCH_NOTES: &str = "\
 Examples:
   lograft watch greeting                        print each change of a key, until Ctrl-C
   lograft watch --prefix job/ --initial         print the current keys, then each change
-  lograft watch greeting --from 17              every change from revision 17 on
+  lograft watch greeting --from 17              print every change from revision 17 on
   lograft watch greeting --once                 wait for the next change; --command-timeout limits the wait
   lograft watch --prefix conf/ -- ./reload.sh   run a command for each change
 

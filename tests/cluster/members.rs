@@ -92,7 +92,7 @@ async fn an_invalid_membership_change_is_refused_in_one_line_with_a_remedy() {
         (
             vec![remove("n2"), update("n1", "http://127.0.0.1:3")],
             invalid,
-            "an update cannot be combined with other changes: send it separately",
+            "a member update cannot be combined with other changes: send it separately",
         ),
         (vec![add("n 3", "http://127.0.0.1:3")], invalid, "is not a valid name: use 1 to 64 letters"),
         (vec![add("n3", "127.0.0.1:3")], invalid, "is not a URL: write http://HOST:PORT"),

@@ -441,5 +441,5 @@ async fn a_request_of_countless_empty_elements_is_not_decoded() {
     let refused =
         cluster.nodes[0].kv().await.expect("a connection").txn(txn).await.expect_err("too many operations");
     assert_eq!(refused.code(), tonic::Code::InvalidArgument);
-    assert!(refused.message().contains("fields and elements"), "{refused}");
+    assert!(refused.message().contains("fields and list elements"), "{refused}");
 }

@@ -116,7 +116,10 @@ async fn a_node_that_was_restored_alone_does_not_start_as_one_of_three() {
     let ended = tokio::time::timeout(TIMEOUT, serve.args(node.arguments()).kill_on_drop(true).output());
     let errors = ended.await.expect("the process exits").expect("the process starts").stderr;
     let errors = String::from_utf8_lossy(&errors);
-    assert!(errors.contains("lists n2, and the backup was restored for a cluster without it"), "{errors}");
+    assert!(
+        errors.contains("lists n2, but the backup was restored for a cluster without that member"),
+        "{errors}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

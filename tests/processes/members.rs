@@ -279,7 +279,7 @@ async fn a_member_at_the_wrong_address_is_warned_and_the_doctor_names_the_addres
     assert!(reported.contains(&looked_for) && reported.contains(&node.peer_port.to_string()), "{reported}");
     let (code, findings) = node.doctor();
     assert!(
-        code == 1 && findings.contains(&format!("does not reach {} at {looked_for}", node.name)),
+        code == 1 && findings.contains(&format!("cannot reach {} at {looked_for}", node.name)),
         "{findings}"
     );
 }

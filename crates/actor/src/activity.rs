@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Whether bytes have arrived on a connection since the actor last looked. Part of a message counts, because a large one
-/// can take seconds on a slow link. Clones share the flag.
+/// A flag that is set when bytes arrive on a peer's connection, and cleared when the actor reads the flag.
+///
+/// An incomplete message also sets the flag, because a large message can take seconds to arrive over a slow network.
+/// Clones share the flag.
 #[derive(Clone, Debug, Default)]
 pub struct Activity(Arc<AtomicBool>);
 
@@ -14,7 +16,7 @@ impl Activity {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether bytes have arrived since the last call.
+    /// Returns whether bytes have arrived on the connection since this method was last called, and clears the flag.
     pub(super) fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }

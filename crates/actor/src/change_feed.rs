@@ -53,20 +53,22 @@ struct State {
     /// Caught-up watches, to be woken by the next change in their range. A watch is removed when woken, so a change of
     /// many keys wakes it only once.
     asleep: IntervalTree<Sleepers>,
-    /// Watches whose client has seen a revision that this node has not applied yet, keyed by that revision.
+    /// Watches that wait for this node to catch up, because their client has already seen a revision that this node has
+    /// not applied. The map is keyed by that revision and the watch id.
     early: BTreeMap<(Revision, u64), Arc<Alarm>>,
     queues: BTreeMap<Tenant, Weak<DeliveryQueue>>,
     next_id: u64,
 }
 
-/// The sleeping watches of one key range, by watch id.
+/// The watches that are waiting for a change in one key range, by watch id.
 type Sleepers = BTreeMap<u64, Arc<Alarm>>;
 
 /// Wakes a watch that is waiting for changes.
 #[derive(Debug, Default)]
 struct Alarm {
     wake: Notify,
-    /// The revision up to which no key in the watch's range changed while the watch was waiting.
+    /// Set when the watch is woken: no key in the watch's range changed between the start of the wait and this
+    /// revision, so the watch can skip ahead to it.
     quiet_until: AtomicU64,
 }
 
@@ -118,8 +120,9 @@ impl ChangeFeed {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes newly applied changes, along with the resulting header and auth state. `replaced` is the revision of a
-    /// snapshot that replaced the store before these changes, if any.
+    /// Makes newly applied changes available to watches, and updates the feed's copy of the response header and the
+    /// auth state. If a snapshot replaced the store before these changes were applied, `replaced` is that snapshot's
+    /// revision.
     pub fn publish(
         &self,
         present: Header,
@@ -185,7 +188,7 @@ impl ChangeFeed {
         self.state().watches
     }
 
-    /// Returns the revision after which all changes are still buffered in the feed.
+    /// Returns the revision at which the feed's buffer starts. All changes with a higher revision are still buffered.
     pub fn start(&self) -> Revision {
         self.state().window.start()
     }
@@ -218,10 +221,10 @@ impl ChangeFeed {
     }
 }
 
-/// Wakes watches, recording that their range was unchanged up to `quiet_until`.
+/// Wakes the given watches, and tells them that no key in their range changed up to revision `quiet_until`.
 fn wake(sleepers: Sleepers, quiet_until: Revision) {
     for alarm in sleepers.into_values() {
-        // Relaxed is enough: the feed's lock orders this store before the watch's load.
+        // Relaxed ordering is enough, because this atomic is written and read only while the feed's mutex is held.
         alarm.quiet_until.store(quiet_until.get(), Ordering::Relaxed);
         alarm.wake.notify_one();
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Interval, interval_at};
 
-/// Counts elapsed ticks using the monotonic clock. The timer only wakes the actor, because timers fire late while the
-/// actor is busy.
+/// Counts elapsed Raft ticks. The count comes from the monotonic clock and not from the number of timer events, because
+/// the timer fires late while the actor is busy.
 #[derive(Debug)]
 pub(super) struct Clock {
     tick: Duration,
@@ -25,7 +25,7 @@ impl Clock {
         self.timer.tick().await;
     }
 
-    /// Returns the number of ticks since the last call.
+    /// Returns the number of ticks that have elapsed since this method was last called.
     pub(super) fn passed(&mut self) -> u32 {
         let ticks = self.counted.elapsed().as_nanos() / self.tick.as_nanos();
         let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);

@@ -17,7 +17,8 @@ use crate::metrics::{Metrics, Stage};
 use crate::tenants::{Pool, PoolPermit, Tenant};
 use crate::traces::Trace;
 
-/// The mailbox capacity reserved for status requests and corruption reports. When it is used up, their senders wait.
+/// The number of slots in the actor's mailbox that are reserved for status requests and snapshot corruption reports.
+/// When all of these slots are in use, further senders wait.
 const STATUS_SLOTS: usize = 64;
 
 /// A cloneable handle to the node's actor.
@@ -40,7 +41,7 @@ pub struct NodeHandle {
     metrics: Arc<Metrics>,
 }
 
-/// On whose behalf a request is made, and how long it may wait. The default is a request of the node itself.
+/// The quota owner, timeout and trace of a request. The default is for an internal request, which has no client.
 #[derive(Clone, Debug, Default)]
 pub struct RequestOptions {
     /// The user or client address whose quota of pending requests this request counts against.
@@ -52,13 +53,13 @@ pub struct RequestOptions {
 }
 
 impl RequestOptions {
-    /// Options for a request of the node itself that waits at most `timeout`.
+    /// Returns the options for an internal request (one without a client) that times out after `timeout`.
     pub fn with_timeout(timeout: Duration) -> Self {
         Self { timeout: Some(timeout), ..Self::default() }
     }
 }
 
-/// What the actor receives from the API and from peers' forwarded requests.
+/// A message in the actor's mailbox. It comes from the client API, or from a peer that forwards a client request.
 #[derive(Debug)]
 pub enum ClientMessage {
     /// A request from a client of this node.
@@ -150,7 +151,8 @@ pub struct CorruptionReport {
     _slot: OwnedSemaphorePermit,
 }
 
-/// A request's share of the pending-request limits, held until it is answered.
+/// The capacity that one request occupies in the limits on pending requests and pending bytes. It is held until the
+/// request is answered.
 #[derive(Debug)]
 pub(crate) struct Permit {
     request: PoolPermit,
@@ -244,7 +246,8 @@ impl NodeHandle {
         let RequestOptions { tenant, timeout, trace } = options;
         let (timeout_ms, is_write) = (self.timeout_ms(timeout), matches!(request, ClientRequest::Write(_)));
         let method = slow_requests::method_name(&request);
-        // Not an `async fn`, whose future would store the request twice: see `docs/decisions/write-path.md`.
+        // This function returns an `async` block, because the future of an `async fn` would store the large `request`
+        // argument twice. See `docs/decisions/write-path.md`.
         async move {
             let sent_at = Instant::now();
             let response = self.submit(request, tenant, timeout_ms, sent_at, trace.clone())?;
@@ -295,7 +298,8 @@ impl NodeHandle {
         let now = Instant::now();
         let waited = now.saturating_duration_since(answered_at);
         self.metrics.observe_stage(Stage::Answer, waited);
-        // Log only a slow delivery of the response. The actor logs requests that were slow in earlier stages.
+        // Log the request here only if passing the response from the actor to this handler was slow. The actor itself
+        // logs requests that were slow before that.
         self.metrics.if_slow(waited, is_write, |others| {
             slow_requests::log(method, now - sent_at, (Stage::Answer.as_str(), waited, None), others);
         });

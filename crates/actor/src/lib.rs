@@ -1,14 +1,15 @@
 //! The actor: the one task that owns the [`Node`]. Everything that changes state reaches it over a channel.
 //!
-//! The actor works in turns: one turn passes all waiting input to the node and executes the resulting effects. The
-//! input queues are drained in a fixed order: log reports, peer messages, background job results, ticks, client
-//! requests. Only client requests need permits. The other queues are bounded by construction, and a full client
-//! mailbox must not delay the acknowledgements that complete its requests.
+//! The actor runs an event loop. One iteration, called a turn, passes all queued input to the node and executes the
+//! resulting effects. The input queues are drained in a fixed order: progress reports from the log thread, peer
+//! messages, background job results, ticks, client requests. Only client requests are subject to the pending-request
+//! limits. The other queues are bounded by construction. They are separate, so that a backlog of client requests cannot
+//! delay the acknowledgements that those requests are waiting for.
 //!
 //! Background jobs, such as log reads and snapshot writes, run on other threads.
 //!
-//! The actor never waits for a disk or a peer: the log has its own thread, and each peer has a link with an [`Outbox`].
-//! The node decides which links exist (`peer_queues`).
+//! The actor never waits for a disk or a peer: the log has its own thread, and each peer has a connection task (its
+//! link) that sends the messages from an [`Outbox`]. The node decides which peers to connect to (see `peer_queues`).
 //!
 //! A write's critical path goes through a follower's disk, so that path has priority. A follower passes new entries to
 //! its log before it applies older ones. A leader lets its links send new entries before it wakes its own log thread,
@@ -79,7 +80,7 @@ use crate::snapshot_files::SnapshotFiles;
 use crate::tasks::{blocking, spawn};
 use crate::traces::Trace;
 
-/// The length of the core's tick.
+/// The duration of one tick of the Raft core's logical clock, in milliseconds.
 pub const TICK_MS: u64 = 10;
 
 /// How long a node that is shutting down keeps running, at most, to answer pending requests.
@@ -160,7 +161,7 @@ pub struct Actor {
     slow: SlowRequests,
     /// The sequence number of the current event loop iteration.
     turn: u64,
-    /// The last leader counted in the leader-changes metric.
+    /// The most recent known leader. The leader-changes metric is incremented when a different node becomes the leader.
     leader: Option<NodeId>,
 }
 
@@ -168,7 +169,8 @@ pub struct Actor {
 #[derive(Debug, Default)]
 struct Turn {
     events: Vec<Event>,
-    /// Permits that count these events' bytes against the peer input queue's limit until the node has processed them.
+    /// The memory permits of the peer messages in `events`. They are held until the node has processed the messages, so
+    /// that the messages still count against the byte limit of the peer input queue.
     weights: Vec<OwnedSemaphorePermit>,
     /// The peers whose outbound connections have failed since the previous event loop iteration.
     lost_links: Vec<NodeId>,
@@ -343,8 +345,8 @@ impl Actor {
         None
     }
 
-    /// Records leader changes and, on the leader, write stage timings. `appended` is the last entry appended in this
-    /// event loop iteration.
+    /// Updates the leader-changes metric. On the leader, also records when writes were sent and committed. `appended`
+    /// is the index of the last entry appended in this event loop iteration.
     fn measure(&mut self, appended: Option<LogIndex>, began: Instant, now: Instant) {
         let raft = self.node.raft();
         self.slow.set_leader(raft.leader(), began);
@@ -361,8 +363,8 @@ impl Actor {
         self.timeline.committed(raft.commit(), self.node.last_of_majority(), began, now);
     }
 
-    /// Collects the pending input from all queues, in priority order. A queue that fills as fast as it is drained must
-    /// not starve the later queues or the ticks.
+    /// Collects the pending input from all queues, in priority order. The amount taken from each queue is bounded, so
+    /// that a queue that keeps refilling cannot starve the other queues or the ticks.
     fn drain(&mut self, turn: &mut Turn, clock: &mut Clock) {
         if self.reports.has_changed().unwrap_or(false) {
             self.take_report(turn);
@@ -380,9 +382,12 @@ impl Actor {
         while let Ok(message) = self.clients.try_recv() {
             self.on_client(message, turn);
         }
-        // Ticks go after peer messages, so that the node sees queued heartbeats before its election timer advances.
-        // Ticks go before client requests, because the timeouts of those requests start now. The clock is read last, so
-        // that the node never gives a lease keep-alive a time earlier than the time at which it was sent.
+        // Insert the ticks after the peer messages, so that the node sees queued heartbeats before its election timer
+        // advances. Insert them before the client requests, so that time that has already passed does not count against
+        // the timeouts of new requests.
+        //
+        // Read the clock only after draining the requests. Otherwise a lease could be renewed as of a time before its
+        // keep-alive was sent, and would expire too early.
         let ticks = clock.passed();
         if ticks > 0 {
             let active = self.streams.values().filter(|stream| stream.activity.take());
@@ -436,8 +441,8 @@ impl Actor {
                 self.streams.insert(reply_to, stream);
             }
             PeerEvent::StreamEnded { reply_to, in_order } => {
-                // Report only a failed `AppendEntries` stream (the kind that has responses). A liveness stream can fail
-                // while the leader is healthy.
+                // Tell the node about a broken stream only if it is an `AppendEntries` stream, which is recognized by
+                // its response channel. A stream of liveness heartbeats can break while the leader is healthy.
                 let ended = self.streams.remove(&reply_to).filter(|stream| stream.responses.is_some());
                 if let Some(from) = ended.and_then(|stream| stream.from).filter(|_| !in_order) {
                     self.on_stream_broken(from, reply_to, turn);
@@ -490,7 +495,8 @@ impl Actor {
         let others = || self.streams.iter().filter(|(_, stream)| stream.from == Some(from));
         if !others().any(|(id, stream)| *id > ended && stream.responses.is_some()) {
             debug!(peer = %from, "the peer's AppendEntries stream failed");
-            // Discard activity from before the stream broke: it does not show that the peer is alive.
+            // Clear the activity flags of the peer's other streams. Bytes that arrived before the stream broke do not
+            // show that the peer is still alive.
             others().for_each(|(_, stream)| _ = stream.activity.take());
             turn.events.push(Event::StreamLost { from });
         }
@@ -518,7 +524,8 @@ impl Actor {
         for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
             self.respond_to_peer(reply_to, result);
         }
-        // Publish before responding, so that a client with a response can find its change in the feed.
+        // Publish the changes to the change feed before responding to clients, so that a write is visible to watches by
+        // the time it is acknowledged.
         self.feed.publish(
             self.node.current_header(),
             self.node.store().enabled_access(),
@@ -531,7 +538,7 @@ impl Actor {
             let is_write = matches!(&result, Ok(ClientResponse { body: ResponseBody::Applied(_), .. }));
             let batch = if is_write { self.timeline.batch_for_turn(request.turn).cloned() } else { None };
             self.slow.finish(&request.timing, batch.as_ref(), &self.node, now);
-            // The request was executed even if the caller has stopped waiting.
+            // If the client has stopped waiting, the response is discarded. The request has still been executed.
             request.respond.send_with(result, now, batch);
         }
         for (token, result) in take(&mut effects.forward_responses) {
@@ -631,8 +638,9 @@ impl Actor {
             self.streams.get(&reply_to).and_then(|stream| stream.responses.as_ref()?.upgrade())
             && responses.try_send(result).is_err()
         {
-            // The stream is closing. The actor will receive a `StreamEnded` event for it.
-            debug!(?reply_to, "dropped a response: its stream has ended");
+            // The response cannot be sent because the stream is closing. No cleanup is needed here: the actor will
+            // receive a `StreamEnded` event.
+            debug!(?reply_to, "dropped a response to a peer: the stream of the request has ended");
         }
     }
 
@@ -670,7 +678,7 @@ impl Actor {
                 ClientMessage::Forward(pending) => {
                     pending.respond.send(Err(RequestError::ShuttingDown), None)
                 }
-                // Dropping the status request fails it for the caller.
+                // Drop the status request without a response. Its sender then gets a "shutting down" error.
                 ClientMessage::Status(_) => {}
                 // Drop the report: the next startup detects the corrupt snapshot again.
                 ClientMessage::SnapshotCorrupt(_) => {}

@@ -37,9 +37,9 @@ pub enum Stage {
     Append,
     /// The log is flushed.
     Flush,
-    /// The entry is replicated: from leaving the actor until it is durable on a majority.
+    /// The entry is replicated. Measured from when the actor sends the entry until it is durable on a majority.
     Majority,
-    /// The entry is applied, measured from its commit.
+    /// The entry is applied to the store. Measured from when the entry is committed.
     Apply,
     /// The response travels from the actor to the request handler.
     Answer,
@@ -92,7 +92,8 @@ const STATUS_METRICS: [StatusMetric; 14] = [
 pub struct Metrics {
     registry: Registry,
     stages: [Histogram; Stage::ALL.len()],
-    /// The bucket counts of all stages at the last two rotations of the p99 latency window, older first.
+    /// Two earlier copies of every stage's histogram bucket counts, older first. The recent p99 latency is computed
+    /// from the difference between the current counts and the older copy.
     recent: Mutex<[[Counts; Stage::ALL.len()]; 2]>,
     methods: BTreeMap<&'static str, Method>,
     requests: IntCounterVec,
@@ -111,7 +112,7 @@ pub struct Metrics {
     slow_writes: RateLimitedLog,
     slow_others: RateLimitedLog,
     traces: Option<Traces>,
-    /// Serializes scrapes, which bring counters up to date from the status.
+    /// Allows only one scrape at a time, because each scrape updates metrics from the node's status.
     scrape: Mutex<()>,
 }
 
@@ -305,7 +306,7 @@ impl Metrics {
         }
         let bucket = (0..now.len())
             .find(|bucket| since(*bucket) * 100 >= total * 99)
-            .expect("the last bucket should count all samples");
+            .expect("the last bucket of a cumulative histogram should count all samples");
         let (first, factor, _) = BUCKETS;
         Duration::from_secs_f64(first * factor.powi(bucket.try_into().unwrap_or(i32::MAX)))
     }
@@ -322,7 +323,8 @@ impl Metrics {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Rotates the p99 window. Samples recorded so far drop out at the next rotation.
+    /// Advances the sliding window of the p99 latencies by saving the current bucket counts. The samples recorded so
+    /// far leave the window when this method is next called.
     fn age(&self) {
         let now = Stage::ALL.map(|stage| self.counts(stage));
         let mut recent = self.recent();
@@ -330,7 +332,7 @@ impl Metrics {
         recent[1] = now;
     }
 
-    /// Rotates the p99 window periodically. Never returns.
+    /// Periodically advances the sliding window from which the p99 latencies are computed. Never returns.
     pub async fn keep_recent(self: Arc<Self>) {
         loop {
             tokio::time::sleep(RECENT).await;

@@ -6,9 +6,10 @@
 //!   forwarded requests as the pending-request limit allows.
 //! - Heartbeats and vote requests never wait for entries, which may have to be read from disk, nor for forwarded
 //!   requests, which the peer may accept slowly. Each of the three kinds has its own queue.
-//! - A commit notice is an empty `AppendEntries` that announces a new commit index. A peer without clients gets one
-//!   immediately; further notices are coalesced until the next tick. During a series of writes the entries carry the
-//!   commit index anyway, and with few clients the notices would be a third of all messages.
+//! - A commit notice is an empty `AppendEntries` that announces a new commit index. If the peer has no waiting clients,
+//!   only the first notice in each tick is sent immediately, and later ones are coalesced until the next tick. During a
+//!   series of writes the entries carry the commit index anyway. Without coalescing, a third of all messages would be
+//!   notices when there are few clients.
 //! - Nothing accumulates while the link is down: entries are dropped (the core probes again), and forwarded requests
 //!   are returned as not sent.
 //! - The actor closes an outbox once, and queues nothing afterwards. The link then exits and returns the unsent
@@ -99,8 +100,8 @@ impl Outbox {
 
     /// Queues a message. While the peer is disconnected, only vote requests are kept.
     ///
-    /// If the queued entries exceed the outbox's limit, they are dropped. That limit is above the in-flight limit, so
-    /// the Raft core already treats those entries as lost.
+    /// If the queued log entries would exceed the outbox's limit, they are dropped. This is safe: the limit is higher
+    /// than the Raft core's limit on entries in flight, so the core already treats the dropped entries as lost.
     pub fn push(&self, message: PeerMessage) {
         let mut queue = self.lock();
         let notify = match message {
@@ -205,12 +206,14 @@ impl Outbox {
         forwards
     }
 
-    /// Stores the minimum state that the peer's disk must contain. The next handshake sends it to the peer.
+    /// Stores the term and log entry that the peer is known to have persisted. The next handshake sends them to the
+    /// peer, so that it can detect whether its disk has lost data.
     pub fn set_watermark(&self, watermark: DiskWatermark) {
         self.lock().watermark = watermark;
     }
 
-    /// Returns the minimum state that the peer's disk must contain, as of the last disconnect or peer set change.
+    /// Returns the term and log entry that the peer is known to have persisted. The value is updated when the peer
+    /// disconnects or the set of peers changes.
     pub fn watermark(&self) -> DiskWatermark {
         self.lock().watermark
     }
@@ -252,8 +255,8 @@ impl Outbox {
 
 impl Queue {
     fn put_heartbeat(&mut self, mut heartbeat: AppendEntries) {
-        // A commit notification gets no response. So if it replaces a queued regular heartbeat, send it as a regular
-        // heartbeat, because the leader may be waiting for the response.
+        // The peer does not respond to a commit notification, but the leader may be waiting for the response to a
+        // regular heartbeat. So a notification that replaces a queued regular heartbeat is sent as a regular heartbeat.
         heartbeat.is_notice &= self.heartbeat.as_ref().is_none_or(|replaced| replaced.is_notice);
         self.has_sent_notice |= heartbeat.is_notice;
         (self.heartbeat, self.held_notice) = (Some(heartbeat), None);
@@ -280,8 +283,8 @@ impl Queue {
         self.forwards_weight.remove(Weight::for_forward(&forward));
         match Duration::from_millis(forward.timeout_ms).checked_sub(came.elapsed()) {
             Some(left) => {
-                // At least 1, because a timeout of 0 is not meaningful on the wire. The request will time out either
-                // way.
+                // Send a timeout of at least 1 ms, because 0 is not a meaningful timeout in the peer protocol. A
+                // request with less than 1 ms left will time out anyway.
                 forward.timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
                 Some(Ok(forward))
             }

@@ -1,12 +1,13 @@
-//! The outbound queues of each peer that this node is linked to.
+//! The outbound queues of each peer that this node connects to.
 //!
-//! The node decides which peers it needs. For each, the actor keeps an outbox and the requested snapshot transfer,
-//! which a link task and a snapshot sender task consume. When the actor closes a peer's queues, both tasks exit
-//! gracefully and report everything undelivered, as they do when a connection breaks.
+//! The node decides which peers to connect to. For each peer, the actor keeps an outbox and the currently requested
+//! snapshot transfer. The peer's connection task (its link) consumes the outbox, and a snapshot sender task performs
+//! the transfer. When the actor closes a peer's queues, both tasks exit gracefully and report everything undelivered,
+//! as they do when a connection breaks.
 //!
 //! # Invariants
-//! - A peer keeps its queues while the node needs it, and its connection while the connected URL is among its URLs. If
-//!   the peer is renamed, its link keeps the old name.
+//! - A peer's queues exist for as long as the node needs that peer. The connection is kept for as long as its URL is
+//!   one of the peer's URLs. If the peer is renamed, the connection task continues to use the old name.
 //! - Nothing is added to closed queues. A peer that is needed again gets new ones.
 //! - The two tasks are started even if the queues were closed in the meantime, because the snapshot sender must report
 //!   any requested transfer as failed.
@@ -40,8 +41,9 @@ pub struct PeerQueueHandle {
 pub(super) struct PeerQueues {
     limits: Limits,
     peers: BTreeMap<NodeId, PeerQueue>,
-    /// Passes each new peer's queues to the supervisor. The channel is unbounded, because the actor must not wait. It
-    /// stays short: each new peer causes one message, and the supervisor only spawns tasks.
+    /// Passes each new peer's queues to the supervisor task, which spawns the tasks that connect to the peer. The
+    /// channel is unbounded, because the actor must not wait. It stays short, because there is only one message per new
+    /// peer.
     begun: mpsc::UnboundedSender<PeerQueueHandle>,
     known: KnownPeers,
 }
@@ -102,7 +104,8 @@ impl PeerQueues {
         self.peers.values().for_each(|queue| queue.outbox.tick());
     }
 
-    /// Stores the minimum state that a peer's disk must contain. The next handshake sends it to that peer.
+    /// Stores the term and log entry that `peer` is known to have persisted. The next handshake sends them to that
+    /// peer, so that it can detect whether its disk has lost data.
     pub(super) fn set_watermark(&self, peer: NodeId, watermark: DiskWatermark) {
         if let Some(queue) = self.peers.get(&peer) {
             queue.outbox.set_watermark(watermark);

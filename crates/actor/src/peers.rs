@@ -20,23 +20,25 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::Activity;
 
-/// The capacity of the actor's input queue for peer messages. A full queue blocks the streams that fill it. Each
-/// outbound peer connection keeps capacity for two messages reserved.
+/// The capacity of the actor's input queue for peer messages. While the queue is full, incoming peer streams are not
+/// read. Each outbound peer connection keeps two slots reserved for the results of forwarded requests.
 pub(super) const PEER_LANE: usize = 1024;
 
 /// The maximum total size of the log entries in the actor's input queue for peer messages.
 const PEER_LANE_BYTES: usize = 64 * MIB;
 
-/// The maximum number of unanswered unary calls across all peers. A response may wait for the disk.
+/// The maximum number of unary calls from all peers that this node has not answered yet. A call may stay unanswered
+/// until a disk write completes.
 const PEER_CALLS: usize = 64;
 
 /// An input to the actor from an inbound or outbound peer connection.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "outside of this crate, only tests look at the fields")]
+#[expect(missing_docs, reason = "the fields are public only for tests, so they need no documentation")]
 pub enum PeerEvent {
-    /// An `AppendEntries` or liveness stream was opened.
+    /// A peer has opened a stream of `AppendEntries` requests or of liveness heartbeats.
     StreamOpened { reply_to: ReplyTo, stream: PeerStream },
-    /// An `AppendEntries` or liveness stream has ended; `in_order` means gracefully.
+    /// A peer's stream of `AppendEntries` requests or of liveness heartbeats has ended. `in_order` is true if the
+    /// stream was closed gracefully.
     StreamEnded { reply_to: ReplyTo, in_order: bool },
     /// A peer's request on an open `AppendEntries` stream.
     Append { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, weight: OwnedSemaphorePermit },
@@ -49,19 +51,21 @@ pub enum PeerEvent {
         watermark: DiskWatermark,
         respond: oneshot::Sender<Result<DiskWatermark, Refusal>>,
     },
-    /// Asks whether `node` was removed from the cluster. Used when a caller's certificate matches no current member.
+    /// Asks whether `node` was removed from the cluster. Used when a connecting peer's certificate matches no current
+    /// member.
     Removal { node: NodeId, added_index: Option<LogIndex>, respond: oneshot::Sender<Option<Refusal>> },
     /// An event that goes to the node unchanged.
     Event(Event),
 }
 
-/// An inbound `AppendEntries` or liveness stream.
+/// An inbound stream on which a peer sends either `AppendEntries` requests or liveness heartbeats.
 #[derive(Debug)]
 pub struct PeerStream {
-    /// The response channel of an `AppendEntries` stream, with capacity for every request in flight. The sender is
-    /// weak, so that the response stream closes when the request reader exits. The peer then detects the failure.
+    /// The response channel of an `AppendEntries` stream, with capacity for every request in flight. This is a weak
+    /// sender, so that it does not keep the channel open after the task that reads the requests has exited. The peer
+    /// then sees the response stream close, and detects the failure.
     pub responses: Option<mpsc::WeakSender<PeerResult>>,
-    /// The sending peer, once a message has identified it.
+    /// The peer that opened the stream; `None` until the first message on the stream identifies it.
     pub(super) from: Option<NodeId>,
     pub(super) activity: Activity,
 }
@@ -162,7 +166,7 @@ impl PeerHandle {
         self.identity
     }
 
-    /// Returns the envelope for a message from this node to `to`.
+    /// Returns the envelope (the header that identifies sender and recipient) for a message from this node to `to`.
     pub fn envelope_to(&self, to: NodeId) -> Envelope {
         Envelope::between(self.identity, self.incarnation, to)
     }
@@ -232,8 +236,11 @@ impl PeerHandle {
         response.await.map_err(|_| ActorGone)
     }
 
-    /// Reports an established outbound connection to a peer. `watermark` is the minimum state that the peer expects
-    /// this node's disk to contain. The caller must report [`Event::LinkLost`] when the connection ends.
+    /// Reports that an outbound connection to a peer was established. The caller must report [`Event::LinkLost`] when
+    /// the connection ends.
+    ///
+    /// `watermark` holds the term and log entry that, according to the peer, this node has persisted. The node uses it
+    /// to detect whether its disk has lost data.
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.
@@ -248,8 +255,8 @@ impl PeerHandle {
         self.report(Event::Linked { to: from, process }).await
     }
 
-    /// Submits an inbound handshake. Returns the minimum state that this node expects the peer's disk to contain, or
-    /// the reason for refusing the peer.
+    /// Passes the handshake of a connecting peer to the node. Returns the reason for refusing the peer, or else the
+    /// term and log entry that the peer is known to have persisted, so that the peer can detect data loss on its disk.
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.
@@ -264,8 +271,10 @@ impl PeerHandle {
         response.await.map_err(|_| ActorGone)
     }
 
-    /// Returns the refusal to send to `node` if it was removed from the cluster. `added_index` is the index of the
-    /// entry that added `node`. If it is `None`, the index from the earlier handshake of `node` is used.
+    /// Checks whether `node` was removed from the cluster, and if so returns the refusal to send to it.
+    ///
+    /// `added_index` is the index of the configuration entry that added `node`. If it is `None`, the index that `node`
+    /// sent in an earlier handshake is used.
     ///
     /// # Errors
     /// [`ActorGone`] if the actor has stopped.

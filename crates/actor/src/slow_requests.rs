@@ -81,8 +81,8 @@ pub(super) fn method_name(request: &ClientRequest) -> &'static str {
     Method::new(request).name()
 }
 
-/// Logs a slow request. `stage` is the slowest stage, its duration and the members it waited for. `others` is the
-/// number of suppressed lines.
+/// Logs a slow request. `stage` holds the name and duration of the slowest stage, and the members that this stage
+/// waited for. `others` is the number of slow requests that were not logged because of rate limiting.
 pub(super) fn log(method: &str, total: Duration, stage: (&str, Duration, Option<String>), others: u64) {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (stage, took, member) = stage;
@@ -148,7 +148,8 @@ impl SlowRequests {
         }
     }
 
-    /// Logs a request that completes `now`, if it was slow. On a leader, `batch` is the batch that committed it.
+    /// Logs a request that completed at `now`, if it was slow. For a write on the leader, `batch` holds the timings of
+    /// the batch that contained the write.
     pub(super) fn finish(&self, timing: &Timing, batch: Option<&Batch>, node: &Node, now: Instant) {
         let total = now.saturating_duration_since(timing.sent_at);
         self.metrics.if_slow(total, timing.method.is_write(), |others| {
@@ -189,7 +190,7 @@ fn unacknowledged(status: &Status) -> Option<String> {
     (status.last_index > status.commit_index && !names.is_empty()).then(|| names.join(","))
 }
 
-/// The longest stage and its duration. Each stage begins when all earlier ones have ended.
+/// Returns the longest stage and its duration. A stage is measured from the time at which all earlier stages had ended.
 fn slowest(start: Instant, stages: Vec<Stage>) -> (&'static str, Duration, Option<String>) {
     let mut began = start;
     let durations = stages.into_iter().map(|(stage, until, member)| {
@@ -197,7 +198,9 @@ fn slowest(start: Instant, stages: Vec<Stage>) -> (&'static str, Duration, Optio
         began += took;
         (stage, took, member)
     });
-    durations.max_by_key(|(_, took, _)| *took).expect("every request should have at least the mailbox stage")
+    durations
+        .max_by_key(|(_, took, _)| *took)
+        .expect("a request's timings should include at least its wait in the actor's queue")
 }
 
 #[cfg(test)]

@@ -20,7 +20,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-/// The rate limit for reading a new snapshot back is this multiple of the write rate: reads do not delay log flushes.
+/// A new snapshot is read back for verification at this multiple of the write rate limit. Reads may be faster than
+/// writes because they do not delay log flushes.
 const READ_BACK_SPEEDUP: u64 = 3;
 /// The maximum number of threads that load a snapshot, so that the other cores remain free to serve requests.
 const MAX_LOAD_THREADS: usize = 4;
@@ -68,7 +69,8 @@ impl SnapshotFiles {
         Ok(StartState { store, membership: header.configuration.clone(), files })
     }
 
-    /// Lists the snapshots before `index` whose framing is intact, newest first.
+    /// Lists the snapshots older than `index`, newest first. Skips files that fail the checks made on opening; the
+    /// stored data is not verified.
     fn older_than(&self, index: LogIndex) -> Result<Vec<SnapshotInfo>, SnapshotError> {
         let indexes = snapshot::list(&HostOs, &self.dir)?.into_iter().filter(|older| *older < index);
         let opened = indexes.filter_map(|older| self.file(older).ok());
@@ -221,7 +223,8 @@ impl Pace {
     }
 }
 
-/// Lists the snapshots in `dir` whose framing is intact, newest first. Used to inspect a stopped node.
+/// Lists the snapshots in `dir`, newest first, for inspecting a stopped node. Skips files that fail the checks made on
+/// opening; the stored data is not verified.
 ///
 /// # Errors
 /// Fails if the directory is unreadable.

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use twox_hash::XxHash3_64;
 
-/// One tenant (a user or client address) may hold at most this multiple of a pool's unused capacity.
+/// The fairness factor: one user or client address may hold at most this many times as much of a pool as remains free.
 const FACTOR: usize = 3;
 
 /// The unit of fair sharing on a node: a user or a client address.
@@ -45,8 +45,8 @@ impl Tenant {
         Self(if named == 0 { node.get() } else { named })
     }
 
-    /// Derives a tenant with a separate quota for one class of this tenant's requests. `lane` identifies the class; 0
-    /// returns this tenant unchanged.
+    /// Returns a separate quota owner for one class of this user's or client address's requests, so that each class has
+    /// its own quota. `lane` is the number of the class. For class 0, the result is `self`.
     #[must_use]
     pub const fn lane(self, lane: u64) -> Self {
         Self(self.0 ^ lane.rotate_right(8))
@@ -66,7 +66,8 @@ pub fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Whether one client may hold `own` units of a pool of `size` units, if all clients together then hold `total`.
+/// Checks whether an allocation from a pool of `size` units is within a client's fair share. `own` is the amount that
+/// this client would hold after the allocation, and `total` is the amount that all clients would hold.
 pub fn is_fair(size: usize, total: usize, own: usize) -> bool {
     size.checked_sub(total).is_some_and(|left| own == 1 || own <= FACTOR * left)
 }
@@ -84,7 +85,7 @@ struct Occupancy {
     by_tenant: BTreeMap<Tenant, usize>,
     /// The callers waiting for a permit, grouped by user or client address, in arrival order.
     waiting: BTreeMap<Tenant, VecDeque<Waiter>>,
-    /// The total number of callers that have waited for a permit. It provides their sequence numbers.
+    /// A counter of all callers that have ever waited for a permit, used to number waiters in arrival order.
     arrivals: u64,
 }
 
@@ -125,7 +126,8 @@ impl Pool {
         self.take_leaving(tenant, amount, 0)
     }
 
-    /// Acquires `amount` units without waiting, but only if `tenant` could then still acquire `more` units.
+    /// Acquires `amount` units without waiting. Returns `None` unless the quota of `tenant` would still allow a further
+    /// `more` units afterwards.
     pub fn take_leaving(self: &Arc<Self>, tenant: Tenant, amount: usize, more: usize) -> Option<PoolPermit> {
         let mut taken = self.taken();
         let is_taken =
@@ -139,7 +141,8 @@ impl Pool {
         self.taken().total
     }
 
-    /// Acquires a permit only if [`Self::wait`] would return it immediately.
+    /// Acquires a permit without waiting, and without overtaking queued callers that have priority. Returns `None`
+    /// whenever [`Self::wait`] would have to wait.
     pub fn take_in_turn(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<PoolPermit> {
         let is_taken = self.taken().take_in_turn(self.size, tenant, amount);
         is_taken.then(|| PoolPermit { pool: Arc::clone(self), tenant, amount })
@@ -163,8 +166,10 @@ impl Pool {
         timeout_at(until, given).await.ok()?.ok()
     }
 
-    /// Grants free capacity to waiters, round-robin by tenant (user or client address). Tenants that hold no permits go
-    /// first. While such a tenant needs more than is free, the tenants after it are not served.
+    /// Grants free capacity to waiting callers, round-robin by tenant (user or client address).
+    ///
+    /// Tenants that hold no permits are served first. If there is not enough capacity for one of these tenants, the
+    /// round stops there, so that smaller requests of other tenants cannot starve it.
     fn hand_out(self: &Arc<Self>) {
         let mut given = Vec::new();
         let mut taken = self.taken();
@@ -244,8 +249,9 @@ impl Occupancy {
         is_there
     }
 
-    /// Takes `amount` units, unless an earlier waiter has priority. A waiter has priority if it belongs to `tenant`, or
-    /// to a tenant (user or client address) that holds no permits.
+    /// Takes `amount` units if the quota allows it and no queued caller has priority. Returns whether the units were
+    /// taken. A queued caller has priority if it belongs to the same tenant (user or client address), or to a tenant
+    /// that holds no permits.
     fn take_in_turn(&mut self, size: usize, tenant: Tenant, amount: usize) -> bool {
         !self.waiting.contains_key(&tenant)
             && !self.has_new_tenant_waiting()

@@ -71,7 +71,8 @@ impl Timeline {
         }
     }
 
-    /// Returns the just-committed batch that contains a write received in the event loop iteration numbered `turn`.
+    /// Finds the batch of a write that has just been committed. `turn` is the number of the event loop iteration in
+    /// which the actor received the write.
     pub(super) fn batch_for_turn(&self, turn: u64) -> Option<&Batch> {
         self.committed.iter().find(|batch| batch.turn >= turn)
     }

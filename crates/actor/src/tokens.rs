@@ -1,4 +1,5 @@
-//! The actor's table of open requests, indexed by the tokens that it passes to the node.
+//! The actor's table of unanswered requests. Each request is identified by a numeric token, which the actor passes to
+//! the node with the request and gets back with the response.
 
 use slab::Slab;
 

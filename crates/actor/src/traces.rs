@@ -32,7 +32,7 @@ pub struct Traces {
     unasked: RateLimitedLog,
 }
 
-/// This node's part of a trace: one span and its children.
+/// This node's part of a distributed trace: the span of one request, and a child span for each stage of the request.
 #[derive(Clone)]
 pub struct Trace {
     tracer: SdkTracer,
@@ -85,7 +85,8 @@ impl Trace {
         format!("00-{}-{}-01", context.trace_id(), context.span_id())
     }
 
-    /// Adds a child span for a finished stage. `by` is the member that completed the stage.
+    /// Adds a child span for a finished stage of the request. `by` names the member that the stage waited for, such as
+    /// the follower whose acknowledgement completed the majority.
     pub fn add(&self, name: &'static str, from: Instant, until: Instant, by: Option<&str>) {
         use opentelemetry::trace::Span as _;
         let by = by.map(|by| KeyValue::new("completed_by", by.to_owned()));
@@ -109,7 +110,10 @@ impl fmt::Debug for Trace {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a collector compares the times of several machines")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "trace spans need wall-clock time, so that spans from different machines can be compared"
+)]
 fn clock(instant: Instant) -> SystemTime {
     SystemTime::now() - instant.elapsed()
 }

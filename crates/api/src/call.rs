@@ -33,7 +33,7 @@ pub(crate) enum Audience {
     Probes,
 }
 
-/// The admission parameters of a method.
+/// The properties of an API method that are needed to admit a request, before its body is read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Admit {
     /// The value of the `method` label in metrics, and the name of the trace span.
@@ -57,8 +57,8 @@ impl Session {
         !self.is_observer || matches!(audience, Audience::Observers | Audience::Probes)
     }
 
-    /// Admits a request and passes it to `handler`. `timeout` is the client's timeout, and `render` turns an error into
-    /// a response.
+    /// Authenticates a request, reserves memory for it, and passes it to `handler`. `timeout` is the client's timeout,
+    /// and `render` turns an error into a response.
     pub(crate) async fn exchange<F: Future<Output = Result<Response<Body>, Error>>>(
         self,
         admit: Admit,
@@ -133,7 +133,8 @@ impl Call {
     ) -> Result<Bytes, Error> {
         let timeout_ms = self.limits().request_timeout_ms;
         let mut deadline = None;
-        // Most bodies have one frame, which is not copied.
+        // Most bodies arrive in a single frame, so keep the first frame without copying it. Copy only if more frames
+        // follow.
         let (mut first, mut joined) = (Bytes::new(), BytesMut::new());
         loop {
             let frame = match body.next().now_or_never() {

@@ -7,11 +7,13 @@ use lograft_service::Error;
 
 /// The maximum number of fields and list elements in a request.
 ///
-/// 16,384 is far more than the largest transaction needs, and decodes in about the time the largest request takes to
-/// arrive.
+/// 16,384 is far more than the largest transaction needs. Decoding that many fields takes about as long as receiving a
+/// request of the maximum size.
 const MAX_FIELDS: usize = 16_384;
 
-/// Maps a field number to the nested message in that field, for nested messages that contain repeated fields.
+/// Describes which fields of a protobuf message are nested messages whose fields must be counted too. The function
+/// takes a field number, and returns the description of the nested message, or `None` if the field's content is not
+/// counted.
 #[derive(Debug)]
 pub(crate) struct Nesting(fn(usize) -> Option<&'static Nesting>);
 
@@ -26,8 +28,8 @@ impl Nesting {
     /// Checks the field count of an encoded protobuf message.
     ///
     /// # Errors
-    /// Fails if the message has too many fields. Also fails if a long message is malformed, because the decoder might
-    /// parse further than this check did.
+    /// Fails if the message has too many fields. Also fails if the message is long enough to be checked and is
+    /// malformed: the fields after the malformed part cannot be counted, but the decoder might still parse them.
     pub(crate) fn check(&'static self, message: &[u8]) -> Result<(), Error> {
         if message.len() <= MAX_FIELDS {
             return Ok(());
@@ -86,7 +88,9 @@ pub(crate) fn check_json(document: &[u8]) -> Result<(), Error> {
 
 fn check_count(fields: usize) -> Result<(), Error> {
     if fields > MAX_FIELDS {
-        let why = format!("the request has more than {MAX_FIELDS} fields and elements: split it");
+        let why = format!(
+            "the request has more than {MAX_FIELDS} fields and list elements: split it into smaller requests"
+        );
         return Err(Error::invalid(why));
     }
     Ok(())

@@ -94,8 +94,8 @@ pub(crate) fn from_status(status: &Status) -> Error {
 
 /// Truncates a parser's error message, so that it quotes at most 200 bytes of the input.
 pub(crate) fn shorten(message: &str) -> String {
-    // Split off the parser's ", expected …" suffix. If a closing quote follows it, it belongs to the quoted input
-    // instead.
+    // Split off the parser's ", expected …" suffix, so that it survives truncation. If a quotation mark follows those
+    // words, they are part of the quoted client input and not a suffix.
     let expected_at = message.rfind(", expected ").filter(|at| !message[*at..].contains('"'));
     let (found, expected) = message.split_at(expected_at.unwrap_or(message.len()));
     let cut = |part: &str| match part.floor_char_boundary(MAX_QUOTED_BYTES) {

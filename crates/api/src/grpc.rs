@@ -41,7 +41,7 @@ struct Method {
     kind: Kind,
     audience: Audience,
     limit: SizeLimit,
-    /// The location of the request's repeated fields, whose elements are counted before decoding.
+    /// Describes the nested messages of the request, so that their fields can be counted and limited before decoding.
     nesting: Option<&'static Nesting>,
     handler: fn(Incoming) -> BoxFuture<'static, Served>,
 }
@@ -58,7 +58,7 @@ enum Kind {
 enum SizeLimit {
     /// The limit is `--max-request-bytes`.
     Request,
-    /// Enough for a key, a name and a few numbers.
+    /// The limit fits a request that contains only a key, a name and a few numbers.
     Key,
     /// The limit is [`MAX_NAME_REQUEST_BYTES`], for requests that contain only a name or two.
     Name,

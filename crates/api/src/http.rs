@@ -45,7 +45,8 @@ pub use respond::error_response;
 /// The value of the `method` label in the metrics of all HTTP requests.
 pub(crate) const METRIC_LABEL: &str = "http";
 
-/// The path prefix of the data API. Even cross-origin reads are rejected here, because some (backups) are expensive.
+/// The path prefix of the data API. Under this prefix, cross-origin browser requests are rejected even if they only
+/// read, because some reads, such as backups, are expensive.
 const DATA: &str = "/v1/";
 
 type HandlerResult = Result<Response<Body>, Error>;
@@ -143,7 +144,8 @@ pub(crate) fn serve(session: Session, mut request: Request<Body>) -> BoxFuture<'
     request.extensions_mut().insert(session);
     Box::pin(router.call(request).map(|Ok(mut response)| {
         if response.status() == StatusCode::NOT_MODIFIED {
-            // The router adds `Content-Length: 0`, which a cache would mistake for the length of the value.
+            // Remove the `Content-Length: 0` that the router adds to a 304 response. A cache would mistake it for the
+            // length of the cached value.
             response.headers_mut().remove(CONTENT_LENGTH);
         }
         let reservation = response.extensions_mut().remove();
@@ -153,7 +155,8 @@ pub(crate) fn serve(session: Session, mut request: Request<Body>) -> BoxFuture<'
 
 /// Serves a request, given the routes for its path. `routes` is empty for an unknown path.
 async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Response<Body> {
-    let session: Session = request.extensions_mut().remove().expect("`serve` should set the session");
+    let session: Session =
+        request.extensions_mut().remove().expect("`serve` should have attached a `Session` to the request");
     let routes = if routes.iter().all(|route| session.serves(route.audience)) { routes } else { &[] };
     let route = routes.iter().find(|route| route.methods().any(|method| method == request.method()));
     let (is_head, is_data) = (request.method() == Method::HEAD, request.uri().path().starts_with(DATA));
@@ -193,7 +196,8 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     if is_head { respond::without_body(response) } else { response }
 }
 
-/// Rejects a write with an unsupported header or body, because ignoring either would change the write's meaning.
+/// Rejects a write that has a header or a body that its route does not support. Silently ignoring, for example,
+/// `If-Match` would apply a different write than the client intended.
 fn check_headers(route: &Route, headers: &HeaderMap) -> Result<(), Error> {
     if route.method.is_safe() {
         return Ok(());
@@ -232,7 +236,9 @@ fn no_route(routes: &[Route], parts: &Parts, is_observer: bool) -> Response<Body
             format!("{} is not allowed here, only {allowed}", quote(parts.method.as_str()).trim_matches('"'));
         let mut response = error_response(&Error::rejected(Reason::UnknownMethod, message));
         *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
-        response.headers_mut().insert(ALLOW, HeaderValue::try_from(allowed).expect("methods must be ASCII"));
+        response
+            .headers_mut()
+            .insert(ALLOW, HeaderValue::try_from(allowed).expect("HTTP method names must be ASCII"));
         return response;
     }
     if grpc::is_method(path) && !is_observer {
@@ -262,7 +268,7 @@ pub fn is_foreign(headers: &HeaderMap, uri: &Uri) -> bool {
     text(ORIGIN).is_some_and(|origin| origin.split_once("://").map(|(_, site)| site) != host)
 }
 
-/// The error for a request that [`is_foreign`].
+/// Returns the error with which a cross-origin browser request is rejected. See [`is_foreign`].
 pub fn foreign_origin() -> Error {
     Error::rejected(Reason::ForbiddenOrigin, "cross-origin requests are not allowed")
 }

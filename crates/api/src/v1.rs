@@ -46,8 +46,8 @@ fn bound(field: &str, given: TextOrBytes, limits: &Limits) -> Result<Bytes, Erro
     Ok(bytes)
 }
 
-/// The range of keys with `prefix` between `start` (inclusive) and `end` (exclusive). Empty arguments do not restrict
-/// it.
+/// Returns the range of the keys that begin with `prefix` and lie between `start` (inclusive) and `end` (exclusive). An
+/// empty argument does not restrict the range.
 fn key_range(
     prefix: TextOrBytes,
     start: TextOrBytes,

@@ -46,7 +46,7 @@ pub struct CheckReport {
 impl Ledger {
     /// A ledger for this many keys, none of them written yet.
     pub(super) fn new(keys: u64) -> Self {
-        let keys = usize::try_from(keys).expect("usize has 64 bits");
+        let keys = usize::try_from(keys).expect("the key count should fit in usize");
         let acknowledged = vec![Write { revision: 0, sequence: 0 }; keys];
         Self(Mutex::new(Writes { acknowledged, unknown: BTreeMap::new() }))
     }
@@ -94,10 +94,16 @@ impl Ledger {
             (writes.acknowledged[key as usize], writes.unknown.get(&key).cloned().unwrap_or_default())
         };
         let Some(found) = found else {
-            return Err(format!("has no value: revision {} is lost", last.revision));
+            return Err(format!(
+                "has no value: the acknowledged write at revision {} is lost",
+                last.revision
+            ));
         };
         if found.mod_revision < last.revision {
-            return Err(format!("is at revision {}: revision {} is lost", found.mod_revision, last.revision));
+            return Err(format!(
+                "is at revision {}: the acknowledged write at revision {} is lost",
+                found.mod_revision, last.revision
+            ));
         }
         if found.mod_revision == last.revision {
             let is_correct = found.value == value(last.sequence);

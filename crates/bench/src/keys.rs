@@ -23,11 +23,12 @@ enum KeySampler {
 
 impl Keys {
     pub(super) fn new(plan: &Plan, client: usize) -> Self {
-        assert!(plan.keys > 0, "the plan needs at least one key");
+        assert!(plan.keys > 0, "the benchmark plan must have at least one key");
         let which = match plan.distribution {
             Distribution::Uniform => KeySampler::Uniform,
             Distribution::Zipf { exponent } => KeySampler::Zipf(
-                Zipf::new(plan.keys as f64, exponent).expect("keys and exponent are above 0"),
+                Zipf::new(plan.keys as f64, exponent)
+                    .expect("the key count and the Zipf exponent should be positive"),
             ),
             Distribution::Sequential => {
                 KeySampler::Sequential { next: client as u64 % plan.keys, step: plan.clients as u64 }

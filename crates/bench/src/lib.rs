@@ -110,7 +110,7 @@ impl<T: Target> Load<T> {
     /// # Panics
     /// If there is no connection.
     pub fn new(plan: Plan, connections: Vec<T>) -> Arc<Self> {
-        assert!(!connections.is_empty(), "a load needs a connection");
+        assert!(!connections.is_empty(), "a benchmark must have at least one connection");
         let ledger = plan.check.then(|| Ledger::new(plan.keys.max(plan.fill)));
         Arc::new(Self {
             plan,
@@ -210,7 +210,7 @@ impl<T: Target> Load<T> {
         })
         .await;
         if let Some(clock) = clock {
-            clock.await.expect("the clock does not panic");
+            clock.await.expect("the task that schedules operations should not panic");
         }
         meter.part(schedule.map_or(0, |schedule| schedule.unsent()))
     }
@@ -224,7 +224,10 @@ impl<T: Target> Load<T> {
         self.each_client(&meter, |load, _, client| {
             let (next, checked) = (Arc::clone(&next), Arc::clone(&checked));
             async move {
-                let ledger = load.ledger.as_ref().expect("the ledger was checked above");
+                let ledger = load
+                    .ledger
+                    .as_ref()
+                    .expect("the read-back check should run only if writes were recorded");
                 while !load.is_stopped() {
                     let key = next.fetch_add(1, Ordering::Relaxed);
                     if key >= ledger.keys() {

@@ -102,7 +102,7 @@ impl Plan {
                 *character = ALPHABET[(bits >> (6 * index)) as usize % ALPHABET.len()];
             }
         }
-        String::from_utf8(value).expect("the alphabet is ASCII")
+        String::from_utf8(value).expect("a generated value should contain only ASCII characters")
     }
 }
 

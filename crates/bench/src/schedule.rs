@@ -38,7 +38,7 @@ impl Schedule {
     pub(super) async fn next(&self) -> Option<(usize, Instant)> {
         self.permits.acquire().await.ok()?.forget();
         let index = self.taken.fetch_add(1, Ordering::Relaxed);
-        Some((usize::try_from(index).expect("usize has 64 bits"), self.due(index)))
+        Some((usize::try_from(index).expect("the operation count should fit in usize"), self.due(index)))
     }
 
     /// Returns the number of operations that were due but not taken by any client.
@@ -67,7 +67,7 @@ impl Schedule {
     fn release(&self, now: Instant) -> Instant {
         let due = self.due_before(now.min(self.end));
         let new = due.saturating_sub(self.released.fetch_max(due, Ordering::Relaxed));
-        self.permits.add_permits(usize::try_from(new).expect("usize has 64 bits"));
+        self.permits.add_permits(usize::try_from(new).expect("the operation count should fit in usize"));
         self.due(due)
     }
 
@@ -76,14 +76,16 @@ impl Schedule {
         let nanos = time.saturating_duration_since(self.begin).as_nanos();
         let due = nanos * u128::from(self.rate) / NANOS_PER_SECOND;
         let is_end = time == self.end && (nanos * u128::from(self.rate)).is_multiple_of(NANOS_PER_SECOND);
-        u64::try_from(due).expect("fewer than 2^64 operations") + u64::from(!is_end)
+        u64::try_from(due).expect("the operation count should fit in u64") + u64::from(!is_end)
     }
 
     /// Returns the due time of the operation with this zero-based index, rounded up to a nanosecond.
     fn due(&self, index: u64) -> Instant {
         let nanos = (u128::from(index) * NANOS_PER_SECOND).div_ceil(u128::from(self.rate));
         self.begin
-            + Duration::from_nanos(u64::try_from(nanos).expect("the due time fits in 64 bits of nanoseconds"))
+            + Duration::from_nanos(
+                u64::try_from(nanos).expect("an operation's scheduled time in nanoseconds should fit in u64"),
+            )
     }
 }
 

@@ -51,7 +51,7 @@ pub struct Latencies {
 
 impl Default for Tally {
     fn default() -> Self {
-        let latencies_us = Histogram::new(3).expect("three significant digits are supported");
+        let latencies_us = Histogram::new(3).expect("the histogram should support three significant digits");
         Self { latencies_us, not_applied: 0, unknown: 0, other: 0, first_error: None }
     }
 }
@@ -82,7 +82,7 @@ impl Tally {
     pub(super) fn succeed(&mut self, latency: Duration) {
         let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         // 64 KiB cover latencies up to a tenth of a second; each doubling takes 8 KiB more.
-        self.latencies_us.record(us).expect("the histogram resizes automatically");
+        self.latencies_us.record(us).expect("the histogram should resize to fit any latency");
     }
 
     pub(super) fn fail_write(&mut self, error: &Error) {

@@ -72,7 +72,7 @@ impl Client {
     /// See [`Error`]. On failure, the lease and key are removed, unless no node is reachable.
     pub async fn queue(&self, name: &str, value: Bytes, ttl: Duration) -> Result<Lock, Error> {
         if name.is_empty() {
-            return Err(Error::Invalid("a lock needs a name".into()));
+            return Err(Error::Invalid("a lock needs a name, but the given name is empty".into()));
         }
         let lease = self.lease_for(name, ttl).await?;
         let key = candidate_key(name, lease.id());

@@ -28,7 +28,7 @@ pub(super) fn initial_cluster(layers: &Layers) -> Result<Option<InitialCluster>,
             )));
         }
         if members.insert(name.to_owned(), url).is_some() {
-            return Err(bad(format!("{name} is listed twice: names are unique, and each has one URL")));
+            return Err(bad(format!("{name} is listed twice: list each member once, with one URL")));
         }
     }
     Ok(Some(members))
@@ -46,7 +46,10 @@ pub(super) fn peer_url(
 ) -> Result<HttpUrl, ConfigError> {
     let own = match layers.given(ADVERTISE_PEER) {
         Some(given) if given.text.contains(',') => {
-            return Err(layers.invalid(ADVERTISE_PEER, "a node has one peer URL: give just one"));
+            return Err(layers.invalid(
+                ADVERTISE_PEER,
+                "several URLs are given, but a node has one peer URL: give just one",
+            ));
         }
         Some(given) => {
             let url = parse_advertised_url(&given.text);
@@ -72,8 +75,8 @@ pub(super) fn peer_url(
         (None, None) => match listen.iter().find(|url| !url.is_unspecified()) {
             Some(url) => Ok(url.clone()),
             None => Err(ConfigError::Contradiction(
-                "peers cannot connect to 0.0.0.0, [::] or port 0, and --listen-peer-urls has no other address: \
-                 give --initial-advertise-peer-urls http://HOST:PORT"
+                "no peer URL to advertise: every URL in --listen-peer-urls uses 0.0.0.0, [::] or port 0, which \
+                 peers cannot connect to; give --initial-advertise-peer-urls http://HOST:PORT"
                     .to_owned(),
             )),
         },

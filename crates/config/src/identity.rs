@@ -89,7 +89,9 @@ impl ServerConfig {
         ids.dedup();
         if ids.len() < members.len() {
             return Err(ConfigError::Contradiction(
-                "two members' names have the same hash: use another --initial-cluster-token".to_owned(),
+                "two members' names have the same hash, so they would get the same node ID: use another \
+                 --initial-cluster-token to derive different IDs"
+                    .to_owned(),
             ));
         }
         Ok(NewIdentity { identity: Identity { cluster, node: node_id(cluster, &self.name) }, members })
@@ -131,7 +133,7 @@ impl ServerConfig {
             self.token_mismatch(existing).into_iter().chain(self.members_mismatch(existing)).collect();
         Ok((!overridden.is_empty()).then(|| {
             format!(
-                "{dir} already belongs to cluster {cluster} and overrides the bootstrap flags: {}",
+                "{dir} already belongs to cluster {cluster}, and its stored state overrides the bootstrap flags: {}",
                 overridden.join("; ")
             )
         }))

@@ -189,7 +189,8 @@ fn from_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, SettingVa
         let line = line_of(text, key.span().start);
         let Some(setting) = setting(key.get_ref()) else {
             let message = format!(
-                "unknown key {:?}: the keys are the flags of `lograft serve`, see its --help, without the leading dashes",
+                "unknown key {:?}: the keys are the flags of `lograft serve` without the leading dashes; see \
+                 `lograft serve --help`",
                 key.get_ref()
             );
             return Err(error(Some(key.span()), message));

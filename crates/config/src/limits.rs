@@ -61,7 +61,6 @@ fn check_set_fits(limit: &str, limit_bytes: usize, set_bytes: usize) -> Result<(
     }
     Err(ConfigError::Contradiction(format!(
         "--max-key-bytes and --max-value-bytes allow a Set request of {set_bytes} bytes, but --{limit} is only \
-         {limit_bytes}: \
-         raise --{limit}, or lower one of them"
+         {limit_bytes}: raise --{limit}, or lower the key or value limit"
     )))
 }

@@ -36,7 +36,7 @@ fn line(layers: &Layers, config: Option<&ServerConfig>, setting: &Setting) -> St
     }
     match config.and_then(|config| derived(config, name)) {
         Some(text) => {
-            format!("# {name} = {}  # default, from other settings", value(setting.kind, &text))
+            format!("# {name} = {}  # default, derived from other settings", value(setting.kind, &text))
         }
         None => format!("# {name} is not set"),
     }

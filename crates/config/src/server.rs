@@ -252,7 +252,7 @@ fn listen_urls(layers: &Layers, name: &'static str) -> Result<Vec<HttpUrl>, Conf
         let url = HttpUrl::parse(text).map_err(|message| layers.invalid(name, message))?;
         if url.socket_addr().is_none() {
             let message =
-                format!("cannot listen on a host name: use this machine's address instead of {url}");
+                format!("cannot listen on a host name: use this machine's IP address instead of {url}");
             return Err(layers.invalid(name, message));
         }
         if urls.iter().any(|other: &HttpUrl| other.authority() == url.authority()) {

@@ -114,7 +114,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BOOL",
         kind: Kind::Switch,
         default: None,
-        help: "Disable authentication for the whole cluster at startup, if all operator tokens are lost; remove it afterwards",
+        help: "Disable authentication for the whole cluster at startup, to regain access when all operator tokens are lost. Remove this flag afterwards",
     },
     Setting {
         group: CLUSTER,
@@ -130,7 +130,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "MEMBERS",
         kind: Kind::List,
         default: None,
-        help: "All initial members, the same on every node: n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,… On later starts, the members' current peer URLs [default: this node alone]",
+        help: "All initial members, the same on every node: n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,… On a restart, the list is used only to find members whose peer URLs have changed [default: this node alone]",
     },
     Setting {
         group: CLUSTER,
@@ -178,7 +178,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BOOL",
         kind: Kind::Switch,
         default: None,
-        help: "Require client certificates; needs --trusted-ca-file, which already implies it",
+        help: "Require client certificates. Needs --trusted-ca-file, which makes them required even without this flag",
     },
     Setting {
         group: PEER_TLS,
@@ -226,7 +226,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Milliseconds,
         default: Some("1s"),
-        help: "How long a follower waits for a heartbeat before starting an election (50ms to 50s, at least five heartbeat intervals; a bare number is milliseconds). A leader that sends no data at all is suspected to have failed sooner, after 40% of this timeout but at least 400ms",
+        help: "How long a follower waits for a heartbeat before starting an election (50ms to 50s, at least five heartbeat intervals; a bare number is milliseconds). If a follower receives no data at all from the leader, it suspects a failure earlier: after 40% of this timeout, but at least 400ms",
     },
     Setting {
         group: LOGGING,
@@ -346,7 +346,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "ENTRIES",
         kind: Kind::Number,
         default: Some("100000"),
-        help: "Number of log entries between snapshots. The log must also have grown by a quarter of the state size, and by at least 16MiB. The entry count is ignored if that growth also exceeds 64MiB",
+        help: "Take a snapshot after this many log entries, provided that the log has grown by 16MiB or a quarter of the state size, whichever is larger. Regardless of the entry count, a snapshot is taken once the log has grown by 64MiB or a quarter of the state size, whichever is larger",
     },
     Setting {
         group: LIMITS,
@@ -354,6 +354,6 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BYTES",
         kind: Kind::Number,
         default: Some("64MiB"),
-        help: "Maximum size of a log segment, a power of two (128KiB to 1GiB); segments double up to this size, and the disk needs space for three. A larger entry gets a larger segment",
+        help: "Maximum size of a log segment, a power of two (128KiB to 1GiB). Each new segment is twice as large as the previous one, up to this size. The disk needs space for three segments. An entry that exceeds this size gets a larger segment",
     },
 ];

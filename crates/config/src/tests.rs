@@ -111,12 +111,12 @@ fn a_bare_number_is_milliseconds_where_etcd_has_the_same_flag_and_refused_elsewh
         let text = render(&layers, Some(&config));
         assert_contains(&text, &["heartbeat-interval = \"20ms\"  # ", "election-timeout = \"200ms\"  # "]);
     }
-    assert_contains(&refused(&[("request-timeout", "5000")]), &["--request-timeout", "5s"]);
+    assert_contains(&refused(&[("request-timeout", "5000")]), &["--request-timeout", "5000ms"]);
 }
 
 #[test]
 fn what_is_no_duration_within_bounds_is_refused_with_what_to_write() {
-    for text in ["", "soon", "5", "-1s", "0s", "2h", "1h 1ms", "1500us", "1e3s", "99999999999999999999y"] {
+    for text in ["", "soon", "-1s", "0s", "2h", "1h 1ms", "1500us", "1e3s", "99999999999999999999y"] {
         assert_contains(
             &refused(&[("request-timeout", text)]),
             &["--request-timeout", "from 1ms to 1h", "5s"],
@@ -224,7 +224,7 @@ fn bad_urls_are_refused_with_what_to_write() {
         ("http://user@127.0.0.1:2379", "must not have a path"),
         ("http://999.0.0.1:2379", "not a host name or an address"),
         ("http://:2379", "not a host name or an address"),
-        ("http://db.example:2379", "this machine's address"),
+        ("http://db.example:2379", "this machine's IP address"),
         ("", "http://HOST:PORT"),
         ("http://127.0.0.1:1,http://127.0.0.1:1", "twice"),
     ] {
@@ -531,7 +531,7 @@ fn pitfall_35_a_directory_of_another_node_is_refused_and_a_cluster_mismatch_warn
     assert_contains(&warning, &["overrides the bootstrap flags", "--initial-cluster-token is \"other\""]);
     let identity = Identity { node: NodeId::new(7), ..new.identity };
     let line = first.reconcile(&StoredIdentity { identity, ..existing }).unwrap_err().to_string();
-    assert_contains(&line, &["node 7,", "--data-dir"]);
+    assert_contains(&line, &["node ID 7,", "--data-dir"]);
 }
 
 #[test]
@@ -547,7 +547,7 @@ fn the_printed_configuration_names_origins_and_reads_back_as_the_same() {
             "name = \"n1\"  # flag",
             "max-key-bytes = 99  # environment, LOGRAFT_MAX_KEY_BYTES",
             "max-request-bytes = \"1536KiB\"  # default",
-            "# data-dir = \"./n1.lograft\"  # default, from other settings",
+            "# data-dir = \"./n1.lograft\"  # default, derived from other settings",
         ],
     );
     let again = ServerConfig::from_layers(&merge(&[], &[], Some(&text)).unwrap()).unwrap();

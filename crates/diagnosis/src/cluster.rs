@@ -161,7 +161,9 @@ impl<'a> Cluster<'a> {
         let versions: BTreeSet<_> = self.statuses().map(|status| status.version.as_str()).collect();
         if versions.len() > 1 {
             let versions = versions.into_iter().collect::<Vec<_>>().join(" and ");
-            findings.push(Finding::warning(format!("the nodes run {versions}: finish the upgrade")));
+            findings.push(Finding::warning(format!(
+                "the nodes run different versions ({versions}): finish the upgrade"
+            )));
         }
         findings
     }
@@ -406,7 +408,7 @@ impl<'a> Cluster<'a> {
         let member = self.members().iter().find(|member| member.name == other);
         let at = member.and_then(|member| member.peer_urls.first());
         let at = at.map_or(String::new(), |url| format!(" at {url}"));
-        Some(format!("{one} does not reach {other}{at}: {}", found.1.error))
+        Some(format!("{one} cannot reach {other}{at}: {}", found.1.error))
     }
 
     /// Reports a healthy follower that is unreachable at its configured peer URL. Replication to such a follower works
@@ -432,8 +434,8 @@ impl<'a> Cluster<'a> {
         (!copies.is_empty()).then(|| {
             let text = format!(
                 "two processes run as {name}, with copies of one data directory. The cluster rejects the process \
-                 that serves clients at {copies}: stop that one permanently and delete its directory. If {name} has \
-                 only just restarted, first check again in a minute"
+                 that serves clients at {copies}: stop that process permanently and delete its directory. If {name} \
+                 has only just restarted, this may be a false alarm: first check again in a minute"
             );
             Finding::error(text).for_member(name)
         })
@@ -590,7 +592,7 @@ impl ProbeFailure<'_> {
             }
             Self::Direct(_) => format!("{who} runs, but its status request failed: {why}"),
             Self::ViaPeer(by, error) => format!(
-                "{who} does not answer {by} ({error}): start it, or, if it is running, check the network and the \
+                "{who} does not answer {by} ({error}): start {who}, or, if it is running, check the network and the \
                  peer certificates{last}"
             ),
         }

@@ -9,7 +9,7 @@
 //! Caveat: an election in progress looks like a fault. See [`is_settled`].
 
 #![forbid(unsafe_code)]
-#![allow(missing_docs, reason = "only the program uses it")]
+#![allow(missing_docs, reason = "this crate is internal to the lograft binary")]
 
 mod cluster;
 mod write_blockers;
@@ -150,7 +150,7 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
         let whose = match hidden.as_slice() {
             _ if clusters.is_empty() => String::new(),
             [] => "; no member advertises this client address: check that it is correct".to_owned(),
-            hidden => format!("; it may be {}", hidden.join(" or ")),
+            hidden => format!("; this address may belong to {}", hidden.join(" or ")),
         };
         findings.push(Finding::error(ProbeFailure::Direct(error).describe(at, false) + &whose));
     }
@@ -184,9 +184,8 @@ pub fn check_data_dir(
     let Some(member) = cluster.members().iter().find(|member| member.id == node_id) else {
         if cluster.newest().is_none_or(|status| status.configuration_index < added_index) {
             return Some(Finding::warning(format!(
-                "the responding nodes have not yet applied the membership change that added the node that owns \
-                 {dir}: keep the directory, and \
-                 start the other members"
+                "{dir} belongs to a newly added member, and the responding nodes have not yet applied that \
+                 membership change: keep the directory, and start the other members"
             )));
         }
         let text =

@@ -92,7 +92,7 @@ fn a_member_that_knows_no_leader_is_named_with_the_reason() {
     let answers = [at_home(node(1)), at_home(node(2)), at_home(cut_off)];
     assert_found(
         &answers,
-        &["Error n3 knows no leader", "n1 leads", "n3 does not reach n1: the node's certificate"],
+        &["Error n3 knows no leader", "n1 leads", "n3 cannot reach n1: the node's certificate"],
     );
     assert!(!is_settled(&Inquiry::named(&answers)), "an election looks the same");
 }
@@ -115,7 +115,7 @@ fn a_voter_that_is_down_is_started_before_it_is_replaced() {
     let answers = [at_home(v1::StatusResponse { others, ..node(1) })];
     assert_found(
         &answers,
-        &["Error n3 does not answer n1 (Connection refused): start it, or, if it is running"],
+        &["Error n3 does not answer n1 (Connection refused): start n3, or, if it is running"],
     );
     // n2 was not queried.
     assert!(!found(&answers).contains("n2"), "{}", found(&answers));
@@ -144,7 +144,7 @@ fn a_node_that_reaches_no_peer_may_be_partitioned() {
     cut_off.others = vec![silent("n1"), silent("n2")];
     let answers = [at_home(cut_off), refused("n1:2379")];
     assert_found(&answers, &["Error n3 cannot reach a majority", "start n1 or n2, or, if they are running"]);
-    assert_found(&answers, &["Error n1:2379 does not answer", "it may be n1 or n2"]);
+    assert_found(&answers, &["Error n1:2379 does not answer", "may belong to n1 or n2"]);
 }
 
 #[test]
@@ -289,7 +289,10 @@ fn problems_in_the_status_of_a_node_become_findings() {
     let other = v1::StatusResponse { state_hash: "other".into(), ..node(2) };
     assert_found(&[at_home(node(1)), at_home(other)], &["Error n1 and n2 differ"]);
     let newer = v1::StatusResponse { version: "2".to_owned(), ..node(2) };
-    assert_found(&[at_home(node(1)), at_home(newer)], &["Warning the nodes run 1 and 2: finish the upgrade"]);
+    assert_found(
+        &[at_home(node(1)), at_home(newer)],
+        &["Warning the nodes run different versions (1 and 2): finish the upgrade"],
+    );
     let mut leader = node(1);
     leader.members[2].data_loss_count = 1;
     assert_found(&[at_home(leader)], &["Error the disk of n3 has lost data", "`lograft member replace n3`"]);
@@ -324,12 +327,12 @@ fn a_member_that_is_not_where_the_cluster_looks_for_it_is_named_with_the_address
     assert_found(
         &answers,
         &[
-            "Warning n3 is running, but n1 does not reach n3 at http://old:2380",
+            "Warning n3 is running, but n1 cannot reach n3 at http://old:2380",
             "`lograft member update n3 URL`",
         ],
     );
     let answers = [at_home(leader), at_home(node(2)), at_home(without_leader(3))];
-    assert_found(&answers, &["Error n3 knows no leader", "n1 does not reach n3 at http://old:2380"]);
+    assert_found(&answers, &["Error n3 knows no leader", "n1 cannot reach n3 at http://old:2380"]);
 }
 
 #[test]
@@ -340,7 +343,7 @@ fn stopping_the_rejected_duplicate_process_is_advised() {
     let answers = [copy, at_home(leader), at_home(node(2))];
     assert_found(
         &answers,
-        &["Error two processes run as n3", "at http://copy:2379: stop that one permanently"],
+        &["Error two processes run as n3", "at http://copy:2379: stop that process permanently"],
     );
     assert_eq!(found(&answers).lines().count(), 1, "{}", found(&answers));
 }

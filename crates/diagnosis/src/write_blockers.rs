@@ -34,7 +34,7 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
                 see(COMMIT_STALLED)
             ),
             Reason::AuditLog => {
-                format!("{rejects}: free space for the file that --audit-log names{}", see(AUDIT_LOG))
+                format!("{rejects}: free space on the disk that holds the --audit-log file{}", see(AUDIT_LOG))
             }
             Reason::ShuttingDown | Reason::Unspecified => rejects,
         }))
@@ -57,7 +57,7 @@ fn disk_full_advice(status: &v1::StatusResponse) -> String {
         "enlarge the file system"
     };
     format!(
-        "its data takes {} MB and other files {} MB: {advice}",
+        "on that disk, its data takes {} MB and other files {} MB: {advice}",
         megabytes(data_dir_bytes),
         megabytes(other_bytes)
     )

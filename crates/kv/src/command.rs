@@ -244,6 +244,8 @@ pub enum CommandError {
         name: String,
     },
     /// A comparison lacks exactly one target, exactly one operand, or a known result.
-    #[error("invalid comparison: expected either key or prefix, a result, and exactly one operand")]
+    #[error(
+        "invalid comparison: expected either key or prefix, an operator in result, and exactly one operand"
+    )]
     Comparison,
 }

@@ -221,9 +221,9 @@ fn with_request_id(
         Some(Text(id)) => {
             Ok(Command::Idempotent(RequestId { id: id.into_owned(), issued }, Box::new(command)))
         }
-        None if issued.is_some() => {
-            Err(CommandError::Malformed { reason: "an issued_revision needs a request_id".to_owned() })
-        }
+        None if issued.is_some() => Err(CommandError::Malformed {
+            reason: "issued_revision is set, but request_id is missing".to_owned(),
+        }),
         None => Ok(command),
     }
 }

@@ -146,7 +146,7 @@ impl Requests {
         let record = self
             .after(LogIndex::new(index.get() - 1))
             .next()
-            .expect("an indexed request should have a record");
+            .expect("a request id in the deduplication index should have a record");
         Some(if record.digest == digest { Ok(record.outcome()) } else { Err(OtherRequest) })
     }
 

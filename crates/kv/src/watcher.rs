@@ -165,7 +165,7 @@ impl Watcher {
         let (mut changes, mut size_bytes) = (Vec::new(), 0);
         while size_bytes < max_bytes && self.parts[0].known < present {
             let Part { mut range, known } =
-                self.parts.pop_front().expect("a watcher should have at least one part");
+                self.parts.pop_front().expect("a watcher should track at least one key range");
             let mut diff = diff(store, known, range.clone()).peekable();
             while size_bytes < max_bytes
                 && let Some(change) = diff.next()

@@ -146,7 +146,10 @@ impl Window {
             self.large_bytes += size_bytes;
         }
         while self.large_bytes > self.max_bytes / 2 {
-            let oldest = self.large.pop_front().expect("a window of non-zero size should hold a revision");
+            let oldest = self
+                .large
+                .pop_front()
+                .expect("the watch history should not be empty while it exceeds its size limit");
             let index = self.revisions.partition_point(|changes| changes.revision < oldest);
             let changes = &mut self.revisions[index];
             self.large_bytes -= changes.size_bytes;
@@ -155,7 +158,10 @@ impl Window {
             self.size_bytes += changes.size_bytes;
         }
         while self.size_bytes > self.max_bytes {
-            let gone = self.revisions.pop_front().expect("a window of non-zero size should hold a revision");
+            let gone = self
+                .revisions
+                .pop_front()
+                .expect("the watch history should not be empty while it exceeds its size limit");
             self.start = gone.revision;
             self.size_bytes -= gone.size_bytes;
             if self.large.pop_front_if(|oldest| *oldest == gone.revision).is_some() {

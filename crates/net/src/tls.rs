@@ -65,7 +65,7 @@ impl TlsFiles {
         };
         let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let config = config
-            .expect("ring supports the default TLS versions")
+            .expect("the ring crypto provider should support the default TLS versions")
             .with_root_certificates(load_ca_roots(cacert)?);
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => config
@@ -227,7 +227,9 @@ pub fn explain(error: &Error) -> String {
                 "the certificate has a critical extension that is not supported"
             }
             "PathLenConstraintViolated" => "the certificate chain has more intermediates than its CA allows",
-            "NameConstraintViolation" => "the certificate has a name that its CA may not sign for",
+            "NameConstraintViolation" => {
+                "the certificate has a name that its CA may not sign for (name constraint violation)"
+            }
             other => return format!("the certificate is invalid ({other})"),
         },
         _ => return error.to_string(),

@@ -51,7 +51,8 @@ impl LongEntry {
 }
 
 impl AppliedEntry {
-    /// Extracts the store that the entry produced, so that the caller can drop the store on another thread.
+    /// Returns the store with the entry applied, or `None` if applying failed. Used to discard an obsolete result: a
+    /// store is slow to drop, so the node drops it on another thread.
     pub(crate) fn into_store(self) -> Option<Store> {
         self.result.ok().map(|(store, _)| *store)
     }
@@ -85,7 +86,8 @@ pub(crate) struct AppliedCommand {
     pub(crate) outcome: Outcome,
     /// The number of keys that the command changed or compared.
     pub(crate) keys: usize,
-    /// Whether the revision rose by more than one, as with the first entry of a restored cluster.
+    /// Whether the command raised the store's revision by more than one. The first entry of a cluster that was restored
+    /// from a backup does this.
     pub(crate) has_jumped: bool,
 }
 
@@ -99,7 +101,7 @@ pub(crate) struct Applier {
     store: Store,
     commit: LogIndex,
     /// The commit index recovered at startup. Until the store has applied this index, its keys and permissions may be
-    /// far older than those that this node served before the restart.
+    /// far older than the ones that this node served before the restart, so no reads are served.
     commit_at_start: LogIndex,
     /// The commit index last passed to the log, which records it for recovery after a restart.
     recorded_commit: LogIndex,
@@ -109,7 +111,7 @@ pub(crate) struct Applier {
     loading: Option<PendingLoad>,
     /// The expensive entry being applied on another thread. Meanwhile reads see the store as it was before that entry.
     long_entry: Option<Entry>,
-    /// The installed snapshot that is being loaded. The store is empty meanwhile.
+    /// The snapshot from the leader that is being loaded into memory. The store is empty until the load completes.
     replacing: Option<SnapshotId>,
 }
 
@@ -117,7 +119,7 @@ pub(crate) struct Applier {
 #[derive(Clone, Copy, Debug)]
 struct PendingLoad {
     first: LogIndex,
-    /// Whether a snapshot was installed after the read began, which makes the read obsolete.
+    /// Whether a snapshot was installed after this log read began. If so, the entries that it returns are discarded.
     is_overtaken: bool,
 }
 
@@ -163,15 +165,15 @@ impl Applier {
 
     /// Whether the write with this request ID may already have been applied.
     pub(crate) fn may_have_done(&self, request: &RequestMark) -> bool {
-        // While an entry is applied on another thread, the request ID index is there too. Answer "maybe" rather than
-        // scan all request IDs.
+        // While an expensive entry is applied on another thread, that thread owns the lookup table of request IDs.
+        // Return true ("maybe") in that case, because an exact answer would require scanning all request IDs.
         self.long_entry.is_some() || self.store.may_have_applied(request)
     }
 
     /// Describes the apply work in progress, if any.
     pub(crate) const fn unfinished(&self) -> Option<&'static str> {
         if self.loading.is_some() {
-            Some("entries being read back")
+            Some("committed entries being read from the log")
         } else if self.long_entry.is_some() {
             Some("an entry being applied")
         } else if self.replacing.is_some() {
@@ -204,7 +206,7 @@ impl Applier {
         self.long_entry.is_some()
     }
 
-    /// Returns the next entry to apply, if it is in the replay queue or the cache.
+    /// Returns the next entry to apply, if it is in memory: among the entries recovered at startup, or in `cache`.
     pub(crate) fn next_entry(&mut self, raft: &Raft, cache: &EntryCache) -> Option<Entry> {
         let index = self.store.applied().next();
         while self.replay.front().is_some_and(|entry| entry.id.index < index || !holds(raft, entry.id)) {
@@ -213,11 +215,12 @@ impl Applier {
         self.replay.pop_front_if(|entry| entry.id.index == index).or_else(|| cache.get(index).cloned())
     }
 
-    /// Prefetches the keys of the next few committed entries into the CPU cache. Returns the last of those indexes.
+    /// Prefetches the keys of the next few committed entries into the CPU cache. Returns the index of the last entry in
+    /// that range.
     pub(crate) fn prefetch(&self, cache: &EntryCache) -> LogIndex {
         let applied = self.store.applied();
         let count = self.due().min(PREFETCHED_ENTRIES) as u64;
-        // Prefetching a single key would only duplicate its lookup.
+        // Prefetching pays off by overlapping the cache misses of several entries, so skip it for a single entry.
         if count > 1 {
             let entries = (1..=count).map_while(|ahead| cache.get(applied.plus(ahead)));
             self.store.prefetch(entries.map(|entry| &*entry.payload));
@@ -228,7 +231,8 @@ impl Applier {
     /// Returns a request to read about `max_bytes` of the next entries from the log.
     pub(crate) fn load(&mut self, raft: &Raft, max_bytes: usize) -> Load {
         let first = self.store.applied().next();
-        // Read only durable entries: beyond them, the log on disk may still hold entries that were replaced.
+        // Read only up to the last durable entry. At higher indexes, the disk may still hold stale entries that a newer
+        // leader's entries have replaced in memory.
         let last = self.commit.min(raft.persisted_index());
         self.loading = Some(PendingLoad { first, is_overtaken: false });
         Load { first, last, max_bytes }
@@ -266,14 +270,14 @@ impl Applier {
         let index = entry.id.index;
         assert!(index <= self.commit, "only committed entries may be applied");
         if index != self.store.applied().next() || !holds(raft, entry.id) {
-            let why = format!("entry {} was found instead", entry.id);
+            let why = format!("the log returned entry {} instead", entry.id);
             return Err(HaltReason::UnreadableLog { first: self.store.applied().next(), why });
         }
         match entry.kind {
             EntryKind::Normal if self.store.is_long(&entry.payload, long_entry_keys) => {
                 mark!(LargeEntryOffloaded);
-                // The node serves reads from the clone. The original store goes to the other thread, because its
-                // request ID index is expensive to rebuild.
+                // The node keeps a clone of the store to serve reads. The other thread gets the original, because a
+                // clone lacks the lookup table of request IDs, which is expensive to rebuild.
                 let clone = self.store.clone();
                 let store = std::mem::replace(&mut self.store, clone);
                 self.long_entry = Some(entry.clone());
@@ -288,7 +292,8 @@ impl Applier {
             EntryKind::NoOp => self.store.skip(index),
             EntryKind::Configuration => {
                 self.store.skip(index);
-                // Tombstones are replicated state, so every node must enable them at the same entry.
+                // Tombstones (records of deleted keys) are replicated state, so all nodes must start keeping them at
+                // the same log index. They do so when they apply a configuration entry.
                 self.store.enable_tombstones();
             }
         }
@@ -300,7 +305,8 @@ impl Applier {
         self.long_entry.take_if(|entry| entry.id == applied.id)
     }
 
-    /// Switches to the store on which another thread applied an entry. Returns the entry's result and the old store.
+    /// Replaces the store with the one returned by the thread that applied an expensive entry. Returns the entry's
+    /// result and the replaced store.
     ///
     /// # Errors
     /// Fails if the entry could not be applied.
@@ -314,7 +320,7 @@ impl Applier {
         AppliedCommand { outcome, keys: self.store.work(), has_jumped: self.store.revision() > before.next() }
     }
 
-    /// Moves the last command's changes to `to`, in order.
+    /// Moves the key changes made by the last applied command into the vector `to`, in order.
     pub(crate) fn move_changes(&mut self, to: &mut Vec<Change>) {
         self.store.move_changes(to);
     }
@@ -336,7 +342,7 @@ impl Applier {
         self.replacing == Some(id)
     }
 
-    /// Switches to the store loaded from the [awaited](Self::awaits) snapshot.
+    /// Installs `store`, which was loaded from the snapshot that the applier [is waiting for](Self::awaits).
     pub(crate) fn replace(&mut self, store: Store) {
         let index = self.replacing.take().map(|id| id.index);
         assert_eq!(Some(store.applied()), index, "the loaded store must match the installed snapshot");

@@ -5,14 +5,14 @@
 //!
 //! # Invariants
 //! - The entries have consecutive indexes.
-//! - Entries that are not durable yet are never evicted: the log's readers may not see them. Their size is bounded by
-//!   the limits on writes in flight.
+//! - Entries that are not durable yet are never evicted, because reading them back from the log may fail. The limits on
+//!   writes in flight bound the total size of these entries.
 
 use std::collections::VecDeque;
 
 use lograft_types::{Entry, EntryMeta, LogIndex};
 
-/// The size charged for each entry in addition to its payload.
+/// The bytes that each entry counts against the cache's capacity, in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// A contiguous range of recent log entries.
@@ -50,7 +50,8 @@ impl EntryCache {
         self.size_bytes = 0;
     }
 
-    /// Evicts the oldest entries until the cache is within its bound, but none after `persisted`.
+    /// Evicts the oldest entries until the cache is within its capacity. Entries after index `persisted` are not
+    /// durable yet, and always stay.
     pub(crate) fn evict(&mut self, persisted: LogIndex) {
         while self.size_bytes > self.capacity_bytes && self.evict_oldest(persisted) {}
     }

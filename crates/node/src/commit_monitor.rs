@@ -8,7 +8,8 @@ use lograft_types::{LogIndex, Term};
 
 use crate::config::NodeConfig;
 
-/// How many election timeouts a commit may take, on top of the time to transmit its entries.
+/// The time without a commit after which the leader reports a stall, in election timeouts. The estimated time to send
+/// the pending entries to the followers is added to it.
 const STALL_TIMEOUTS: u64 = 5;
 
 /// The slowest leader uplink that is tolerated without reporting a commit stall: 2 Mbit/s, shared by all followers.
@@ -17,10 +18,12 @@ const MIN_BYTES_PER_MS: u64 = 250;
 /// Detects a leader whose commit index has stopped advancing. See the [module](self).
 #[derive(Debug, Default)]
 pub(crate) struct CommitMonitor {
-    /// The term and the commit index at the last tick, if this node led and had uncommitted entries.
+    /// The term and the commit index at the last tick; `None` unless this node was the leader and had uncommitted
+    /// entries.
     waiting_at: Option<(Term, LogIndex)>,
     waited_ms: u64,
-    /// Whether commits have stalled. Stays set until the commit index advances, even if new writes extend the timeout.
+    /// Whether the commit index has been stuck for too long. Stays set until the commit index advances, even if new
+    /// writes increase the time allowed for the commit.
     is_stalled: bool,
 }
 

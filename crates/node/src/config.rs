@@ -78,26 +78,28 @@ impl NodeConfig {
         u64::from(self.raft.election_timeout_ticks) * self.tick_ms
     }
 
-    /// The ticks of silence after which a follower suspects its leader: two fifths of the election timeout, and at
-    /// least [`MIN_LEADER_TIMEOUT_MS`]. The pre-vote round that follows gives the leader one more round trip.
+    /// The number of ticks without any data from the leader after which a follower suspects that the leader has failed:
+    /// two fifths of the election timeout, and at least [`MIN_LEADER_TIMEOUT_MS`]. A suspicion only starts a pre-vote,
+    /// so a live leader has one more round trip to reach its followers.
     pub(crate) fn leader_timeout_ticks(&self) -> u32 {
         let shortest = u32::try_from(MIN_LEADER_TIMEOUT_MS / self.tick_ms)
-            .expect("the timeout must be at most 400 ticks");
+            .expect("the minimum leader timeout in ticks must fit in a u32");
         (self.raft.election_timeout_ticks * 2 / 5).max(shortest)
     }
 
-    /// When several ticks arrive at once, the most that count towards lease and request timers: half an election
-    /// timeout.
+    /// The most ticks by which lease and request timers advance in one step: half an election timeout.
     ///
-    /// A busy node must count real time. But a process that resumes from a pause has not yet read the keep-alives sent
-    /// meanwhile, and must not expire leases before it does.
+    /// Several ticks arrive at once after the node was busy or paused. A busy node should count them all, so that its
+    /// timers follow real time. But a node that resumes from a long pause has not yet read the keep-alives sent during
+    /// the pause, and the cap keeps it from expiring those leases first.
     pub(crate) fn max_coalesced_ticks(&self) -> u32 {
         (self.raft.election_timeout_ticks / 2).max(1)
     }
 
-    /// When several ticks arrive at once, the most that are passed to the Raft core: one heartbeat interval.
+    /// The most ticks by which the Raft core's timers advance in one step: one heartbeat interval.
     ///
-    /// A node that missed heartbeats because it was busy must not start an election.
+    /// Several ticks arrive at once after the node was busy. The cap keeps the node from starting an election just
+    /// because it has not read the leader's heartbeats yet.
     pub(crate) fn max_core_ticks(&self) -> u32 {
         self.raft.heartbeat_ticks
     }
@@ -110,7 +112,8 @@ pub struct StartState {
     pub store: Store,
     /// The membership as of the snapshot.
     pub membership: Membership,
-    /// The newest snapshot, followed by the previous one if the log still has all entries after it. May be empty.
+    /// The usable snapshot files, newest first; empty if there is no snapshot. The second-newest snapshot is included
+    /// only if the log still has all entries after it.
     pub files: Vec<SnapshotInfo>,
 }
 

@@ -16,15 +16,16 @@ const DELETES_BYTES: u64 = 256 << 10;
 /// # Invariants
 /// - Entries are handed to the log only while [`Self::available_bytes`] covers them. Hard states, a new leader's no-op
 ///   and non-joint configurations are exempt: the log keeps a separate reserve for them.
-/// - A write counts against the credit until the log reports it durable. An earlier report may already have deducted
-///   the write, so the available credit may be too low, but is never too high.
-/// - An entry that needs more than the whole credit waits for a larger segment, without holding up other entries.
+/// - A write's size is subtracted from the free space in the log's latest report (the credit) until the log reports the
+///   write as durable. The report may already account for the write, so the result can be too low, but never too high.
+/// - An entry that is larger than the whole credit waits for a larger segment, without holding up other entries.
 #[derive(Debug)]
 pub(crate) struct LogCredit {
     credit_bytes: u64,
     unreported: VecDeque<(WriteSeq, u64)>,
     unreported_bytes: u64,
-    /// The last write with a configuration entry that is not yet durable. It may have used the log's reserved space.
+    /// The latest log write that contains a configuration entry, until that write is durable. The entry may occupy the
+    /// space that the log reserves for configuration entries.
     reserve_used_by: Option<WriteSeq>,
     disk_full: bool,
     /// Whether the remaining disk space is reserved for the next snapshot and log segments.
@@ -39,19 +40,20 @@ pub(crate) struct LogCredit {
 #[derive(Clone, Copy, Debug)]
 struct CreditRequest {
     bytes: u64,
-    /// How many requests for space the log had denied when this one was made. A higher count means it was denied too.
+    /// The log's count of denied space requests at the time of this request. If the count has risen since, this request
+    /// was denied.
     denials: u64,
     /// Whether the request has yet to be sent to the log.
     is_new: bool,
 }
 
-/// When the log can accept an entry.
+/// Whether an entry fits in the log now, after a wait, or not at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     /// The log's preallocated space has enough capacity for the entry now.
     Now,
-    /// The entry fits once the log has reported the earlier writes. Later entries must wait too, or small entries would
-    /// starve a large one.
+    /// The entry must wait until the log has flushed the writes in flight and reported its free space again. Later
+    /// entries must wait too, or small entries would starve a large one.
     Soon,
     /// The entry fits once the log has allocated a larger segment, which may be slow. Other entries need not wait.
     Later,
@@ -174,8 +176,10 @@ impl LogCredit {
         clipped
     }
 
-    /// Returns the bytes to ask the log to preallocate, if a new request is pending. A denied request is cleared here,
-    /// after all waiting entries have been rejected, so that later entries can make a new request.
+    /// Returns the number of bytes that the log should preallocate, if a request for space has not been sent yet.
+    ///
+    /// Also clears a request that the log has denied, so that later entries can make a new one. Call this only after
+    /// the entries that waited for the denied space have been rejected.
     pub(crate) fn take_request(&mut self) -> Option<u64> {
         let wanted = self.wanted.as_mut()?;
         if self.denials > wanted.denials {
@@ -185,7 +189,8 @@ impl LogCredit {
         std::mem::take(&mut wanted.is_new).then_some(wanted.bytes)
     }
 
-    /// Whether the next segment could not be allocated, or the remaining space is reserved for the next snapshot.
+    /// Whether the disk counts as full: the next log segment could not be allocated, or the remaining space is reserved
+    /// for the next snapshot.
     pub(crate) fn disk_full(&self) -> bool {
         self.disk_full || self.space_is_short
     }
@@ -207,14 +212,16 @@ impl LogCredit {
     }
 }
 
-/// The log space that an entry consumes, in bytes; 0 for the kinds of entries that use the log's reserve.
+/// The log space that an entry consumes, in bytes. No-ops and non-joint configurations cost 0, because the log keeps
+/// separate space in reserve for them.
 ///
 /// All log space accounting must use this function. If two callers computed different costs, an entry that fits could
 /// be rejected on a full disk.
 pub(crate) fn cost(kind: EntryKind, payload: &[u8]) -> u64 {
     match kind {
         EntryKind::NoOp => 0,
-        // The final configuration of a membership change must always fit.
+        // The non-joint configuration that completes a membership change costs nothing, so that the change can finish
+        // even on a full disk.
         EntryKind::Configuration if !Membership::decode(payload).is_ok_and(|held| held.is_joint()) => 0,
         EntryKind::Normal | EntryKind::Configuration => record_size_bytes(payload.len()),
     }

@@ -3,10 +3,11 @@
 //! A member whose disk hangs still answers heartbeats, and looks up to date while the cluster is idle. If a membership
 //! change made that member necessary for a quorum, neither the joint configuration nor any later entry could be
 //! committed. So the leader first appends a no-op entry, the probe. The change begins once a majority of the new
-//! voters, and every member that gains a vote, has flushed the probe. The old voters have no such deadline: every write
-//! already depends on them, and the change may be removing a slow one.
+//! voters, and every member that gains a vote, has flushed the probe. No majority of the old voters is required: every
+//! write already depends on them, and the purpose of the change may be to remove a slow voter.
 //!
-//! Caveat: a disk that fails after the probe stops the change like any voter that fails in the middle of one.
+//! Caveat: a disk that fails after the probe can still block the membership change, like any other voter failure during
+//! a change.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ use lograft_types::{EntryId, LogIndex, NodeId};
 use crate::cluster_view::ClusterView;
 use crate::pending::WaiterId;
 
-/// How many election timeouts a voter has to flush the probe entry. A node reports its own disk as stuck after one.
+/// How many election timeouts a voter may take to flush the no-op entry that tests its disk. For comparison, a node
+/// reports its own disk as stalled after one election timeout.
 const PROBE_ELECTION_TIMEOUTS: u64 = 2;
 
 /// The result of testing the voters' disks with a no-op entry (the probe) before a membership change.
@@ -28,7 +30,7 @@ pub(crate) enum ProbeResult {
     Due,
     /// Too few voters have flushed the probe entry so far, but the deadline has not passed.
     Open,
-    /// These required voters did not flush the probe in time.
+    /// The membership change needs these voters, but they did not flush the probe entry in time.
     Failed(BTreeSet<NodeId>),
 }
 
@@ -51,15 +53,17 @@ pub(crate) enum ChangeCause {
 /// The no-op entries (probes) that the leader has appended to test the voters' disks.
 #[derive(Debug, Default)]
 pub(crate) struct DiskProbes {
-    /// The latest disk probe for client-requested changes. It counts for the given request and all earlier ones.
+    /// The latest disk probe for membership changes that clients requested, with the ID of a request. The probe is
+    /// valid for that request and for all requests that arrived before it.
     for_requests: Option<(WaiterId, DiskProbe)>,
     for_promotion: Option<DiskProbe>,
-    /// The index of the last probe entry for an automatic promotion that was not flushed in time.
+    /// The log index of the last disk probe that timed out while the leader was trying to promote a learner.
     failed: LogIndex,
 }
 
 impl DiskProbes {
-    /// Evaluates whether the disks required by the joint configuration `next` are known to work.
+    /// Checks whether the voters needed for the joint configuration `next` have proved that their disks work, by
+    /// flushing a probe entry.
     pub(crate) fn result(
         &mut self,
         cause: ChangeCause,
@@ -95,10 +99,10 @@ impl DiskProbes {
         self.for_promotion = None;
     }
 
-    /// Whether `learner` has since flushed the last probe entry that timed out. Until it has, it is left out of
-    /// automatic promotions, so that it does not delay the other learners.
+    /// Whether `learner` has by now flushed its log up to the last disk probe that timed out. A learner that has not is
+    /// excluded from automatic promotion, so that its slow disk does not delay the promotion of other learners.
     pub(crate) fn has_recovered(&self, view: ClusterView<'_>, learner: NodeId) -> bool {
-        // The log may have been truncated since the probe failed.
+        // Cap the index at the commit index, because the probe entry may have been truncated from the log since.
         let failed = self.failed.min(view.commit);
         view.raft.progress(learner).is_some_and(|(flushed, _)| flushed >= failed)
     }
@@ -124,7 +128,8 @@ fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Config
     }
 }
 
-/// On the leader: checks that the voters required by `next` have flushed `index`. The error lists those that have not.
+/// On the leader: checks that a majority of the new voters in `next`, and every member that gains a vote, have flushed
+/// their logs up to `index`. The error lists the voters that are behind.
 pub(crate) fn check_flushed(
     view: ClusterView<'_>,
     next: &Configuration,

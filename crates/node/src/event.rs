@@ -18,8 +18,8 @@ use crate::snapshot_file::SnapshotInfo;
 use crate::snapshots::{SnapshotOrder, Transfer};
 use crate::stale_directory::DiskWatermark;
 
-/// Identifies a request that a peer has forwarded to this node. The caller chooses it and never uses it
-/// twice.
+/// Identifies a request that a peer has forwarded to this node. The code that drives the node assigns each token, and
+/// must never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ForwardToken(pub u64);
 
@@ -30,8 +30,11 @@ pub struct ForwardId(pub u64);
 /// An input to the node.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The ticks elapsed on a monotonic clock since the last such event: usually one, more if the node was busy or
-    /// paused. Lease timing requires that the clock be read after all requests in the same batch of events were sent.
+    /// The number of ticks elapsed on a monotonic clock since the previous `Ticks` event: usually one, more if the node
+    /// was busy or paused.
+    ///
+    /// The clock must be read after all requests in the same batch of events were sent. Otherwise a lease could be
+    /// renewed from a time before its keep-alive was sent, and expire early.
     Ticks(u32),
     /// The log reports which writes are durable, and how many more bytes of entries it can accept.
     Log(LogReport),
@@ -39,7 +42,7 @@ pub enum Event {
     PeerRequest {
         /// The sender and the recipient.
         envelope: Envelope,
-        /// The reply handle, returned with the response.
+        /// An opaque ID that the node copies into its response, so that the response can be routed to the requester.
         reply_to: ReplyTo,
         /// The request.
         request: PeerRequest,
@@ -51,25 +54,28 @@ pub enum Event {
         /// The peer's Raft response.
         response: Response,
     },
-    /// The stream on which this peer sent its appends ended without being closed properly.
+    /// A peer's incoming `AppendEntries` stream broke without a clean close, so the peer has probably exited.
     StreamLost {
         /// The peer.
         from: NodeId,
     },
-    /// The link to a peer broke, and the messages in flight are lost.
+    /// This node's outgoing connection (link) to a peer broke, and the messages in flight are lost.
     LinkLost {
         /// The peer.
         to: NodeId,
     },
-    /// A link to a peer is established, after the peer's handshake. The caller must report [`Event::LinkLost`] soon
-    /// after the peer exits. Until then, the node rejects the restarted peer as a duplicate process.
+    /// This node has established its outgoing connection (link) to a peer, and has received the peer's handshake.
+    ///
+    /// When the peer exits, [`Event::LinkLost`] must follow promptly. Until that event, the node assumes that the old
+    /// process still runs, and rejects the restarted peer as a duplicate.
     Linked {
         /// The peer.
         to: NodeId,
-        /// The identity of the peer's process.
+        /// The random IDs of the peer's data directory and of its current run. They reveal a second process that runs
+        /// on a copy of the same directory.
         process: Process,
     },
-    /// This node has no link to a peer and is dialing it, until [`Event::Linked`].
+    /// This node has no connection to a peer and is dialing it. The peer counts as unreachable until [`Event::Linked`].
     Unreachable {
         /// The peer.
         to: NodeId,
@@ -79,7 +85,8 @@ pub enum Event {
         /// The peer.
         from: NodeId,
     },
-    /// A peer's handshake was rejected because another process is running with the same data directory.
+    /// A peer's handshake was rejected because another running process has the same data directory ID: one of the two
+    /// runs on a copy of the directory.
     CopyRefused {
         /// The node ID that the rejected process claims.
         from: NodeId,
@@ -90,11 +97,12 @@ pub enum Event {
     Refused,
     /// A node of this cluster sent a handshake. The sender need not be a member.
     Handshake {
-        /// The node.
+        /// The sender's node ID.
         from: NodeId,
         /// The metadata that the sender announces.
         handshake_info: HandshakeInfo,
-        /// The sender's record of what this node's disk must contain.
+        /// The highest term and the last committed entry that the sender has seen this node confirm. If this node's
+        /// disk is behind them, its data directory is stale.
         watermark: DiskWatermark,
     },
     /// A request from a client of this node.
@@ -127,23 +135,23 @@ pub enum Event {
         /// The entries in order, from the first one requested; or why they cannot be read.
         entries: Result<Vec<Entry>, String>,
     },
-    /// The snapshot of [`Effects::snapshot`] is durable under its final name, or could not be written. A failed write
-    /// leaves no file behind.
+    /// The result of writing the snapshot requested by [`Effects::snapshot`]. On success, the file is durable under its
+    /// final name. A failed write leaves no file behind.
     SnapshotWritten(Result<SnapshotInfo, String>),
-    /// The entry of [`Effects::long_entry`] was applied.
+    /// Another thread has finished applying the expensive entry passed to it in [`Effects::long_entry`].
     Applied(AppliedEntry),
-    /// The result of loading the snapshot of [`Effects::load_snapshot`].
+    /// The result of loading a snapshot into memory, as requested by [`Effects::load_snapshot`].
     SnapshotLoaded {
         /// The snapshot that was read.
         id: SnapshotId,
-        /// The loaded store, whose state hash matches the snapshot's, or the load error.
+        /// The store loaded from the snapshot and verified against the snapshot's state hash, or the load error.
         store: Result<Box<Store>, String>,
     },
-    /// A snapshot transfer of [`Effects::transfers`] failed, and the peer will not respond.
+    /// Sending a snapshot to a peer (see [`Effects::transfers`]) failed, so no response from the peer will arrive.
     TransferFailed {
         /// The peer.
         to: NodeId,
-        /// The term of the transfer.
+        /// The leader's term when it started to send the snapshot.
         term: Term,
     },
     /// Reading one of this node's snapshots failed, because the file is corrupt or missing.
@@ -165,7 +173,7 @@ pub enum Event {
         /// The index of the committed configuration that excludes this node.
         index: LogIndex,
     },
-    /// Another cluster reports that this node is running under the name and address of one of its members, without
+    /// A node of another cluster reports that this node has the name and address of a member of that cluster, but not
     /// that member's data directory.
     Displaced {
         /// A message that names the reporting node and suggests a remedy.
@@ -175,7 +183,7 @@ pub enum Event {
     Leaving,
     /// The free space on the data directory's disk, measured every second.
     Space {
-        /// The bytes already written of the snapshot in progress, if any.
+        /// The bytes written so far to the snapshot file in progress; 0 if no snapshot is being written.
         unfinished_bytes: u64,
         /// The free disk space in bytes.
         free_bytes: u64,
@@ -222,7 +230,7 @@ pub enum ForwardResponse {
         /// The result of applying the command.
         outcome: Outcome,
     },
-    /// The read index: a store that has applied it can serve a linearizable read.
+    /// The read index. The forwarding node can serve its linearizable reads once it has applied the log up to here.
     ReadAt(LogIndex),
     /// The TTL and remaining time of a lease; `None` if the lease has expired, was revoked or never existed.
     Lease(Option<LeaseTime>),
@@ -233,7 +241,7 @@ pub enum ForwardResponse {
         /// The new leader's term.
         term: Term,
     },
-    /// The members after the change.
+    /// The membership change succeeded, with this resulting membership.
     Changed(Membership),
 }
 
@@ -251,7 +259,8 @@ pub enum ForwardFailure {
     },
 }
 
-/// The outputs of one [`Node::turn`](crate::Node::turn), which the caller must carry out. The field order is arbitrary.
+/// The actions that one call of [`Node::turn`](crate::Node::turn) asks its caller to perform. The order of the fields
+/// does not imply an order of execution.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// The batches to append to the log, in order.
@@ -259,9 +268,11 @@ pub struct Effects {
     /// The size in bytes of a waiting entry that exceeds the log's preallocated space. The log must prepare a larger
     /// segment.
     pub wanted_credit_bytes: Option<u64>,
-    /// The peers that this node needs links to, ordered by ID. Set on the first call and whenever the peers change. The
-    /// caller must open missing links before it sends `messages`. It must close all other links, which then report
-    /// their undelivered messages. A node without a peer URL is unreachable.
+    /// The peers that this node needs connections to, ordered by ID. `Some` after the node's first turn, and whenever
+    /// the list changes. A peer without a URL is unreachable.
+    ///
+    /// The caller must open the missing connections before it sends `messages`, and must close connections to nodes
+    /// that are not listed. A closed connection reports its undelivered messages.
     pub peers: Option<Vec<Member>>,
     /// Raft messages to send. Messages to the same peer are in order.
     pub messages: Vec<(NodeId, PeerMessage)>,
@@ -275,8 +286,8 @@ pub struct Effects {
     pub forwards: Vec<Forward>,
     /// Entries to read from the log and return as [`Event::Loaded`]. At most one such read is in progress at a time.
     pub load: Option<Load>,
-    /// A snapshot that a separate thread must write and verify, one at a time. The result returns as
-    /// [`Event::SnapshotWritten`].
+    /// A snapshot to write and verify on a separate thread. The caller reports the result as
+    /// [`Event::SnapshotWritten`]. At most one snapshot is written at a time.
     pub snapshot: Option<SnapshotOrder>,
     /// Keep the snapshots with these indexes and delete all others, oldest first.
     pub retained_snapshots: Option<Vec<LogIndex>>,
@@ -284,8 +295,8 @@ pub struct Effects {
     pub long_entry: Option<LongEntry>,
     /// Load this installed snapshot, and return its store as [`Event::SnapshotLoaded`].
     pub load_snapshot: Option<SnapshotId>,
-    /// The store was replaced by an installed snapshot at this revision, so watches cannot be sent the changes up to
-    /// it. The replacement happened before the changes in `changes`.
+    /// Set if a snapshot from the leader replaced the store: the revision of that snapshot. The individual changes up
+    /// to this revision are not available for watches. Everything in `changes` happened after the replacement.
     pub replaced: Option<Revision>,
     /// The changes applied to the store, in order.
     pub changes: Vec<Change>,
@@ -296,7 +307,7 @@ pub struct Effects {
     pub transfers: Vec<Transfer>,
     /// The commit index for the log to record, so that recovery after a restart can apply entries up to it.
     pub committed: Option<LogIndex>,
-    /// Compact the log through this index, which a snapshot covers.
+    /// Discard the log entries up to and including this index. A snapshot already contains their effects.
     pub compact: Option<LogIndex>,
     /// Whether work remains, so that the caller must run the node again even without new events. New events are handled
     /// before the remaining work.
@@ -321,10 +332,10 @@ pub struct Forward {
     pub timeout_ms: u64,
     /// The local client that is waiting for this write, if any.
     pub client: Option<ClientToken>,
-    /// The request's trace context. The node leaves it empty for the caller to fill in.
+    /// The request's trace context. The node sets `None`, and the code that sends the request fills in the context.
     pub traceparent: Option<String>,
-    /// Identifies the user whose request quota the leader charges; 0 charges this node's quota. The node leaves it 0
-    /// for the caller to fill in.
+    /// Identifies the user whose request quota on the leader this request counts against; 0 means the quota of the
+    /// forwarding node. The node sets 0, and the code that sends the request fills in the user.
     pub tenant: u64,
 }
 

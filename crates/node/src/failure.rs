@@ -6,7 +6,8 @@ use crate::event::Effects;
 use crate::pending::{Kind, Operation, Origin, Stage, Waiter};
 use crate::request::RequestError;
 
-/// Fails a pending request with `error`, unless the leader has already answered it successfully.
+/// Fails a pending request with `error`. If the request already holds a successful response from the leader, the client
+/// gets that response instead.
 pub(crate) fn refuse(waiter: &Waiter, error: RequestError, effects: &mut Effects) {
     if let Operation::Answered { response, token } = &waiter.operation {
         effects.client_responses.push((*token, Ok((**response).clone())));

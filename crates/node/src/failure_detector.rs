@@ -1,10 +1,11 @@
 //! Decides whether a follower suspects that its leader has failed. The Raft core gets the verdict ([`Input::Suspect`]).
 //!
 //! The leader is suspected while any of these holds:
-//! - Its stream broke, and nothing has arrived from it since: its process has probably exited.
-//! - Nothing at all has arrived from it for [`NodeConfig::leader_timeout_ticks`]: it is frozen or partitioned.
-//! - This node has had no link to it for an election timeout. A leader sends over links that it has dialed itself, so
-//!   it can keep leading behind a firewall or at an unknown address, where no follower can forward requests to it.
+//! - The leader's `AppendEntries` stream broke, and nothing has arrived since: its process has probably exited.
+//! - Nothing has arrived from the leader for [`NodeConfig::leader_timeout_ticks`]: it is frozen or partitioned.
+//! - This node has been unable to connect to the leader for an election timeout. A leader sends over connections that
+//!   it dials itself, so it could otherwise keep leading from behind a firewall or at an unknown address, where no
+//!   follower can forward requests to it.
 //!
 //! A suspicion only leads to pre-votes, so the leader stays in office unless a majority suspects it. The safety of
 //! reads and leases does not depend on the failure detector.
@@ -16,8 +17,9 @@ use lograft_types::{NodeId, Term};
 
 use crate::config::NodeConfig;
 
-/// When several ticks arrive at once, the most that the failure detector counts. A busy or paused node has not read its
-/// connections, so silence during that time is no evidence of a leader failure.
+/// The most ticks by which the failure detector's timers advance in one step. Several ticks arrive at once after the
+/// node was busy or paused. It did not read its connections during that time, so the silence is no evidence of a leader
+/// failure.
 pub(crate) const MAX_COALESCED_TICKS: u32 = 4;
 
 /// Detects the failure of the leader, on a follower. See the [module](self).
@@ -39,8 +41,8 @@ struct Monitored {
     unreachable_ticks: u32,
     /// Whether the leader is suspected, as last reported to the Raft core.
     is_suspected: bool,
-    /// Whether other followers may already suspect this leader: it has been silent for half the timeout, or the Raft
-    /// core no longer follows it.
+    /// Whether other followers may already suspect that this leader has failed. True if the leader has been silent for
+    /// half of the failure detector's timeout, or if the local Raft core no longer recognizes a leader.
     is_failing: bool,
 }
 
@@ -53,7 +55,7 @@ impl FailureDetector {
         }
     }
 
-    /// Resets the silence timer if `peer`, from which bytes have just arrived, is the leader.
+    /// Records that bytes have arrived from `peer`. If `peer` is the leader, this restarts the failure timeout.
     pub(crate) fn record_activity(&mut self, peer: NodeId) {
         if let Some(leader) = self.leader.as_mut().filter(|leader| leader.id == peer) {
             leader.silent_ticks = 0;

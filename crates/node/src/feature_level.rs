@@ -48,7 +48,8 @@ pub(crate) fn check_level(view: ClusterView<'_>, command: &Command) -> Result<()
     }
     let older = committed.members.iter().filter(|member| view.level_of(member) < needed);
     let names: Vec<_> = older.map(|member| &*member.name).collect();
-    // If all members already support the level, the leader is about to raise the cluster's level.
+    // The list is empty if all members support the needed level but the leader has not yet raised the cluster's level.
+    // The error then says "every member".
     let members = if names.is_empty() { "every member".to_owned() } else { names.join(", ") };
     Err(RequestError::NotUnderstood { members })
 }

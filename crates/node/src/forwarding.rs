@@ -1,7 +1,8 @@
-//! Forwards requests to the leader, one hop, and interprets its responses.
+//! Forwards requests to the leader and interprets its responses. A forwarded request is never forwarded a second hop.
 //!
 //! Writes and control requests (leases, handovers, membership changes) are forwarded individually. Reads that arrive
-//! together share one read index request. While the leader rejects writes, the node probes it with one write per tick.
+//! together share one read index request. If the leader is unreachable or no longer leads, the node sends only one
+//! write per tick, to find out when forwarding works again.
 //!
 //! # Invariants
 //! - A request is retried only if it had no effect, or if repeating it is harmless.
@@ -22,9 +23,10 @@ use crate::request::RequestError;
 pub(crate) struct Forwarding {
     leader: Option<NodeId>,
     is_refused: bool,
-    /// Whether a write was sent in this tick to probe a leader that rejected an earlier request.
+    /// Whether this tick's single trial write has been sent. After a request fails to reach an active leader, the node
+    /// forwards only one write per tick until forwarding works again.
     has_asked: bool,
-    /// Whether requests that peers forwarded to this node may still be waiting for dispatch.
+    /// Whether the queue of undispatched requests may contain any that peers forwarded to this node.
     peers_wait: bool,
 }
 
@@ -65,7 +67,7 @@ impl Forwarding {
         }
     }
 
-    /// Marks the requests that await dispatch as forwarded to leader `to`. Returns the messages to send.
+    /// Builds the messages that forward the queued requests to the leader `to`, and marks those requests as forwarded.
     pub(crate) fn forward(&mut self, to: NodeId, pending: &mut Pending) -> Vec<Forward> {
         let mut forwards = Vec::new();
         let writes: Vec<_> = pending.parked(Kind::Write).take(self.writes()).map(|(id, _)| id).collect();
@@ -118,7 +120,8 @@ impl Forwarding {
     }
 }
 
-/// Marks one waiting request other than a read as forwarded to leader `to`, and returns the message to send.
+/// Builds the message that forwards the queued request `id` to the leader `to`, and marks the request as forwarded.
+/// Returns `None` for reads, which are forwarded as a batch.
 fn forward_one(to: NodeId, id: WaiterId, pending: &mut Pending) -> Option<Forward> {
     let waiter = pending.get(id)?;
     let control = |request| (request, ForwardedFor::Control(id), None);
@@ -183,7 +186,8 @@ fn control_done(
             pending.delay(waiter);
             return None;
         }
-        // A repeated keep-alive only extends the lease beyond what its holder expects, which is harmless.
+        // Retry a lease request whose response was lost. If the leader handles a keep-alive twice, the lease only lasts
+        // longer than its holder expects, which is harmless.
         Err(ForwardFailure::Lost { .. }) if kind == Some(Kind::Lease) => {
             pending.delay(waiter);
             return None;

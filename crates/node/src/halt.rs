@@ -14,7 +14,7 @@ pub enum HaltReason {
     Protocol {
         /// The violation that the Raft core detected.
         halt: Halt,
-        /// The names of the nodes in `halt`.
+        /// The member names of the nodes that the violation involves.
         names: String,
     },
     /// An entry holds a command that this version's state machine does not know. Skipping it would make the
@@ -45,18 +45,18 @@ pub enum HaltReason {
     /// The data directory is stale: it lacks a term or entries that this node has acknowledged.
     #[error(
         "stale data directory: {witness} has seen this node reach term {} and acknowledge entry {}, but the \
-         directory is behind that. It was restored from an old copy, or the disk lost writes, so votes and entries \
-         that other members rely on are missing. If the newer directory still exists, start from it and delete this \
-         copy; only if it is lost, run `lograft member replace {name}`",
+         directory has an older term or a shorter log. It was restored from an old copy, or the disk lost writes, \
+         so votes and entries that other members rely on are missing. If the newer directory still exists, start \
+         from it and delete this copy; only if it is lost, run `lograft member replace {name}`",
         watermark.term,
         watermark.acknowledged
     )]
     Outdated {
         /// This node's name.
         name: String,
-        /// The name of the peer whose record proves that the directory is stale.
+        /// The name of the peer that has seen this node in a newer state than the data directory holds.
         witness: String,
-        /// The term and entry that the peer saw from this node.
+        /// The highest term and the last committed entry that the reporting peer has seen this node confirm.
         watermark: DiskWatermark,
     },
     /// This node bootstrapped a single-node cluster at the address of another cluster's member.

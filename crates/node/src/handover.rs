@@ -19,7 +19,8 @@ pub(crate) struct Eligibility {
 }
 
 impl Eligibility {
-    /// Returns an input for the Raft core for each flag that has changed: loading a snapshot, and disk full.
+    /// Records whether the node is loading a snapshot and whether its disk is full. Returns one input for the Raft core
+    /// per condition that has changed.
     pub(crate) fn update(&mut self, loading: bool, full: bool) -> impl Iterator<Item = Input> + use<> {
         let before = std::mem::replace(self, Self { is_loading: loading, is_disk_full: full });
         let loading = (before.is_loading != loading).then_some(Input::Loading { loading });
@@ -28,7 +29,7 @@ impl Eligibility {
     }
 }
 
-/// Checks that a finished handover to `to` succeeded, given the current `leader`.
+/// Checks the outcome of a finished leadership handover: the current `leader` must be the intended successor `to`.
 ///
 /// # Errors
 /// Fails if `leader` is not the intended successor.

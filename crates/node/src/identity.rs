@@ -4,10 +4,10 @@
 //! node whose own configuration lags must obey a leader that it does not know (thesis §4.1).
 //!
 //! - A member is pinned to one data directory: the configuration records the directory's random ID, its incarnation.
-//!   Any other directory under that name lacks the votes and entries that the member has acknowledged.
+//!   A node with the member's name but another directory lacks the member's votes and acknowledged entries.
 //! - A copy of a data directory has the same incarnation. The copy is rejected while the original is active.
-//! - A node that is missing from a committed final configuration was removed, unless a later entry added it. Each
-//!   member reports the index of the entry that added it in its handshake.
+//! - A node that is missing from a committed non-joint configuration was removed, unless a later entry added the node.
+//!   To tell these cases apart, each node's handshake includes the index of the entry that added the node.
 
 use lograft_types::{LogIndex, Membership, NodeId, mark};
 
@@ -21,8 +21,8 @@ use crate::stale_directory::DiskWatermark;
 pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result<(), Refusal> {
     envelope.check(view.config.identity)?;
     let from = envelope.from;
-    // A leader that is being removed leads until the removal is committed, and then still sends TimeoutNow to its
-    // successor.
+    // Accept messages from the current leader even if it was removed: after its removal commits, the leader still sends
+    // TimeoutNow to its successor.
     let leads = view.raft.leader() == Some(from);
     if !leads && let Some(removal) = removal_of(view, from, None) {
         return Err(removal);
@@ -30,8 +30,11 @@ pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result
     check_pin(view.committed(), from, envelope.incarnation)
 }
 
-/// Rejects an unauthenticated message from a second leader in the current term. With peer authentication, a second
-/// leader means that a voter has lost its vote record, so the message passes and the Raft core halts this node.
+/// Rejects a message from a second leader in the current term, but only if peer authentication is off, because any host
+/// could then have forged the message.
+///
+/// With peer authentication, a second leader proves that some voter lost its vote record and voted twice. The message
+/// is then passed to the Raft core, which halts this node.
 pub(crate) fn check_leader(
     view: ClusterView<'_>,
     from: NodeId,
@@ -48,16 +51,16 @@ pub(crate) fn check_leader(
     Err(Refusal::SecondLeader { term, first, second: from })
 }
 
-/// Validates a handshake against the committed membership. Returns the term and entry that the sender's disk is known
-/// to hold, so that the sender can detect a stale data directory.
+/// Validates a handshake against the committed membership. Returns the highest term and the last committed entry that
+/// the sender has confirmed earlier. The sender compares them with its disk to detect a stale data directory.
 pub(crate) fn check_handshake(
     view: ClusterView<'_>,
     from: NodeId,
     handshake_info: &HandshakeInfo,
     watermark: &DiskWatermark,
 ) -> Result<DiskWatermark, Refusal> {
-    // Check this first. If this node's directory is left over from an earlier cluster with the same IDs, its membership
-    // must not be used to report the sender as removed.
+    // First check that the sender expects this node's data directory. The directory may be left over from an earlier
+    // cluster with the same IDs, and its outdated membership could then wrongly report the sender as removed.
     if watermark.incarnation != 0 && watermark.incarnation != view.config.incarnation {
         return Err(Refusal::StaleIncarnation { name: view.config.name.clone() });
     }
@@ -89,8 +92,8 @@ pub(crate) fn removal_of(
     Some(Refusal::Removed { node, index })
 }
 
-/// Returns the index of the committed final configuration that excludes `node`, if it was removed. `added_index` is the
-/// entry that added the node, if known.
+/// If `node` was removed, returns the index of the committed non-joint configuration that excludes it. `added_index` is
+/// the index of the entry that added the node; if that index is unknown, the result is `None`.
 pub(crate) fn removed_at(
     view: ClusterView<'_>,
     node: NodeId,

@@ -1,7 +1,8 @@
 //! Decides whether a node with a new data directory may join the cluster.
 //!
-//! Only a committed configuration admits a node. An uncommitted one can still reject it: if the entry records another
-//! data directory for the member, that directory exists whether or not the entry commits. A rejected node may retry.
+//! A node may join only once a committed configuration lists it. But even an uncommitted configuration causes a
+//! rejection if it records another data directory for the same member, because that other directory exists whether or
+//! not the entry commits. A rejected node may retry.
 
 use lograft_types::{ClusterId, LogIndex, Membership};
 
@@ -32,7 +33,7 @@ pub enum JoinVerdict {
 /// Decides on a join request, given the cluster's `members`.
 pub fn check_join(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) -> JoinVerdict {
     let Joiner { name, incarnation, bootstrap_cluster } = joiner;
-    // If two members have the same name, the earlier one is being removed.
+    // Two members share a name while the older one is being removed, so pick the one that was added last.
     let named = members.members.iter().filter(|member| member.name == name);
     let Some(member) = named.max_by_key(|member| member.added_index) else {
         return JoinVerdict::Refused(format!(
@@ -51,14 +52,14 @@ pub fn check_join(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) 
             let otherwise = if others > members.voters.len() / 2 || !members.voters.contains(&member.id) {
                 format!("or replace the member with `lograft member replace {name}`")
             } else {
-                "because the other voters have no quorum without it; if it is lost, run `lograft backup \
-                 --serializable` against them and restore the backup as a new cluster"
+                "because the other voters have no quorum without this member; if the directory is lost, run \
+                 `lograft backup --serializable` against the other voters and restore the backup as a new cluster"
                     .to_owned()
             };
             JoinVerdict::Refused(format!(
-                "{name} is a member of cluster {cluster} with another data directory, and an empty directory lacks \
-                 its votes and log entries: put that directory back, {otherwise}{bootstrap_hint} \
-                 (docs/guide/troubleshooting.md, \"A data directory is lost\")"
+                "{name} is a member of cluster {cluster} with another data directory, and cannot rejoin with an \
+                 empty one, which lacks its votes and log entries: put the original directory back, \
+                 {otherwise}{bootstrap_hint} (docs/guide/troubleshooting.md, \"A data directory is lost\")"
             ))
         }
         _ if members.index == LogIndex::ZERO && bootstrap_cluster == Some(cluster) => {
@@ -123,7 +124,7 @@ mod tests {
             let joiner = Joiner { name: "n1", incarnation: 5, bootstrap_cluster: None };
             let JoinVerdict::Refused(why) = check_join(CLUSTER, &members, joiner) else { panic!() };
             assert_eq!(why.contains("member replace"), is_replaceable, "{voters}: {why}");
-            assert!(why.contains("put that directory back"), "{why}");
+            assert!(why.contains("put the original directory back"), "{why}");
         }
     }
 }

@@ -1,21 +1,22 @@
 //! Lease timers. Only the leader runs them, and it proposes the entry that revokes an expired lease.
 //!
-//! Time is measured on the *lease clock*: the milliseconds for which the cluster has had a leader. Checkpoints record
-//! its value in the log, and each leader resumes it from the last one. It may fall behind real time, but never runs
-//! ahead.
+//! Time is measured on the *lease clock*: the milliseconds for which the cluster has had a leader. A *checkpoint* is a
+//! log entry that records the lease clock and, optionally, lease deadlines. Each new leader resumes the clock from the
+//! last checkpoint. The lease clock may fall behind real time, but never runs ahead.
 //!
 //! **A lease never expires early.**
 //!
 //! - A holder may rely on its lease for the TTL, counted from when it *sent* the last acknowledged keep-alive. The
 //!   leader counts from when it *handles* the keep-alive, and adds [`Limits::clock_drift_percent`].
-//! - A keep-alive counts only once a majority has confirmed the leader after it arrived, like a linearizable read. So
-//!   every later leader starts later, and gives a full TTL to each lease that has no deadline in the log.
-//! - If a lease has a deadline in the log, a keep-alive is acknowledged only after an entry has cleared it.
+//! - The leader handles a keep-alive only after a majority has confirmed its leadership, as for a linearizable read.
+//!   Any later leader therefore takes over after the keep-alive was sent. A new leader gives a full TTL to each lease
+//!   that has no deadline in the log.
+//! - If a lease has a deadline in the log, a keep-alive is acknowledged only after a new entry clears that deadline.
 //!
-//! **An abandoned lease expires, however often leaders change.** The leader checkpoints the deadline of every lease
-//! that it has not itself granted or renewed within half the TTL, or [`MAX_UNLOGGED_MS`] if that is less. That includes
-//! all leases that it inherits. While the log has any deadline, the leader also checkpoints the clock, which takes one
-//! small entry for any number of leases.
+//! **An abandoned lease expires, however often leaders change.** The leader checkpoints a lease's deadline once the
+//! lease has gone without a keep-alive for half its TTL, or for [`MAX_UNLOGGED_MS`] if that is less. A new leader
+//! immediately checkpoints all deadlines that are not in the log yet. While the log has any deadline, the leader also
+//! checkpoints the lease clock periodically, which takes one small entry for any number of leases.
 //!
 //! A holder that was paused may not notice that its lease has expired. The `if_lease` condition fences its writes.
 
@@ -36,7 +37,8 @@ use crate::request::LeaseTime;
 /// 1,000 is no more work than a busy node already does for its clients in one tick.
 const MAX_PER_TICK: usize = 1_000;
 
-/// The leader checkpoints the lease clock once the logged value lags by more than `time in office / this constant`.
+/// Controls how often the leader writes the lease clock to the log. A checkpoint is due once the time since the last
+/// one exceeds the leader's time in office divided by this constant.
 ///
 /// With 4, at least three quarters of each term count towards lease expiry even if the leader crashes, and a one-hour
 /// term needs about 50 checkpoint entries.
@@ -60,14 +62,14 @@ pub(crate) struct LeaseClock {
 /// The lease timers of one leader term. Times are on the lease clock unless the field name contains `node`.
 ///
 /// # Invariants
-/// - `deadlines` has an element for each timer, and `unlogged` has one for each timer that is [`Timer::unlogged`].
+/// - `deadlines` has one element per timer. `unlogged` has one element per timer whose deadline is not in the log.
 /// - A lease whose revocation is in the log has no timer.
 #[derive(Debug)]
 struct Tenure {
     term: Term,
     /// The value of the lease clock when this leader took over.
     resumed_ms: u64,
-    /// The node's own time when it resumed the lease clock.
+    /// The node's uptime in milliseconds when it took over as leader and resumed the lease clock.
     resumed_node_ms: u64,
     now_ms: u64,
     /// The lease clock value in the last proposed checkpoint, which may be uncommitted.
@@ -84,14 +86,15 @@ struct Timer {
     granted: LogIndex,
     ttl_ms: u64,
     deadline_ms: u64,
-    /// The checkpoint schedule of the lease's deadline; `None` if the deadline is already in the log.
+    /// When to write the lease's deadline to the log; `None` if the deadline is already in the log.
     unlogged: Option<Unlogged>,
 }
 
 /// The state of a lease deadline that exists only in the leader's memory, and not yet in the log.
 #[derive(Clone, Copy, Debug)]
 struct Unlogged {
-    /// From this entry on, the log has no deadline for the lease.
+    /// The index of the entry that granted the lease or cleared its logged deadline; 0 if that entry precedes this
+    /// leader's term. Keep-alives are acknowledged only once this index is applied.
     since: LogIndex,
     /// When to write the lease's deadline to the log.
     due_ms: u64,
@@ -123,10 +126,11 @@ impl Tenure {
         }
     }
 
-    /// Gives a lease a full TTL. From entry `since` on, the log has no deadline for it.
+    /// Restarts a lease's timer with a full TTL. `since` is the log index from which the log holds no deadline for the
+    /// lease.
     fn restart(&mut self, id: LeaseId, granted: LogIndex, ttl_ms: u64, since: LogIndex, config: &NodeConfig) {
-        // Clients send a keep-alive after a third of the TTL, so a live holder causes at most one checkpoint in five
-        // minutes.
+        // Write the deadline to the log if no keep-alive arrives within half the TTL, or five minutes if that is less.
+        // Clients renew after a third of the TTL, so a live holder causes at most one such write every five minutes.
         let due_ms = self.now_ms.saturating_add((ttl_ms / 2).min(MAX_UNLOGGED_MS));
         let unlogged = Some(Unlogged { since, due_ms });
         let deadline_ms = deadline_ms(self.now_ms, ttl_ms, config);
@@ -154,9 +158,10 @@ impl Tenure {
         }
     }
 
-    /// Builds a checkpoint of the lease deadlines that must be logged by `due_ms`. If there are none, builds a
-    /// checkpoint of the lease clock alone, but only if the log has some deadline and the logged clock lags by more
-    /// than `max_lag_ms`.
+    /// Builds a checkpoint with the lease clock and the lease deadlines that are due to be logged by `due_ms`.
+    ///
+    /// If no deadline is due, returns `None` unless the clock itself needs a checkpoint. It needs one if some lease has
+    /// a deadline in the log, and the last logged clock value is more than `max_lag_ms` old.
     fn checkpoint(&self, due_ms: u64, max_lag_ms: u64, limits: &Limits) -> Option<Checkpoint> {
         let remaining = |lease| {
             let timer = self.timers[&lease];
@@ -176,24 +181,28 @@ pub(crate) enum LeaseAnswer {
     /// The lease's old deadline is in the log. Propose this checkpoint to clear the deadline, and retry the keep-alive
     /// once the checkpoint is applied.
     Renew(Checkpoint),
-    /// A checkpoint that clears the deadline is already proposed: retry once this index is applied.
+    /// A log entry that clears the lease's old deadline is already proposed at this index. Retry the keep-alive once
+    /// that entry is applied.
     After(LogIndex),
 }
 
 impl LeaseClock {
-    /// Sets the node's time, and advances the lease clock with it.
+    /// Sets the node's uptime to `node_ms`. On a leader, also advances the lease clock by the elapsed time.
     pub(crate) fn advance(&mut self, node_ms: u64, config: &NodeConfig) {
         self.node_ms = node_ms;
         if let Some(tenure) = &mut self.tenure {
-            // Subtract one tick, because the first tick may come immediately after the takeover. Otherwise the lease
-            // clock could gain a tick on real time in every term.
+            // Time is counted in whole ticks, and the first tick may come immediately after this node became leader.
+            // Subtract one tick, so that the lease clock never runs ahead of real time.
             let led_ms = (node_ms - tenure.resumed_node_ms).saturating_sub(config.tick_ms);
             tenure.now_ms = tenure.resumed_ms.saturating_add(led_ms);
         }
     }
 
-    /// Starts or stops the lease timers, and returns whether they run. They run while this node leads and has applied
-    /// everything that earlier leaders committed. Methods that return leases or commands panic unless the timers run.
+    /// Starts or stops the lease timers to match the node's role, and returns whether they are running. The timers run
+    /// while this node is the leader and has applied everything that earlier leaders committed.
+    ///
+    /// The methods that expire, checkpoint, renew or query leases may be called only while the timers run, and panic
+    /// otherwise.
     pub(crate) fn follow_role(&mut self, raft: &Raft, applier: &Applier, config: &NodeConfig) -> bool {
         let (term, store) = (raft.term(), applier.store());
         let applied_own = raft.is_leader() && raft.term_at(store.applied()) == Ok(term);
@@ -300,28 +309,33 @@ impl LeaseClock {
     }
 
     fn tenure(&self) -> &Tenure {
-        self.tenure.as_ref().expect("the lease timers must be running on this node")
+        self.tenure.as_ref().expect("this node must be the leader and have started its lease timers")
     }
 
     fn tenure_mut(&mut self) -> &mut Tenure {
-        self.tenure.as_mut().expect("the lease timers must be running on this node")
+        self.tenure.as_mut().expect("this node must be the leader and have started its lease timers")
     }
 }
 
-/// The leases whose time in `schedule` is at most `until_ms`, earliest first.
+/// Returns the leases in `schedule` that are due at or before `until_ms`, earliest first.
 fn due_by(schedule: &BTreeSet<(u64, LeaseId)>, until_ms: u64) -> impl Iterator<Item = LeaseId> {
     schedule.iter().take_while(move |(at_ms, _)| *at_ms <= until_ms).map(|(_, id)| *id)
 }
 
-/// The deadline of a lease with `left_ms` remaining at `now_ms`, padded for clock drift and for an early next tick.
+/// Returns the time at which the leader expires a lease that has `left_ms` remaining at `now_ms`.
+///
+/// Two margins prevent early expiry: a percentage for clock drift between machines, and one extra tick, because time is
+/// counted in whole ticks and the current tick may be almost over.
 fn deadline_ms(now_ms: u64, left_ms: u64, config: &NodeConfig) -> u64 {
     let percent = u128::from(100 + config.limits.clock_drift_percent);
     let kept_ms = u64::try_from((u128::from(left_ms) * percent).div_ceil(100)).unwrap_or(u64::MAX);
     now_ms.saturating_add(kept_ms).saturating_add(config.tick_ms)
 }
 
-/// How long a holder may rely on a lease that the leader keeps for `kept_ms`, allowing for clock drift.
+/// Converts a lease's remaining time on the leader, `kept_ms`, to the time that the holder may rely on, by removing the
+/// margin for clock drift.
 fn relied_on_ms(kept_ms: u64, limits: &Limits) -> u64 {
     let percent = u128::from(100 + limits.clock_drift_percent);
-    u64::try_from((u128::from(kept_ms) * 100).div_ceil(percent)).expect("the result must be at most kept_ms")
+    u64::try_from((u128::from(kept_ms) * 100).div_ceil(percent))
+        .expect("a lease TTL that was reduced for clock drift must fit in a u64")
 }

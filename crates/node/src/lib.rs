@@ -18,15 +18,16 @@
 //! | `cache`, `credit` | the recent entries, and the remaining log space |
 //! | `applier` | the store, the commit index, and the apply work in progress |
 //! | `snapshots` | the snapshots, when the next one is due, and their transfers |
-//! | `pending`, `forwarding` | the pending requests, and whether the leader accepts them |
+//! | `pending`, `forwarding` | the pending requests, and whether the leader accepts forwarded requests |
 //! | `memberships`, `reconfiguration` | the configurations in the log, and the plans for the next one |
-//! | `peers` | the peers' handshakes, and which peers to link with |
+//! | `peers` | the peers' handshakes, and which peers to connect to |
 //! | `handover` | whether this node is eligible to lead |
-//! | `leases`, `tombstone_expiry` | the clocks that the state machine lacks |
-//! | `operator_log` | what was logged last |
+//! | `leases`, `tombstone_expiry` | the timers that expire leases and tombstones (the state machine has no clock) |
+//! | `operator_log` | the state last reported in log messages for the operator |
 //!
-//! Components read the cluster through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`,
-//! `feature_level`, `failure` and `status` hold rules. `event`, `request`, `peer` and `halt` define inputs and outputs.
+//! Components read the cluster state through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`,
+//! `feature_level`, `failure` and `status` contain checks and decision logic. `event`, `request`, `peer` and `halt`
+//! define the node's inputs and outputs.
 //!
 //! # Invariants
 //! - The writes of one turn form one batch; its linearizable reads share one leadership confirmation.

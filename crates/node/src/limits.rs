@@ -24,7 +24,8 @@ pub struct Limits {
     pub request_timeout_ms: u64,
     /// The longest TTL of a lease, in milliseconds.
     pub max_lease_ttl_ms: u64,
-    /// The largest log segment, a power of two. Each new segment doubles in size up to this, or less on a small disk.
+    /// The maximum size of a log segment in bytes, a power of two. Each new segment is twice as large as the previous
+    /// one until it reaches this size. Segments stop growing earlier on a small disk.
     pub max_segment_bytes: u64,
 
     /// The minimum number of entries between two snapshots, unless `max_log_growth_bytes` is reached first. At least 1.
@@ -35,26 +36,29 @@ pub struct Limits {
     ///
     /// 5,000: deleting that many keys takes about ten milliseconds, during which heartbeats would be delayed.
     pub long_entry_keys: usize,
-    /// The most leases that a single user may hold. All users together may hold a third more.
+    /// The most leases that a single user may hold. The limit for all users together is 4/3 of this value.
     ///
-    /// 200,000: a new leader starts the timers of all leases at once, which blocks its event loop.
+    /// 200,000: a new leader starts the timers of all leases at once, so more leases would block its event loop for too
+    /// long.
     pub max_leases: usize,
-    /// The memory for recent changes, kept for watches that lag slightly. Some of the bytes are shared with the store.
+    /// The memory limit for the buffer of recent changes, from which slightly lagging watches catch up. Some of the
+    /// counted bytes are shared with the store, and so take no extra memory.
     ///
-    /// 24 MiB: 20,000 changes of values of 256 bytes, or 50,000 small ones.
+    /// 24 MiB: holds 20,000 changes with 256-byte values, or 50,000 changes with small values.
     pub watch_window_bytes: usize,
-    /// The target size of a watch response. A response ends with the first revision at which it reaches this size.
+    /// The target size of a watch response in bytes. Whole revisions are added until the response reaches this size.
     ///
     /// 64 KiB: the chunk size of the HTTP library.
     pub watch_response_bytes: usize,
-    /// The minimum log growth between two snapshots. A fraction of the state size applies instead if that is larger.
+    /// The minimum number of bytes appended to the log between two snapshots. For a large store, the minimum rises to a
+    /// fixed fraction of the store's size.
     ///
     /// 16 MiB: a small state is not rewritten after every few writes.
     pub min_snapshot_bytes: u64,
-    /// The log growth that triggers a snapshot regardless of `snapshot_count`. A fraction of the state size applies
-    /// instead if that is larger.
+    /// The number of bytes appended to the log that triggers a snapshot even before `snapshot_count` entries. For a
+    /// large store, the threshold rises to a fixed fraction of the store's size.
     ///
-    /// 64 MiB: large values fill the log with few entries.
+    /// 64 MiB: bounds the log when values are large, so that few entries take much space.
     pub max_log_growth_bytes: u64,
     /// The size of the first segment; segments double from there. A power of two, at most `max_segment_bytes`.
     ///
@@ -62,7 +66,7 @@ pub struct Limits {
     pub min_segment_bytes: u64,
     /// The most keys in one List response. Also the page size of a request whose limit is 0.
     ///
-    /// 1000: a page takes the node well under a millisecond, and clients page through more.
+    /// 1000: the node builds such a page in well under a millisecond. Clients fetch longer results page by page.
     pub max_list_keys: u32,
     /// The most bytes of keys and values in one List response. A longer result is truncated and flagged as having more.
     /// At least one key is always returned.
@@ -107,7 +111,7 @@ pub struct Limits {
     pub tombstone_retention_ms: u64,
     /// The tolerated difference in clock rate between machines. The leader extends each lease by this percentage.
     ///
-    /// 1: real clocks differ by less than a tenth of that, even while one is being slewed.
+    /// 1%: the rates of real clocks differ by less than 0.1%, even while NTP is slewing one of them.
     pub clock_drift_percent: u64,
 }
 
@@ -153,8 +157,9 @@ pub use lograft_types::LARGEST_VALUE_BYTES;
 /// The largest command that any node admits to the log. The extra 1 KiB covers the lease, conditions and request ID.
 pub const LARGEST_COMMAND_BYTES: usize =
     Command::max_encoded_bytes(LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES) + KIB;
-/// The largest message between peers, in bytes on the wire. It fits any single entry, and any batch within
-/// `max_append_bytes` and `max_append_entries`. A receiver would reject a larger message on every retry.
+/// The largest message between peers, in bytes on the wire. Any single entry fits, and so does any batch within
+/// `max_append_bytes` and `max_append_entries`. They must fit, because the receiver would reject a larger message on
+/// every retry, which would stall replication.
 pub const MAX_PEER_MESSAGE_BYTES: usize = LARGEST_COMMAND_BYTES + MIB;
 
 /// 2^10 bytes.

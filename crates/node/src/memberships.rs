@@ -20,7 +20,7 @@ pub(crate) struct Memberships {
 }
 
 impl Memberships {
-    /// Starts with the snapshot's membership, and adds those in the entries after the snapshot.
+    /// Creates the list from the snapshot's membership `first` and the configuration entries after the snapshot.
     pub(crate) fn new<'e>(first: Membership, entries: impl IntoIterator<Item = &'e Entry>) -> Self {
         let mut memberships = Self { known: VecDeque::from([first]), members: Vec::new() };
         memberships.append(entries);
@@ -48,7 +48,7 @@ impl Memberships {
         in_force.expect("the oldest membership must be in effect at the applied index")
     }
 
-    /// Whether any membership takes effect within `first..=last`.
+    /// Whether any known membership comes from a configuration entry with an index in `first..=last`.
     pub(crate) fn begins_within(&self, first: LogIndex, last: LogIndex) -> bool {
         self.known.iter().any(|membership| (first..=last).contains(&membership.index))
     }
@@ -58,8 +58,8 @@ impl Memberships {
         self.known.iter().map(|membership| (membership.index, configuration(membership)))
     }
 
-    /// Records appended entries, which replace the log from their first index on. Returns whether the latest membership
-    /// changed.
+    /// Updates the memberships for newly appended `entries`, which overwrite any existing entries at or after their
+    /// first index. Returns whether the latest membership changed.
     pub(crate) fn append<'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry>) -> bool {
         let mut entries = entries.into_iter().peekable();
         let Some(first) = entries.peek().map(|entry| entry.id.index) else { return false };
@@ -72,22 +72,22 @@ impl Memberships {
             self.known.push_back(decode(entry));
             is_new = true;
         }
-        // Rebuild the member list only on a change, because that copies names and URLs.
+        // Rebuilding the member list copies all names and URLs, so skip it unless the membership changed.
         if is_new {
             self.list_members();
         }
         is_new
     }
 
-    /// Adopts the `membership` of an installed snapshot that covers the log through `covered`. `is_alone` means that
-    /// the log has no entries after the snapshot.
+    /// Adopts the `membership` of an installed snapshot whose last index is `covered`. Later memberships are kept,
+    /// unless `is_alone` is set, which means that the log has no entries after the snapshot.
     pub(crate) fn install(&mut self, covered: LogIndex, membership: Membership, is_alone: bool) {
         self.known.retain(|known| known.index > covered && !is_alone);
         self.known.push_front(membership);
         self.list_members();
     }
 
-    /// Drops the memberships that are superseded at the applied `index`.
+    /// Drops the memberships that are older than the one in effect at the applied `index`.
     pub(crate) fn applied(&mut self, index: LogIndex) {
         while self.known.get(1).is_some_and(|next| next.index <= index) {
             self.known.pop_front();

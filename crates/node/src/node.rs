@@ -1,7 +1,7 @@
 //! The [`Node`], which owns the components and routes each event to them.
 //!
-//! The child modules are stateless wiring. They pass each component's results on to another component, to the Raft
-//! core, or into the [`Effects`].
+//! The child modules hold no state of their own. They only pass each component's results on to another component, to
+//! the Raft core, or into the [`Effects`].
 
 /// Builds a [`ClusterView`](crate::cluster_view::ClusterView) of a node. This is a macro so that it borrows only the
 /// fields in the view, and the node's other components can be mutated while the view exists.
@@ -126,9 +126,12 @@ impl Node {
         effects
     }
 
-    /// The first half of [`Self::turn`], which stops before applying entries. The caller may take [`Effects::writes`]
-    /// out of the result, so that the log flushes them while [`Self::end_turn`] applies earlier entries. If the node
-    /// then halts, those writes remain in the log unacknowledged, as after a crash.
+    /// Runs the first half of [`Self::turn`]: handles `events`, but leaves applying committed entries to
+    /// [`Self::end_turn`].
+    ///
+    /// The caller may remove [`Effects::writes`] from the result and start those log writes at once, so that they are
+    /// flushed while [`Self::end_turn`] runs. If the node then halts, the written entries remain in the log
+    /// unacknowledged, as after a crash.
     pub fn begin_turn(&mut self, events: impl IntoIterator<Item = Event>) -> Effects {
         let mut effects = Effects::default();
         let mut has_ticked = false;
@@ -177,7 +180,7 @@ impl Node {
                 self.on_peer_request(envelope, reply_to, request, effects);
             }
             Event::PeerResponse { envelope, response } => self.on_peer_response(envelope, response, effects),
-            // The peer's stream broke, so its process has probably exited.
+            // The stream on which the peer sends AppendEntries requests broke, so the peer has probably exited.
             Event::StreamLost { from } => {
                 self.peers.disconnected(from);
                 self.detector.stream_lost(from);
@@ -185,18 +188,18 @@ impl Node {
             }
             // A peer is alive.
             Event::PeerActivity { from } => self.on_peer_activity(from, effects),
-            // The messages in flight to a peer are lost.
+            // The connection to a peer broke, so the messages in flight on it are lost.
             Event::LinkLost { to } => {
                 self.peers.disconnected(to);
                 self.step(Input::LinkLost { to }, StepPayloads::Nothing, effects);
             }
-            // A link to a peer is established, or is being dialed.
+            // This node has connected to a peer and completed the handshake.
             Event::Linked { to, process } => {
                 self.peers.linked(to, process);
                 self.detector.set_reachable(to, true);
             }
             Event::Unreachable { to } => self.detector.set_reachable(to, false),
-            // Two processes run with one data directory.
+            // A peer was rejected because another running process uses the same data directory, or a copy of it.
             Event::CopyRefused { from, handshake_info } => {
                 self.peers.remember_copy(from, handshake_info, self.pending.now_ms());
             }
@@ -229,7 +232,7 @@ impl Node {
                 mark!(RemovalReported);
                 effects.removed = Some(index);
             }
-            // This node is using the address of another cluster's member.
+            // Another cluster reports that this node runs under the name and address of one of that cluster's members.
             Event::Displaced { why } => self.on_displaced(why, effects),
             // The node is shutting down, so it hands over leadership.
             Event::Leaving => self.leave(effects),
@@ -305,7 +308,7 @@ impl Node {
         self.memberships.at(self.applier.commit())
     }
 
-    /// On the leader: the name of the member whose acknowledgement most recently completed a quorum.
+    /// On the leader: the name of the member whose acknowledgement most recently advanced the commit index.
     pub fn last_of_majority(&self) -> &str {
         view!(self).name_of(self.peers.last_of_majority())
     }
@@ -339,22 +342,27 @@ impl Node {
         identity::removal_of(view!(self), node, added_index)
     }
 
-    /// The term and entry that `node`'s disk must hold, judging by its messages since this node started. Without such
-    /// messages, only the data directory's ID is filled in, from the committed configuration. The peer can then check
-    /// that it has the expected directory.
+    /// Returns the minimum state that peer `node` must have on disk: the highest term that it has sent and the last
+    /// committed entry that it has acknowledged, since this node started. The peer uses this to detect that its data
+    /// directory is stale.
+    ///
+    /// If no message has arrived from the data directory that the committed configuration records for the peer, the
+    /// result contains only that directory's ID.
     pub fn watermark_of(&self, node: NodeId) -> DiskWatermark {
         self.peers.watermark(node, self.committed_members())
     }
 
-    /// The client whose write was forwarded under this id, until the leader's response is handled.
+    /// The client whose write was forwarded to the leader under this ID; `None` once the leader's response has been
+    /// handled.
     pub fn forwarding_client(&self, id: ForwardId) -> Option<ClientToken> {
         self.pending.forwarding_client(id)
     }
 
-    /// Describes some work that is still in progress; `None` if the node is idle.
+    /// Describes one piece of work that is still in progress, such as pending requests or a handover; `None` if the
+    /// node is idle.
     pub fn unfinished(&self) -> Option<&'static str> {
         let requests = (!self.pending.is_idle()).then_some("requests");
-        let handover = self.is_handing_over().then_some("a handover under way");
+        let handover = self.is_handing_over().then_some("a leadership handover in progress");
         requests.or(handover).or(self.applier.unfinished()).or(self.snapshots.unfinished())
     }
 

@@ -36,7 +36,8 @@ impl OperatorLog {
     pub(crate) fn role_changed(&mut self, view: ClusterView<'_>) {
         let (node, role, term) = (&view.config.name, view.raft.role(), view.raft.term());
         let before = std::mem::replace(&mut self.role, (role, term));
-        // A new leader would have a higher term, so this node stepped down on its own.
+        // This node stopped leading without a change of term. It therefore stepped down on its own, because a new
+        // leader would have brought a higher term.
         if before == (RoleName::Leader, term) && role != RoleName::Leader {
             warn!(
                 %node,
@@ -75,7 +76,7 @@ impl OperatorLog {
         }
     }
 
-    /// Logs the successor when a handover begins.
+    /// Logs the name of the intended new leader when a leadership handover begins.
     pub(crate) fn check_handover(&mut self, view: ClusterView<'_>) {
         let to = view.raft.handing_over_to();
         if std::mem::replace(&mut self.successor, to) != to
@@ -129,8 +130,8 @@ pub(crate) fn entries_lost(view: ClusterView<'_>, loss: raft::Loss) {
         member = view.name_of(loss.peer),
         acknowledged = %loss.acknowledged,
         kept = %loss.kept,
-        "this member has lost entries that it had acknowledged as durable: resending them; check whether its disk \
-         is faulty or its data directory was restored or emptied"
+        "a follower has lost entries that it had acknowledged as durable, and the leader is resending them; check \
+         whether its disk is faulty or its data directory was restored or emptied"
     );
 }
 

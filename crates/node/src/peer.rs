@@ -50,7 +50,8 @@ pub enum PeerRequest {
     },
 }
 
-/// An InstallSnapshot request. The node handles it twice: before the snapshot's data is transferred, and afterwards.
+/// An InstallSnapshot request. The node handles each request twice: first to decide whether it needs the snapshot, and
+/// again, once the data has been transferred, to install the snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallRequest {
     /// The leader's term.
@@ -134,11 +135,12 @@ pub enum Refusal {
         /// The node that the message is addressed to.
         theirs: NodeId,
     },
-    /// The message is meant for another data directory with this node's name and ID. Clusters that are bootstrapped or
-    /// restored with the same settings have the same IDs.
+    /// The message has this node's name and ID as its recipient, but expects a different data directory. This can
+    /// happen because two clusters that are bootstrapped or restored with the same settings get the same IDs.
     #[error(
-        "refused: the message is for {name} with another data directory: the local directory belongs to another \
-         incarnation of the cluster. If it is the older one, delete it"
+        "refused: the sender knows {name} with another data directory than the one that {name} is using. The \
+         cluster was created twice with the same settings, and the directory in use belongs to another incarnation \
+         of the cluster than the sender's. If {name} belongs to the older incarnation, delete its directory"
     )]
     StaleIncarnation {
         /// This node's name.
@@ -146,7 +148,8 @@ pub enum Refusal {
     },
     /// The message claims to come from the receiving node itself, or from the invalid node ID 0.
     #[error(
-        "refused: {0} cannot be the sender of a message to this node: is a copy of its data directory running?"
+        "refused: the sender id {0} is this node's own id, or is invalid: is another process running with a copy \
+         of this node's data directory?"
     )]
     ImpossibleSender(NodeId),
     /// The sender is no longer a member.
@@ -161,8 +164,9 @@ pub enum Refusal {
     },
     /// The sender claims to be a member for which the configuration records a different data directory.
     #[error(
-        "refused: {name} is a member with another data directory, whose votes and log entries this directory lacks: \
-         put that directory back, or replace the member with `lograft member replace {name}`"
+        "refused: {name} is a member with another data directory. The directory now in use lacks \
+         the member's votes and log entries: put the original directory back, or replace the member with `lograft \
+         member replace {name}`"
     )]
     OtherDirectory {
         /// The member's name.
@@ -228,7 +232,8 @@ pub enum Refusal {
     },
     /// The message names a leader or candidate other than its own sender.
     #[error(
-        "refused: the message from {from} names {named} as leader or candidate: it must name its own sender"
+        "refused: the message from {from} names {named} as leader or candidate, but a node may only send such a \
+         message on its own behalf"
     )]
     SenderMismatch {
         /// The sender.
@@ -245,11 +250,12 @@ pub enum Refusal {
         number: u64,
     },
     /// The request has term 0, which has no leader or candidate.
-    #[error("refused: term 0 has no leader and no candidate")]
+    #[error("refused: the message has term 0, but leaders and candidates always have a term of at least 1")]
     TermZero,
     /// The entries do not form a valid log sequence.
     #[error(
-        "refused: entry {found} cannot follow {before} in a message of term {term}: indexes must rise by one, terms must not fall or exceed the message's"
+        "refused: entry {found} cannot follow {before} in a message of term {term}: entry indexes must be \
+         consecutive, and entry terms must not decrease or exceed the message's term"
     )]
     OutOfSequence {
         /// The entry that precedes `found`, which may be the message's `prev`.
@@ -273,7 +279,7 @@ pub enum Refusal {
         /// The largest payload allowed for this kind of entry.
         limit_bytes: usize,
     },
-    /// This node needs the snapshot through this index, and has not received it yet.
+    /// This node needs the snapshot at this index, but has not received the snapshot's data yet.
     #[error("refused: this node needs the snapshot at index {0}, which it has not received")]
     SnapshotNeeded(LogIndex),
     /// A field has a value that the protocol does not allow.
@@ -354,14 +360,14 @@ impl PeerRequest {
                 if install.file.id.index != last.index {
                     let id = install.file.id.index;
                     return Err(Refusal::Malformed(format!(
-                        "snapshot {id} does not match its last entry {last}"
+                        "the snapshot's id has index {id}, which does not match its last entry {last}"
                     )));
                 }
                 let Some(membership) = &install.received else { return Ok(()) };
                 if membership.index > last.index {
                     let later = membership.index;
                     return Err(Refusal::Malformed(format!(
-                        "the snapshot through entry {last} has a configuration with the later index {later}"
+                        "the snapshot ends at entry {last}, but contains a configuration with the later index {later}"
                     )));
                 }
                 membership.check().map_err(|error| Refusal::Malformed(error.to_string()))
@@ -449,7 +455,7 @@ fn check_payload(entry: &Entry) -> Result<(), Refusal> {
             if membership.index != entry.id.index {
                 let (id, index) = (entry.id, membership.index);
                 return Err(Refusal::Malformed(format!(
-                    "entry {id} holds a configuration with the mismatched index {index}"
+                    "entry {id} holds a configuration whose index {index} differs from the entry's index"
                 )));
             }
             MAX_MEMBERSHIP_BYTES
@@ -484,8 +490,8 @@ pub enum PeerMessage {
 pub enum Payloads {
     /// The entries were cached and are included, in order.
     Cached(Vec<Entry>),
-    /// The payloads are read from the log when the message is sent. If the log no longer holds the requested entries,
-    /// the message is dropped: they were replaced, so this node is no longer the leader.
+    /// The payloads are read from the log when the message is sent. If the entries are no longer in the log by then,
+    /// the message is dropped: a newer leader has overwritten them, so this node no longer leads.
     InLog,
 }
 

@@ -24,9 +24,10 @@ use crate::memberships::Memberships;
 use crate::peer::Envelope;
 use crate::stale_directory::DiskWatermark;
 
-/// The most handshakes kept from nodes that are neither members nor the leader.
+/// The maximum number of handshakes stored for nodes that are neither known members nor the leader.
 ///
-/// 16: a configuration that lags lacks only the few members that were added since.
+/// Such nodes were added by a configuration that this node has not received yet. There are only ever a few of them, so
+/// 16 is enough.
 const MAX_NON_MEMBERS: usize = 16;
 
 /// The most URLs at which a peer is dialed. Each wrong URL can delay the connection by a second.
@@ -37,8 +38,8 @@ const MAX_PEER_URLS: usize = 8;
 /// 16 KiB: 32 URLs of the greatest length that a configuration allows.
 pub const MAX_HANDSHAKE_BYTES: usize = 16 << 10;
 
-/// How long the status reports a process that was rejected for running on a copy of a member's data directory. While
-/// such a process runs, it retries several times per second and so stays in the status.
+/// For how many milliseconds the status lists a process that was rejected for running on a copy of a member's data
+/// directory. Such a process reconnects several times per second, so it stays listed for as long as it runs.
 const COPY_MS: u64 = 5000;
 
 /// The metadata that a node announces in its handshake.
@@ -63,7 +64,8 @@ pub struct HandshakeInfo {
 }
 
 impl HandshakeInfo {
-    /// The identity of the process that sent this handshake.
+    /// Identifies the process that sent this handshake, by its data directory's ID and the random ID chosen at its
+    /// start.
     pub fn process(&self) -> Process {
         Process { incarnation: self.incarnation, run_id: self.run_id }
     }
@@ -89,7 +91,7 @@ impl HandshakeInfo {
     }
 }
 
-/// Identifies one run of a node: its data directory and its process.
+/// Identifies one run of a node, from start to exit. Distinguishes two processes that claim to be the same member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
     /// The random ID of the process's data directory.
@@ -99,7 +101,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Whether this is another process with the same data directory.
+    /// Whether `self` and `other` are different processes that use the same data directory, or copies of it.
     fn is_copy_of(self, other: Self) -> bool {
         self.run_id != other.run_id && self.incarnation == other.incarnation
     }
@@ -116,7 +118,7 @@ struct RefusedProcess {
 #[derive(Debug)]
 pub(crate) struct Peers {
     records: BTreeMap<NodeId, PeerRecord>,
-    /// The processes to which this node has links.
+    /// For each peer that this node has connected to, the process at the other end of the connection.
     links: BTreeMap<NodeId, Process>,
     /// For each node, the last process rejected for running with a copy of its data directory.
     copies: BTreeMap<NodeId, RefusedProcess>,
@@ -125,18 +127,20 @@ pub(crate) struct Peers {
     handshakes: u64,
     /// The last known leader, which may be this node.
     leader: Option<NodeId>,
-    /// The peers last reported to the caller, and the IDs of their data directories; `None` before the first report.
+    /// The peers that [`Self::changed_links`] last returned, and the IDs of their data directories; `None` before its
+    /// first call.
     reported: Option<(Vec<Member>, Vec<u64>)>,
-    /// Whether the peers may have changed since they were last reported.
+    /// Whether the list of peers may have changed since [`Self::changed_links`] last returned it.
     is_due: bool,
     refused_messages: u64,
     /// For each member, how often it was found to have lost acknowledged entries.
     losses: BTreeMap<NodeId, u64>,
-    /// The member whose acknowledgement has last raised the commit index.
+    /// The member whose acknowledgement most recently advanced the commit index.
     last_of_majority: NodeId,
 }
 
-/// What this node knows about a peer: its latest handshake, and the term and entry that its disk must hold.
+/// What this node knows about a peer: the peer's latest handshake, and the term and log entry that the peer's messages
+/// show to be durable on its disk.
 #[derive(Debug)]
 struct PeerRecord {
     handshake_info: HandshakeInfo,
@@ -175,8 +179,8 @@ impl Peers {
         memberships: &Memberships,
     ) {
         self.handshakes += 1;
-        // This process was rejected earlier as a duplicate, but wrongly: the peer had restarted before this node
-        // noticed that its old process had exited.
+        // If this process was earlier rejected as a duplicate of a running peer, delete that record. The rejection was
+        // a mistake: the peer had restarted before this node noticed that the old process had exited.
         if self.copies.get(&id).is_some_and(|copy| copy.handshake_info.process() == handshake_info.process())
         {
             self.copies.remove(&id);
@@ -193,9 +197,11 @@ impl Peers {
         self.members_changed(memberships);
     }
 
-    /// The term and entry that node `id`'s disk must hold, judging by its messages. Without such messages, only the
-    /// data directory's ID is filled in, from the committed configuration. The peer can then check that it has the
-    /// expected directory.
+    /// Returns the minimum state that peer `id` must have on disk: the highest term that it has sent and the last
+    /// committed entry that it has acknowledged. The peer uses this to detect that its data directory is stale.
+    ///
+    /// If no message has arrived from the data directory that the committed configuration records for the peer, the
+    /// result contains only that directory's ID.
     pub(crate) fn watermark(&self, id: NodeId, committed: &Membership) -> DiskWatermark {
         let watermark = self.records.get(&id).map(|known| known.watermark).unwrap_or_default();
         let pinned = committed.member(id).map_or(0, |member| member.incarnation);
@@ -206,7 +212,8 @@ impl Peers {
         }
     }
 
-    /// Records the arrival time of a valid message, and the term that it proves to be durable on the sender's disk.
+    /// Records when a valid message arrived from a peer. Also records `durable_term`, the term that the peer must have
+    /// persisted before it sent the message.
     pub(crate) fn received(&mut self, envelope: &Envelope, durable_term: Option<Term>, now_ms: u64) {
         let Some(known) = self.records.get_mut(&envelope.from) else { return };
         known.last_contact_ms = Some(now_ms);
@@ -237,13 +244,14 @@ impl Peers {
         }
     }
 
-    /// Records that this node has a link to `process`.
+    /// Records that this node has connected to peer `id`, and which process answered.
     pub(crate) fn linked(&mut self, id: NodeId, process: Process) {
         self.links.insert(id, process);
     }
 
-    /// Whether another process with the same data directory has sent a message after `since_ms`, or is linked to this
-    /// node. Links count too, because followers exchange no messages with each other.
+    /// Whether `process` duplicates a live process of node `id`, that is, another process with the same data directory
+    /// ID. The other process counts as live if it has sent a message after `since_ms`, or if this node is connected to
+    /// it. Connections count because followers send no messages to each other.
     pub(crate) fn is_duplicate_process(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
         let linked = self.links.get(&id).copied();
         let known = self.records.get(&id).filter(|known| known.last_contact_ms > Some(since_ms));
@@ -274,7 +282,7 @@ impl Peers {
         self.refused_messages
     }
 
-    /// Counts that member `id` has lost entries that it had acknowledged.
+    /// Increments the number of times that member `id` was found to have lost entries that it had acknowledged.
     pub(crate) fn count_loss(&mut self, id: NodeId) {
         *self.losses.entry(id).or_default() += 1;
     }
@@ -292,8 +300,8 @@ impl Peers {
         self.last_of_majority
     }
 
-    /// Schedules a recomputation of the links after a membership has changed or was committed. Everything that changes
-    /// [`Memberships::members`] must call this.
+    /// Schedules a recomputation of which peers to connect to, after a membership has changed or was committed. All
+    /// code that changes [`Memberships::members`] must call this method.
     pub(crate) fn members_changed(&mut self, memberships: &Memberships) {
         self.is_due = true;
         self.evict_non_members(memberships);
@@ -374,7 +382,8 @@ impl Peers {
             }
         }
         if config.has_peer_tls {
-            // A peer that has since enabled TLS listens on the same host and port.
+            // Also try each `http://` URL with `https://`: a peer that has enabled TLS in the meantime still listens on
+            // the same host and port.
             let secure = |url: &String| Some(format!("https://{}", url.strip_prefix("http://")?));
             let secure: Vec<_> = urls.iter().filter_map(secure).filter(|url| !urls.contains(url)).collect();
             urls.extend(secure);

@@ -34,8 +34,9 @@ pub(crate) struct Waiter {
 pub(crate) enum Operation {
     /// A write, with its encoded command.
     Write { payload: Bytes, origin: Origin },
-    /// A forwarded write that the leader has applied. The response is held until this node has applied the write too,
-    /// so that the client can read its own write here. It is sent early on timeout or if the local disk fails.
+    /// A forwarded write that the leader has applied. The leader's response is held until this node has applied the
+    /// write too, so that the client can read its own write from this node. The response is sent earlier if the request
+    /// times out or the local disk fails.
     Answered { response: Box<ClientResponse>, token: ClientToken },
     /// A client's read of the local store.
     Read { read: Read, token: ClientToken },
@@ -130,11 +131,12 @@ pub(crate) enum Stage {
     Applying(LogIndex),
     /// Waiting for the handover to the given node to succeed or fail.
     HandingOver(NodeId),
-    /// Waiting for the final configuration that follows the joint one at this index to be applied.
+    /// A membership change whose joint configuration, at this index, has been applied. It now waits for the final
+    /// (non-joint) configuration to be applied.
     Changing(LogIndex),
 }
 
-/// The pending requests that a forwarded message serves.
+/// The pending requests that wait for the leader's response to one forwarded message.
 #[derive(Debug)]
 pub(crate) enum ForwardedFor {
     Write(WaiterId),
@@ -150,7 +152,8 @@ pub(crate) struct Pending {
     now_tick: u64,
     tick_ms: u64,
     requests: Slab<Waiter>,
-    /// No request times out before this tick. Timeouts are rare, so requests are not sorted by deadline.
+    /// A lower bound on the deadlines of all requests: none times out before this tick. Timeouts are rare, so this
+    /// bound is kept instead of sorting the requests by deadline.
     next_deadline_tick: u64,
     parked: BTreeMap<Kind, BTreeSet<WaiterId>>,
     delayed: BTreeSet<WaiterId>,
@@ -290,13 +293,16 @@ impl Pending {
         self.proposed.insert((entry.index, id));
     }
 
-    /// Dequeues a request that was proposed at or below `index`. Returns it with the entry that it proposed.
+    /// Removes one request whose proposed entry has an index of at most `index` from its wait list. Returns the request
+    /// and the ID of that entry.
     pub(crate) fn take_proposed_through(&mut self, index: LogIndex) -> Option<(WaiterId, EntryId)> {
         self.proposed.first().filter(|(proposed, _)| *proposed <= index)?;
         let (_, id) = self.proposed.pop_first()?;
         match self.requests[id.slot].stage {
             Stage::Proposed(entry) => Some((id, entry)),
-            stage => unreachable!("a request in the proposed list has stage {stage:?}"),
+            stage => unreachable!(
+                "a request that is listed as proposed must be in stage Proposed, but is in stage {stage:?}"
+            ),
         }
     }
 
@@ -341,7 +347,8 @@ impl Pending {
         self.forwarded.remove(&id)
     }
 
-    /// Makes queued requests wait for a quorum to confirm this node's leadership. Returns the confirmation's ID.
+    /// Moves queued requests to a new ReadIndex round, in which they wait for a quorum to confirm this node's
+    /// leadership. Returns the round's ID.
     pub(crate) fn confirm(&mut self, waiters: BTreeSet<WaiterId>) -> ReadId {
         let id = ReadId(self.next_read);
         self.next_read += 1;
@@ -381,7 +388,7 @@ impl Pending {
         self.applying.values().flatten().copied().filter(is_answered).collect()
     }
 
-    /// Dequeues a request that was waiting for an index up to `applied`.
+    /// Removes and returns one request that was waiting for the store to reach an index of at most `applied`.
     pub(crate) fn take_applied(&mut self, applied: LogIndex) -> Option<WaiterId> {
         let mut first = self.applying.first_entry().filter(|entry| *entry.key() <= applied)?;
         let waiter = first.get_mut().pop_first();
@@ -402,8 +409,8 @@ impl Pending {
         self.handing_over.iter().copied().collect()
     }
 
-    /// Makes a membership change whose joint configuration was applied wait for the final configuration. The caller
-    /// must have removed the request from its previous wait list.
+    /// Marks a membership change request as waiting for its final configuration, after its joint configuration was
+    /// applied at index `joint`. The caller must have removed the request from its previous wait list.
     pub(crate) fn change(&mut self, id: WaiterId, joint: LogIndex) {
         self.set_stage(id, Stage::Changing(joint));
         self.changing.insert(id);
@@ -447,8 +454,9 @@ impl Pending {
     }
 }
 
-/// Calls `take_out` on the wait list for `key`, and removes the list if `take_out` returns true (the list is empty).
-/// The list may already have been removed, if the event that its requests waited for has just occurred.
+/// Calls `take_out` to remove a request from the wait list stored under `key`. If `take_out` returns true, the list is
+/// now empty and is deleted. Does nothing if there is no such list, which happens when the event that its requests
+/// waited for has just occurred.
 fn remove_from_list<K: Ord, L>(lists: &mut BTreeMap<K, L>, key: K, take_out: impl FnOnce(&mut L) -> bool) {
     if let Some(list) = lists.get_mut(&key)
         && take_out(list)

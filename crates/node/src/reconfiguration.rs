@@ -21,17 +21,19 @@ use crate::disk_probe::{self, ChangeCause, DiskProbe, DiskProbes, ProbeResult};
 use crate::memberships::configuration;
 use crate::peer::Refusal;
 
-/// A restored cluster normally takes its first revision from the wall clock. If the clock is implausible, it adds a
-/// random gap of one to two times this constant to the backup's revision.
+/// The minimum amount by which a cluster restored from a backup raises its revision if the wall clock is implausible.
+///
+/// Normally the new revision is the wall-clock time. The fallback is the backup's revision plus a random gap of one to
+/// two times this constant.
 ///
 /// 2^40: no cluster makes that many writes after its last backup. Even after a thousand restores, revisions remain
 /// exact as floating-point JSON numbers.
 const REVISION_GAP: u64 = 1 << 40;
 
-/// The latest wall-clock time, in microseconds, that a restored cluster accepts as its first revision. A later time
-/// leaves too few revisions that JSON numbers can represent exactly.
+/// A cluster restored from a backup uses the wall-clock time in microseconds as its first revision, but only if the
+/// time is below this limit. A later time would leave too few revisions that JSON numbers can represent exactly.
 ///
-/// 2^52: the year 2112.
+/// 2^52 microseconds since the Unix epoch is in the year 2112.
 const MAX_CLOCK_US: u64 = 1 << 52;
 
 /// The next step for a requested membership change.
@@ -50,11 +52,12 @@ pub(crate) enum Plan {
 /// The leader's state for planning membership changes and promotions. See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Reconfiguration {
-    /// Generates the IDs of new members, and the fallback revision of a restored cluster.
+    /// Generates the IDs of new members. Also generates the first revision of a cluster restored from a backup, if the
+    /// wall clock is too implausible to be used for that.
     rng: Xoshiro256PlusPlus,
     /// For how many ticks each learner has been caught up.
     caught_up_ticks: BTreeMap<NodeId, u32>,
-    /// The term in which this node has last raised the revision of a restored cluster.
+    /// The last term in which this node proposed the command that raises the revision after a restore from a backup.
     raised_in: Option<Term>,
     /// When the role, the term or the leader last changed.
     role_since_ms: u64,
@@ -87,8 +90,8 @@ impl Reconfiguration {
             let members = latest.members.iter().filter(|member| due.contains(member.id)).cloned().collect();
             return Some(Membership { index, outgoing: Vec::new(), members, ..latest.clone() });
         }
-        // A restored cluster raises its revision only while its log has no configuration, so the first configuration
-        // must wait until the revision is raised.
+        // After a restore from a backup, the leader must propose a command that raises the revision. It does so only
+        // while the log contains no configuration, so the first configuration has to wait for that command.
         first_membership(view, index).filter(|_| !self.must_raise_revision(view))
     }
 
@@ -103,7 +106,8 @@ impl Reconfiguration {
         self.must_raise_revision(view).then(|| {
             let now_us = view.config.started_us + view.now_ms * 1000;
             let is_plausible = (revision.get().max(2 * REVISION_GAP) + 1..MAX_CLOCK_US).contains(&now_us);
-            // With an implausible clock, a random gap at least gives each restore a different revision.
+            // If the wall clock is implausible, raise the revision by a random amount instead, so that two restores of
+            // the same backup still start at different revisions.
             let random_revision = revision.get() + REVISION_GAP + self.rng.next_u64() % REVISION_GAP;
             Command::Bump { revision: Revision::new(if is_plausible { now_us } else { random_revision }) }
         })
@@ -152,7 +156,8 @@ impl Reconfiguration {
         if next.members.len() > MAX_MEMBERS {
             return Err(format!("a cluster has at most {MAX_MEMBERS} members: remove one first"));
         }
-        // If an earlier change is unfinished, it may be why the new membership is invalid, so report that instead.
+        // The new membership may be invalid only because an earlier change is unfinished. If there is such a change,
+        // report it instead of the validation error.
         next.encode().map_err(|error| if is_settled { error.to_string() } else { under_way(view, index) })?;
         match view.raft.may_configure(&configuration(&next)) {
             Ok(()) => {}
@@ -168,7 +173,8 @@ impl Reconfiguration {
         Ok(Plan::Change(next))
     }
 
-    /// Evaluates whether the disks required by the joint configuration `next` are known to work.
+    /// Reports whether the voters that the joint configuration `next` depends on have shown that their disks work, by
+    /// flushing a no-op entry (the disk probe).
     pub(crate) fn probe_result(
         &mut self,
         cause: ChangeCause,
@@ -178,8 +184,8 @@ impl Reconfiguration {
         let result = self.probes.result(cause, view, &configuration(next));
         match (cause, &result) {
             (ChangeCause::Promotion, ProbeResult::Passed) => self.caught_up_ticks.clear(),
-            // Restart the promotion delay only for the learners that failed the disk probe, so that the others are
-            // promoted without them.
+            // Some learners did not flush the no-op entry that tests their disks. Restart the waiting period before
+            // promotion for those learners only, so that the other learners are promoted without them.
             (ChangeCause::Promotion, ProbeResult::Failed(missing)) => {
                 self.caught_up_ticks.retain(|id, _| !missing.contains(id));
             }
@@ -194,7 +200,7 @@ impl Reconfiguration {
         self.probes.appended(cause, probe);
     }
 
-    /// Makes one change to `next`. Returns whether it has any effect.
+    /// Applies one requested change to the planned membership `next`. Returns whether `next` was modified.
     fn apply_change(
         &mut self,
         view: ClusterView<'_>,
@@ -274,7 +280,7 @@ impl Reconfiguration {
         mut member: ConfiguredMember,
     ) -> Result<bool, String> {
         let ConfiguredMember { name, peer_urls, .. } = &member;
-        // A voter that the same request removes does not block a new member of the same name.
+        // Ignore the voters that this request removes, so that a new member can reuse the name of one of them.
         let stays = |member: &&ConfiguredMember| {
             next.voters.contains(&member.id) || next.learners.contains(&member.id)
         };
@@ -323,8 +329,8 @@ impl Reconfiguration {
         None
     }
 
-    /// Counts a tick for each learner that has caught up. Once any of them has been caught up for `promote_after_ms`,
-    /// returns a promotion for each of them.
+    /// Tracks how long each learner has been caught up with the leader; called every tick. As soon as one learner has
+    /// been caught up for `promote_after_ms`, returns promotions for all learners that are currently caught up.
     fn due_promotions(&mut self, view: ClusterView<'_>) -> Vec<MemberChange> {
         if !view.raft.takes_changes() {
             self.caught_up_ticks.clear();
@@ -406,7 +412,8 @@ pub(crate) fn higher_level(view: ClusterView<'_>) -> Option<Membership> {
     view.raft.may_configure(&configuration(&next)).is_ok().then_some(next)
 }
 
-/// Checks that the members can reach member `name` at `peer_urls`, and that no other member uses these URLs.
+/// Validates the `peer_urls` of member `name`: the list must not be empty, the URL schemes must match the cluster's TLS
+/// setup, and no other member may use the same URLs.
 fn reachable(
     view: ClusterView<'_>,
     next: &Membership,
@@ -428,10 +435,12 @@ fn reachable(
         member.name != name && (next.voters.contains(&member.id) || next.learners.contains(&member.id))
     };
     let others = || next.members.iter().filter(stays);
-    // A member that has never started does not show that the cluster uses TLS, even if its URL is `https://`.
+    // Infer that the cluster uses TLS only from members that have run. The `https://` URL of a member that was added
+    // but never started is no evidence.
     let has_run = |member: &ConfiguredMember| member.incarnation != 0 || member.added_index == LogIndex::ZERO;
     let has_tls = |member: &&ConfiguredMember| has_run(member) && member.peer_urls.iter().any(is_secure);
-    // A TLS cluster accepts no plaintext peer URL: any host there could receive the whole log without a certificate.
+    // A cluster that uses TLS rejects `http://` peer URLs: any host at such an address could receive the whole log
+    // without presenting a certificate.
     if let Some(plain) = peer_urls.iter().find(|url| !is_secure(url))
         && let Some(secure) = others().find(has_tls)
     {
@@ -461,8 +470,8 @@ fn reachable(
     let taken = |member: &&ConfiguredMember| member.peer_urls.iter().any(|url| peer_urls.contains(url));
     match others().find(taken) {
         Some(other) => Err(format!(
-            "{0} already uses {1}; if it has also moved, first assign it an unused URL: `lograft member update {0} \
-             URL`",
+            "{0} already uses {1}; two members cannot share a peer URL. If {0} has moved elsewhere, first assign \
+             it an unused URL: `lograft member update {0} URL`",
             other.name,
             peer_urls.join(", ")
         )),
@@ -493,12 +502,16 @@ pub(crate) fn vote_waits_for(view: ClusterView<'_>, learner: &ConfiguredMember) 
     insert(&mut next.voters, learner.id);
     missing_for(view, &next).or_else(|| {
         let missing = disk_probe::check_flushed(view, &configuration(&next), view.commit).err()?;
-        Some(format!("a flush on {}: if this persists, check the disk", names_of(view, missing)))
+        Some(format!(
+            "waiting for a log flush on {}: if this persists, check the disk",
+            names_of(view, missing)
+        ))
     })
 }
 
-/// On the leader: names the unavailable voters that block an automatic promotion to `next`, with a remedy. An operator
-/// may still promote manually.
+/// On the leader: checks whether unavailable voters make it unsafe to promote learners automatically, which would
+/// result in membership `next`. If so, returns a message that names those voters and suggests a remedy. An operator may
+/// still promote manually.
 fn missing_for(view: ClusterView<'_>, next: &Membership) -> Option<String> {
     let missing = view.raft.may_gain_votes(&configuration(next).without_outgoing()).err()?;
     Some(format!(
@@ -535,11 +548,12 @@ fn refusal_reason(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
     }
 }
 
-/// The error message for a membership change whose disk probe failed.
+/// The error message for a membership change that was rejected because the `missing` members did not flush a test entry
+/// to disk in time.
 pub(crate) fn not_flushed(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
     format!(
-        "the change needs members that have not flushed an entry in time ({}); check their disks, or remove them \
-         first",
+        "the change needs members that have not flushed an entry in time ({}), so it might never commit; check \
+         their disks, or remove them first",
         names_of(view, missing)
     )
 }

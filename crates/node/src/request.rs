@@ -30,8 +30,8 @@ pub enum ClientRequest {
     },
     /// Lists keys in order.
     List {
-        /// The keys to list. The caller can instead run a slow search on the store from a [`ClientRequest::View`].
-        /// Boxed to keep the other variants small.
+        /// Which keys to list. For a selection that is slow to evaluate, the caller can instead get a clone of the
+        /// store with [`ClientRequest::View`] and search the clone. Boxed to keep the other variants small.
         selection: Box<Selection>,
         /// How fresh the response must be.
         consistency: Consistency,
@@ -54,7 +54,7 @@ pub enum ClientRequest {
     },
     /// Hand leadership over to another node.
     HandOver {
-        /// The successor; `None`: the most up-to-date node.
+        /// The node that should become the leader; if `None`, the most up-to-date node is chosen.
         to: Option<NodeId>,
     },
     /// Applies these membership changes atomically.
@@ -107,8 +107,8 @@ pub struct ClientResponse {
     pub header: Header,
     /// The result of the request.
     pub body: ResponseBody,
-    /// The users and roles at the time that this response was read; `None` if auth is disabled. The caller must check
-    /// the client's permissions against them before it returns any data.
+    /// The users and roles as of the moment when the response's data was read from the store; `None` if auth is
+    /// disabled. The server must check the client's permissions against this state before it sends the client any data.
     pub auth_state: Option<Arc<Access>>,
 }
 
@@ -138,7 +138,8 @@ pub enum ResponseBody {
     Viewed(Box<Store>),
     /// The result of a Barrier: a linearizable read can be served.
     Reached,
-    /// The result of a WasDone: true if the write was applied, or may have been but its request ID has expired.
+    /// The result of [`ClientRequest::WasDone`]: true if the write was applied. Also true if the node cannot tell, for
+    /// example because the request ID has expired.
     WasDone(bool),
     /// The result of a Lease request; `None` if the lease has expired, was revoked or never existed.
     Lease(Option<LeaseTime>),
@@ -183,7 +184,8 @@ impl ResponseBody {
 pub struct LeaseTime {
     /// The lease's lifetime after a grant or keep-alive, in milliseconds.
     pub ttl_ms: u64,
-    /// The remaining milliseconds. After a keep-alive this is the full TTL, counted from when the holder sent it.
+    /// The lease's remaining time in milliseconds. After a keep-alive this is the full TTL, and the client must count
+    /// it from the moment when it sent the keep-alive.
     pub left_ms: u64,
 }
 
@@ -360,7 +362,8 @@ pub struct MemberStatus {
     pub leaving: bool,
     /// The random ID of the member's data directory; 0 until a configuration records it.
     pub incarnation: u64,
-    /// Whether a committed configuration records the ID of the member's data directory, so that no other is accepted.
+    /// Whether a committed configuration records the ID of the member's data directory. If so, a node that claims to be
+    /// this member but has a different data directory is rejected.
     pub pinned: bool,
     /// The index of the entry that added the member; 0 for an initial member.
     pub added_index: LogIndex,
@@ -370,8 +373,9 @@ pub struct MemberStatus {
     pub no_auto_promote: bool,
     /// How often this node, as the leader, has detected that the member lost acknowledged entries.
     pub losses: u64,
-    /// On the leader: why a learner has not been promoted yet, and a remedy.
+    /// On the leader: a message that explains why this learner has not been promoted yet, and what the operator can do.
     pub waits_for: Option<String>,
-    /// The client URLs of a rejected process that runs with a copy of the member's data directory.
+    /// The client URLs of a second process that claims to be this member, and was rejected because it runs on a copy of
+    /// the member's data directory. Empty if there is no such process.
     pub copy_urls: Vec<String>,
 }

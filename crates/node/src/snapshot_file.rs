@@ -9,7 +9,7 @@ use lograft_storage::snapshot::{
 };
 use lograft_types::EntryId;
 
-/// Describes a snapshot that is durable under its final name.
+/// Describes a complete snapshot file, which has been flushed and renamed to its final name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
     /// The snapshot's index and checksum.
@@ -63,8 +63,9 @@ pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), Snaps
     check_sums(file, sums)
 }
 
-/// Creates a snapshot writer that reads the file back and runs the checks of [`load`]. The log is compacted once the
-/// file has its final name, so missing data must be detected before then.
+/// Creates a snapshot writer that reads the file back and runs the checks of [`load`] before it renames the file to its
+/// final name. Missing data must be detected that early, because after the rename the log entries that the snapshot
+/// covers may be discarded.
 ///
 /// # Panics
 /// Panics in the same cases as [`SnapshotWriter::new`].
@@ -135,7 +136,7 @@ fn read_blocks<O: Os, T: Send>(
     })
 }
 
-/// Parses the lines of the block with this number.
+/// Parses the lines of one snapshot block. `number` is the block's position in the file.
 fn parse<O: Os, T>(
     file: &SnapshotFile<O>,
     number: usize,

@@ -6,7 +6,8 @@
 //! durable locally. Replicas may share a disk, so they stagger their writes, with the leader last. The stagger delay is
 //! capped so that it does not delay the following snapshot.
 //!
-//! The node keeps two snapshots. The log keeps all entries after the older one, and a few before it for lagging peers.
+//! The node keeps two snapshots, or one if its disk is full. The log keeps all entries after the older one, and up to a
+//! fifth of the state size before it for lagging peers.
 //!
 //! A snapshot may turn out to be corrupt when it is sent to a peer or read for a backup. The node still has the state
 //! in memory, so it writes a new snapshot immediately. A new snapshot also replaces an unreadable log entry: the log is
@@ -41,21 +42,25 @@ pub const RETAINED_SNAPSHOTS: usize = 2;
 /// A snapshot is due when the log has grown by the state size divided by this constant. With two snapshots retained,
 /// the log then holds about half the state size.
 const STATE_DIVISOR: u64 = 4;
-/// For slow peers, compaction keeps extra entries of up to the state size divided by this constant. The log's growth
-/// during the last snapshot write is subtracted, because the log will grow as much again before the next compaction.
+/// Limits the extra log entries that compaction keeps for slow peers: their size is at most the state size divided by
+/// this constant.
+///
+/// The size of the entries appended since the newest snapshot is subtracted from that allowance, because the log will
+/// grow as much again before the next compaction.
 const TAIL_DIVISOR: u64 = 5;
 /// The lowest rate limit for writing a snapshot, in bytes per second: a fraction of a modest disk's throughput.
 const MIN_FILE_BYTES_PER_S: u64 = 32 << 20;
-/// A snapshot is written this many times faster than the log grows. Otherwise the next one could be due before this one
-/// is written and verified.
+/// The write rate limit of a snapshot is at least this multiple of the log's growth rate. At a lower rate, the next
+/// snapshot could become due before the current one is written and verified.
 const FILE_SPEEDUP: u64 = 6;
-/// The delay before retrying a failed snapshot write. Milliseconds.
+/// The delay before retrying a failed snapshot write, in milliseconds.
 const RETRY_MS: u64 = 10_000;
-/// The lowest rate limit for a transfer. Bytes per second.
+/// The lowest rate limit for sending a snapshot to a peer, in bytes per second.
 const MIN_TRANSFER_BYTES_PER_S: u64 = 64 << 20;
 /// A snapshot transfer may run this many times faster than the log grows, so that the receiving peer can catch up.
 const TRANSFER_SPEEDUP: u64 = 4;
-/// The most log bytes retained for snapshot transfers in progress. The state size applies instead if it is larger.
+/// The most log bytes that are exempt from compaction because a peer will need them after its snapshot transfer. If the
+/// state size is larger than this constant, the state size is the limit.
 const MAX_HELD_BYTES: u64 = 1 << 30;
 
 /// A snapshot to be written.
@@ -63,7 +68,7 @@ const MAX_HELD_BYTES: u64 = 1 << 30;
 pub struct SnapshotOrder {
     /// The snapshot's header.
     pub header: SnapshotHeader,
-    /// The snapshot's lines, produced from a clone of the store.
+    /// The snapshot's contents as lines of text, serialized from a clone of the store.
     pub lines: StoreLines,
     /// The write rate limit, which keeps the snapshot from delaying log flushes.
     pub bytes_per_second: u64,
@@ -90,15 +95,18 @@ pub(crate) struct Snapshots {
     stage: SnapshotStage,
     /// The ticks remaining before a failed snapshot write is retried.
     pause_ticks: u64,
-    /// The clients waiting for a snapshot, each with the index that it must cover.
+    /// The clients waiting for a snapshot, each with the log index that the snapshot must cover.
     pending: Vec<(ClientToken, LogIndex)>,
-    /// For each peer with a transfer in progress: the term in which it was requested, and the snapshot's index.
+    /// The snapshot transfers in progress, by peer: the term in which the transfer was requested, and the snapshot's
+    /// index.
     transfers: BTreeMap<NodeId, (Term, LogIndex)>,
     /// Peers that have installed a snapshot and still need entries that a compaction would drop.
     catching_up: BTreeSet<NodeId>,
-    /// A snapshot covering this index is due immediately, to replace a corrupt snapshot or log entry.
+    /// The highest index at which a snapshot or log entry was found corrupt. Until a snapshot covers this index, a new
+    /// snapshot is due immediately.
     missing: LogIndex,
-    /// The last unreadable log entry. Once a snapshot covers it, the log is compacted through that snapshot.
+    /// The index of the last log entry that could not be read. Once a snapshot covers this entry, all log entries up to
+    /// the snapshot's index are discarded.
     unreadable: LogIndex,
     /// Whether the log may hold entries that are no longer needed.
     compaction_is_due: bool,
@@ -106,7 +114,7 @@ pub(crate) struct Snapshots {
     pruning_is_due: bool,
     /// Whether disk space is so low that the log must be compacted early.
     space_is_low: bool,
-    /// Bytes of entries handed to the log in this second, and in the one before it.
+    /// The bytes of entries appended to the log in the current second and in the previous second.
     appended_bytes: (u64, u64),
 }
 
@@ -114,7 +122,7 @@ pub(crate) struct Snapshots {
 #[derive(Clone, Copy, Debug, Default)]
 struct Growth {
     entries: u64,
-    /// The size of those entries as log records.
+    /// The total size, as log records, of the entries applied since the store was last cloned for a snapshot.
     bytes: u64,
 }
 
@@ -122,10 +130,11 @@ struct Growth {
 enum SnapshotStage {
     #[default]
     Idle,
-    /// The store is cloned. The write starts once the clone's last entry is durable and `delay_ticks` have passed. The
-    /// delay keeps replicas from writing at the same time.
+    /// The store has been cloned for a snapshot. Writing starts once the last entry applied to the clone is durable in
+    /// the log and `delay_ticks` have passed. The delay keeps replicas from writing their snapshots at the same time.
     Taken { order: Box<SnapshotOrder>, delay_ticks: u64, before: Growth },
-    /// The snapshot is being written. `before` is the log growth that triggered it, restored if the write fails.
+    /// The snapshot is being written. `before` is the log growth that triggered the snapshot. If the write fails, that
+    /// growth is added back to the counter, so that a snapshot is due again.
     Writing { last: EntryId, before: Growth },
 }
 
@@ -180,7 +189,7 @@ impl Snapshots {
 
     pub(crate) fn tick(&mut self, now_ms: u64, tick_ms: u64) {
         if now_ms % 1000 < tick_ms {
-            // A second has passed.
+            // A new second has begun: start a new interval for measuring the log's growth rate.
             self.appended_bytes = (0, self.appended_bytes.0);
             self.compaction_is_due = true;
         }
@@ -202,22 +211,24 @@ impl Snapshots {
         let by_bound = bytes >= threshold.max(limits.max_log_growth_bytes);
         // With little space left, a snapshot is worth writing even if it frees only a little of the log.
         let by_space = self.space_is_low && bytes >= threshold / 4;
-        // After many deletes, the snapshots are much larger than the state, so replacing both frees space.
+        // After many deletes, the retained snapshots are much larger than the current state, so replacing them with new
+        // snapshots frees disk space.
         let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + limits.min_snapshot_bytes;
         let by_deletes = self.space_is_low && self.files.iter().any(is_outgrown);
         let is_free = matches!(self.stage, SnapshotStage::Idle) && self.pause_ticks == 0;
         is_free && (self.lacks_snapshot() || entries > 0 && (by_growth || by_bound || by_space || by_deletes))
     }
 
-    /// Counts an applied entry. Checking after every entry makes all replicas clone their stores at the same index.
+    /// Adds an applied entry to the log growth since the last snapshot, and clones the store if a snapshot is now due.
+    /// Checking after every entry makes all replicas take their snapshots at the same index.
     pub(crate) fn count_applied(&mut self, entry: &Entry, view: ClusterView<'_>, applier: &Applier) {
         self.since.entries += 1;
         self.since.bytes += record_size_bytes(entry.payload.len());
         self.take_if_due(view, applier);
     }
 
-    /// Clones the store if a snapshot is due. That can be triggered by an applied entry, the end of the retry delay,
-    /// the completion of the previous snapshot, or low disk space.
+    /// Clones the store if a snapshot is due. A snapshot can become due when an entry is applied, when the retry delay
+    /// after a failed write ends, when the previous snapshot is complete, or when disk space runs low.
     pub(crate) fn take_if_due(&mut self, view: ClusterView<'_>, applier: &Applier) {
         if may_take_snapshot(view, applier) && self.is_due(applier.store().size_bytes(), &view.config.limits)
         {
@@ -226,8 +237,11 @@ impl Snapshots {
         }
     }
 
-    /// Clones the store for a snapshot. `turn` is the number of replicas that write their snapshots first. The write is
-    /// delayed until they should have finished, unless that would delay the following snapshot.
+    /// Clones the store for a snapshot, and schedules the write.
+    ///
+    /// Replicas may share a disk, so they write their snapshots one after another. `turn` is the number of replicas
+    /// ahead of this node. The write is delayed by the time that those replicas are estimated to need, but not so long
+    /// that this node's next snapshot would be late.
     fn take(&mut self, turn: u64, view: ClusterView<'_>, store: &Store) {
         let header = snapshot_header(view, store);
         let growth = self.growth_per_second();
@@ -256,7 +270,8 @@ impl Snapshots {
         }
     }
 
-    /// Returns the clients whose snapshot is written, and starts another snapshot for those still waiting.
+    /// Returns the clients whose requested snapshot has been written. If other clients are still waiting and no
+    /// snapshot is in progress, starts a new snapshot.
     pub(crate) fn serve_requests(
         &mut self,
         view: ClusterView<'_>,
@@ -285,7 +300,8 @@ impl Snapshots {
         self.pending.drain(..).map(|(token, _)| token).collect()
     }
 
-    /// Returns the snapshot to write now, if its start delay has passed and its last entry is durable.
+    /// Returns the scheduled snapshot if it may be written now. Its last entry must be durable in the log, and the
+    /// delay that keeps replicas from writing their snapshots at the same time must have passed.
     pub(crate) fn start_writing(&mut self, persisted: LogIndex) -> Option<SnapshotOrder> {
         match std::mem::replace(&mut self.stage, SnapshotStage::Idle) {
             SnapshotStage::Taken { order, delay_ticks: 0, before }
@@ -301,7 +317,8 @@ impl Snapshots {
         }
     }
 
-    /// Records a snapshot that is durable under its final name. It is retained if the log has all entries after it.
+    /// Records that a snapshot was written, flushed and renamed to its final file name. The snapshot is retained only
+    /// if it is the newest one and the log still has all entries that follow it.
     pub(crate) fn written(&mut self, info: SnapshotInfo, view: ClusterView<'_>, credit: &LogCredit) {
         let (last, _) = self.end_writing();
         assert_eq!(info.last, last, "the written snapshot must be the requested one");
@@ -338,9 +355,11 @@ impl Snapshots {
         (last, before)
     }
 
-    /// Returns the indexes of the snapshots to keep, if others may be deleted now.
+    /// Returns the indexes of the snapshots to keep; the caller deletes all other snapshot files. `None` if no files
+    /// are to be deleted now.
     pub(crate) fn start_pruning(&mut self, persisted: LogIndex) -> Option<Vec<LogIndex>> {
-        // After an install, older snapshots stay until the log is durable through the new snapshot's last entry.
+        // After a snapshot from the leader is installed, the older snapshots are kept until the log's durable index has
+        // reached the new snapshot's index.
         let is_durable = self.newest().is_none_or(|newest| newest.last.index <= persisted);
         (is_durable && std::mem::take(&mut self.pruning_is_due)).then(|| self.kept())
     }
@@ -371,7 +390,7 @@ impl Snapshots {
         applier: &Applier,
     ) -> Result<(), HaltReason> {
         if index < view.raft.first_index() || index <= self.unreadable {
-            // A snapshot already covers the entry, or is scheduled to.
+            // Nothing to do: a snapshot already covers the corrupt entry, or such a snapshot is already scheduled.
             return Ok(());
         }
         error!(
@@ -391,7 +410,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Makes a snapshot that covers the applied entry `index` due immediately.
+    /// Schedules an immediate snapshot, unless the newest snapshot already covers `index`. The entry at `index` must
+    /// have been applied.
     fn require_snapshot(&mut self, index: LogIndex) {
         self.missing = self.missing.max(index);
         if self.lacks_snapshot()
@@ -401,17 +421,19 @@ impl Snapshots {
         }
     }
 
-    /// Returns whether log compaction is due, and clears that flag. If so, the caller compacts through
-    /// [`Self::unreadable_prefix`] and then through [`Self::covered_prefix`].
+    /// Returns whether log compaction is due, and clears that flag. If it is due, the caller discards the log entries
+    /// up to the index from [`Self::unreadable_prefix`], and then those up to the index from [`Self::covered_prefix`].
     pub(crate) const fn start_compaction(&mut self) -> bool {
         std::mem::replace(&mut self.compaction_is_due, false)
     }
 
-    /// The index through which to compact the log because of an entry that cannot be read.
+    /// Returns the last index to discard in order to remove an unreadable entry from the log. `None` if there is no
+    /// such entry, or if it cannot be discarded yet.
     ///
-    /// Once a snapshot covers that entry, the log is compacted through the snapshot, and peers that need those entries
-    /// receive the snapshot. The corrupt segment is deleted as early as possible, because it would prevent a restart.
-    /// The older snapshot is dropped too, because the entries after it are no longer in the log.
+    /// Once the newest snapshot covers the unreadable entry, all entries up to the snapshot's index are discarded.
+    /// Peers that need those entries receive the snapshot instead. The corrupt log segment is deleted as early as
+    /// possible, because it would prevent a restart. The older snapshot is dropped too, because the entries that follow
+    /// it are no longer in the log.
     pub(crate) fn unreadable_prefix(&mut self, raft: &Raft) -> Option<LogIndex> {
         let newest = self.newest()?.last.index;
         if !(raft.first_index()..=newest).contains(&self.unreadable) || newest > raft.persisted_index() {
@@ -422,8 +444,8 @@ impl Snapshots {
         Some(newest)
     }
 
-    /// The index through which to compact the log. This is the older snapshot's index, lowered to keep some entries for
-    /// lagging peers and for snapshot transfers in progress.
+    /// Returns the last index that log compaction may discard. This is the index of the older retained snapshot,
+    /// lowered to keep some entries for lagging peers and for snapshot transfers in progress.
     pub(crate) fn covered_prefix(
         &mut self,
         view: ClusterView<'_>,
@@ -451,12 +473,13 @@ impl Snapshots {
         Some(through)
     }
 
-    /// The lowest index after which the log must keep entries for a peer that is receiving or has just installed a
-    /// snapshot. Peers that need more than `max_bytes` of entries are ignored.
+    /// The highest index that compaction may discard without dropping entries needed by a peer that is receiving, or
+    /// has just installed, a snapshot. Peers that need more than `max_bytes` of entries are ignored. `None` if no peer
+    /// limits compaction.
     fn held_index(&mut self, view: ClusterView<'_>, older: LogIndex, max_bytes: u64) -> Option<LogIndex> {
         let raft = view.raft;
-        // A peer that has installed a snapshot needs the entries after it. Two newer snapshots may have been written
-        // during the transfer.
+        // A peer that has installed a snapshot still needs the entries that follow it, even if this node wrote two
+        // newer snapshots during the transfer. Track the peer until it has reached the older retained snapshot.
         self.catching_up.retain(|id| {
             let progress = raft.progress(*id);
             progress.is_some_and(|(index, state)| state != "snapshot" && index < older)
@@ -469,7 +492,8 @@ impl Snapshots {
         held.filter(|index| raft.log_bytes_after(*index) <= max_bytes).min()
     }
 
-    /// The snapshot to send to a peer. `None` if the log does not continue from any snapshot, as during an install.
+    /// The snapshot to send to a peer. `None` if there is no snapshot, or if there is a gap between the newest snapshot
+    /// and the log's first entry, as happens while this node installs a snapshot.
     pub(crate) fn snapshot_to_send(&self, raft: &Raft) -> Option<SnapshotInfo> {
         self.newest().copied().filter(|file| file.last.index >= raft.first_index().prev().unwrap_or_default())
     }
@@ -490,7 +514,7 @@ impl Snapshots {
 
     /// Handles a peer's response, sent in `term`, to a snapshot transfer.
     pub(crate) fn transfer_answered(&mut self, to: NodeId, term: Term, installed: bool) {
-        // The response to an earlier transfer may come late, while another one is under way.
+        // Ignore a late response to a transfer from an earlier term, so that it does not end the current transfer.
         if self.transfers.get(&to).is_some_and(|(asked_in, _)| *asked_in > term) {
             return;
         }
@@ -530,8 +554,8 @@ impl Snapshots {
         }
     }
 
-    /// Handles a measurement of free disk space. If the next snapshot barely fits, restricts the log to deletes;
-    /// otherwise lifts that restriction.
+    /// Handles a measurement of free disk space. If too little space is free for the next snapshot plus two log
+    /// segments, the node accepts only deletes. Otherwise that restriction is lifted.
     pub(crate) fn space_measured(
         &mut self,
         free_bytes: u64,
@@ -583,7 +607,8 @@ fn may_take_snapshot(view: ClusterView<'_>, applier: &Applier) -> bool {
             || view.memberships.at(applier.store().applied()).index > LogIndex::ZERO)
 }
 
-/// How many other members write their snapshot before `me`: followers in ID order, then the leader.
+/// The number of members that write their snapshot before member `me`. Members take turns because they may share a
+/// disk: first the followers in ID order, then the leader.
 pub(crate) fn turn_among_replicas(raft: &Raft, me: NodeId) -> u64 {
     let members = raft.configuration().members();
     let before = members.into_iter().filter(|&member| match raft.leader() {

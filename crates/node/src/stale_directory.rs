@@ -1,11 +1,13 @@
-//! Detects a stale data directory. Each node keeps a watermark for every peer: the term and entry on that peer's disk.
+//! Detects that a node runs on a stale data directory.
 //!
 //! A node sends only terms that are durable (except in pre-votes), and acknowledges only durable entries. Its peers
-//! therefore know what its data directory must contain. They keep this watermark in memory and report it in each
-//! handshake. A node that is behind its watermark is running on an older copy of its directory, or its disk has lost
-//! writes. It has lost votes and entries that other nodes rely on, so it must halt.
+//! therefore know the minimum term and log entry that its data directory must contain. This minimum is called the
+//! node's watermark. Each peer keeps the watermark in memory, and sends it to the node in every handshake.
 //!
-//! Caveat: detection needs a peer that has not restarted in the meantime, and happens only once that peer is reached.
+//! A node that is behind its watermark is running on an older copy of its directory, or its disk has lost writes. It
+//! has lost votes and entries that other nodes rely on, so it must halt.
+//!
+//! Caveat: the loss is detected only once the node connects to a peer that has not restarted since the loss.
 
 use lograft_raft::{NoTerm, Raft, Response};
 use lograft_types::{EntryId, MAX_COUNTER, Term};
@@ -43,7 +45,7 @@ impl DiskWatermark {
 }
 
 impl PeerRequest {
-    /// The term that this request proves to be durable on the sender's disk; `None` for a pre-vote.
+    /// The term that the sender must have persisted before sending this request; `None` for a pre-vote.
     pub(crate) fn durable_term(&self) -> Option<Term> {
         match self {
             Self::Append(append) => Some(append.term),
@@ -54,7 +56,7 @@ impl PeerRequest {
     }
 }
 
-/// The term that a response proves to be durable on the sender's disk; `None` for a pre-vote.
+/// The term that the sender must have persisted before sending `response`; `None` for a pre-vote.
 pub(crate) fn durable_term(response: &Response) -> Option<Term> {
     match response {
         Response::AppendEntries(answer) => Some(answer.term),

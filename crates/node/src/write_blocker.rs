@@ -1,15 +1,16 @@
 //! The conditions under which a node rejects all writes or cannot store them.
 //!
-//! The status, the health checks and the doctor report these conditions. [`RequestError::write_blocker`] ties them to
-//! the write path: a new error does not compile until it is mapped to a condition or to `None`. Errors that depend on
-//! the caller or the request, such as quotas and overload, map to `None`.
+//! The node's status, the health checks and `lograft doctor` report these conditions. [`RequestError::write_blocker`]
+//! maps every request error to a condition or to `None`. Its match is exhaustive, so a new error cannot be added
+//! without deciding how it is reported. Errors that depend on the client or the request, such as quotas and overload,
+//! map to `None`.
 //!
 //! `Node::write_blockers` detects the conditions within the node. The server adds `ShuttingDown` and `AuditLog`.
 
 use crate::request::RequestError;
 
-/// A condition that blocks writes. The messages name no member and no path, because unauthenticated health checks
-/// return them.
+/// A condition that blocks writes. Its error messages omit member names and file paths, because health checks return
+/// these messages to unauthenticated clients.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteBlocker {
     /// No leader is known, so writes wait until one is elected or they time out.
@@ -50,8 +51,8 @@ impl RequestError {
             Self::ShuttingDown => Some(WriteBlocker::ShuttingDown),
             // The cause may also be `QuorumDiskFull`: the error does not distinguish a full local disk from full peers.
             Self::DiskFull { .. } => Some(WriteBlocker::DiskFull),
-            // These errors depend on the load, the request or the timing. A stuck disk and a stalled commit have no
-            // error of their own: writes time out.
+            // These errors depend on the load, the request or the timing, so they indicate no lasting condition. No
+            // error maps to `DiskStuck` or `CommitStalled`, because under those conditions writes simply time out.
             Self::Overloaded { .. }
             | Self::LeaderOverloaded(_)
             | Self::NotLeader { .. }

@@ -5,7 +5,8 @@
 //! mapped, and never shrunk.
 #![expect(
     unsafe_code,
-    reason = "mapping a file is unsafe: another process could change or shrink it; leases have no safe interface"
+    reason = "mapping a file is unsafe, because another process could change or shrink it; Linux file leases \
+        (fcntl) have no safe wrapper"
 )]
 
 use std::fs::File;

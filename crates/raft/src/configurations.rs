@@ -31,12 +31,12 @@ impl Configurations {
 
     /// The first index from which a configuration is known.
     pub(super) fn first_index(&self) -> LogIndex {
-        self.0.front().expect("a log has at least one configuration").0
+        self.0.front().expect("a log must have at least one configuration").0
     }
 
     /// Returns the latest configuration, committed or not, and its index.
     pub(super) fn latest(&self) -> (LogIndex, &Configuration) {
-        let (index, configuration) = self.0.back().expect("a log has at least one configuration");
+        let (index, configuration) = self.0.back().expect("a log must have at least one configuration");
         (*index, configuration)
     }
 

@@ -150,7 +150,7 @@ impl Raft {
 
     pub(super) fn raise_commit(&mut self, commit: LogIndex, out: &mut Effects) {
         if commit > self.commit {
-            assert!(commit <= self.log.last().index, "commit {commit} is past the log's end");
+            assert!(commit <= self.log.last().index, "commit index {commit} is past the log's end");
             self.commit = commit;
             out.committed = Some(commit);
         }

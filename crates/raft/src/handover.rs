@@ -192,7 +192,7 @@ impl Raft {
         if !self.log.configuration().is_voter(to) {
             return Err(HandoverRefusal::NotVoter);
         }
-        let peer = leader.progress(to).expect("every voter but the leader is a peer");
+        let peer = leader.progress(to).expect("the leader must track the progress of every other voter");
         if peer.is_silent(&self.config) {
             return Err(HandoverRefusal::Silent);
         }

@@ -23,7 +23,10 @@ impl Raft {
         out: &mut Effects,
     ) -> Result<(), Halt> {
         let InstallSnapshot { term, last, configuration } = request;
-        assert!(last.term <= term, "snapshot ends with {last}, above its leader's term {term}");
+        assert!(
+            last.term <= term,
+            "the snapshot's last entry {last} has a higher term than the leader that sent it (term {term})"
+        );
         if term < self.term() {
             // Reject the stale leader. The snapshot itself is still valid, so the caller may keep the received bytes
             // and reuse them with the next leader.

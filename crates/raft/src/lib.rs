@@ -153,10 +153,17 @@ impl Raft {
     pub fn new(config: Config, hard_state: HardState, log: LogView, commit: LogIndex, seed: u64) -> Self {
         config.check();
         let (start, last) = (log.log_start(), log.last());
-        assert!(last.term <= hard_state.term, "the log ends with {last}, above term {}", hard_state.term);
-        assert!(commit >= start.index, "commit {commit} is before the log start {start}");
-        assert!(commit <= last.index, "commit {commit} is past the log's end {last}");
-        assert!(log.first_configuration() <= commit, "the first configuration is past commit {commit}");
+        assert!(
+            last.term <= hard_state.term,
+            "the last log entry {last} has a higher term than the persisted term {}",
+            hard_state.term
+        );
+        assert!(commit >= start.index, "commit index {commit} is before the log start {start}");
+        assert!(commit <= last.index, "commit index {commit} is past the log's end {last}");
+        assert!(
+            log.first_configuration() <= commit,
+            "the log's first configuration is past commit index {commit}, but must be committed"
+        );
         let mut raft = Self {
             role: Role::Follower(Follower::default()),
             commit,

@@ -84,7 +84,10 @@ impl LogView {
         }
         log.persisted = log.last().index;
         let (latest, _) = log.configurations.latest();
-        assert!(latest <= log.last().index, "configuration {latest} is past the log's end");
+        assert!(
+            latest <= log.last().index,
+            "the latest configuration has index {latest}, which is past the end of the log"
+        );
         log
     }
 
@@ -153,7 +156,7 @@ impl LogView {
             if run.term <= term {
                 return Some(EntryId::new(run.term, index));
             }
-            index = run.first.prev().expect("an entry has an index above 0");
+            index = run.first.prev().expect("an entry's index must be greater than 0");
         }
         let start = self.log_start;
         (start.index <= index && start.term <= term).then_some(start)
@@ -167,10 +170,11 @@ impl LogView {
         while let Some(position) =
             index.distance_from(self.log_start.index).and_then(|position| position.checked_sub(1))
         {
-            let position = usize::try_from(position).expect("the position fits in usize");
+            let position =
+                usize::try_from(position).expect("an entry's position in the log must fit in usize");
             let Some(left) = left_bytes.checked_sub(u64::from(self.sizes_bytes[position])) else { break };
             left_bytes = left;
-            index = index.prev().expect("the index is past the log start");
+            index = index.prev().expect("an entry's index must be greater than the log's start index");
         }
         index
     }
@@ -189,7 +193,9 @@ impl LogView {
             "entry {first} is compacted: the log starts after {}",
             self.log_start.index
         );
-        let skip = first.distance_from(self.log_start.index.next()).expect("first is past the log start");
+        let skip = first
+            .distance_from(self.log_start.index.next())
+            .expect("the first requested index must be greater than the log's start index");
         let skip = usize::try_from(skip).unwrap_or(usize::MAX).min(self.sizes_bytes.len());
         let mut run = self.runs.partition_point(|run| run.first <= first).saturating_sub(1);
         let mut bytes = 0_usize;
@@ -225,14 +231,16 @@ impl LogView {
     ///
     /// A pending write of the dropped entries may complete later. That does not make their replacements durable.
     pub(super) fn truncate(&mut self, first: LogIndex) {
-        assert!(first > self.log_start.index, "the log start cannot be dropped");
+        assert!(first > self.log_start.index, "cannot truncate the log at or before its start index");
         self.configurations.truncate(first);
-        let kept = first.distance_from(self.log_start.index.next()).expect("first is past the log start");
+        let kept = first
+            .distance_from(self.log_start.index.next())
+            .expect("the first requested index must be greater than the log's start index");
         self.sizes_bytes.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
         while self.runs.back().is_some_and(|run| run.first >= first) {
             self.runs.pop_back();
         }
-        let last = first.prev().expect("an entry has an index above 0");
+        let last = first.prev().expect("an entry's index must be greater than 0");
         self.persisted = self.persisted.min(last);
         while let Some(newest) = self.pending.pop_back() {
             let before = self.pending.back().map_or(self.persisted, |pending| pending.last);
@@ -252,10 +260,10 @@ impl LogView {
         let Some(dropped) = through.distance_from(self.log_start.index).filter(|&dropped| dropped > 0) else {
             return;
         };
-        assert!(through <= self.persisted, "entry {through} is compacted before it is durable");
-        let term = self.term_at(through).expect("durable entries are in the log");
+        assert!(through <= self.persisted, "entry {through} cannot be compacted: it is not durable yet");
+        let term = self.term_at(through).expect("a durable entry that is not compacted must be in the log");
         self.log_start = EntryId::new(term, through);
-        self.sizes_bytes.drain(..usize::try_from(dropped).expect("the entry count fits in usize"));
+        self.sizes_bytes.drain(..usize::try_from(dropped).expect("the entry count must fit in usize"));
         let first = through.next();
         while self.runs.get(1).is_some_and(|next| next.first <= first) {
             self.runs.pop_front();
@@ -313,13 +321,17 @@ impl LogView {
             return WriteSeq::ZERO;
         }
         let pending = self.pending.partition_point(|pending| pending.last < index);
-        self.pending.get(pending).expect("every unflushed entry has a pending write").write
+        self.pending.get(pending).expect("every unflushed entry must have a pending write").write
     }
 
     fn push(&mut self, entry: EntryMeta) {
         let last = self.last();
         assert_eq!(entry.id.index, last.index.next(), "entries must be contiguous");
-        assert!(entry.id.term >= last.term, "terms must not decrease: {} after {last}", entry.id);
+        assert!(
+            entry.id.term >= last.term,
+            "entry {} has a lower term than the preceding entry {last}",
+            entry.id
+        );
         if self.runs.is_empty() || entry.id.term > last.term {
             self.runs.push_back(Run { first: entry.id.index, term: entry.id.term });
         }

@@ -282,7 +282,7 @@ impl Progress {
             known.map_or(log.log_start().index, |entry| entry.index.next())
         };
         let lowest = self.match_index.next();
-        let highest = self.next_index.prev().expect("the next index is above the match");
+        let highest = self.next_index.prev().expect("next_index must be greater than match_index");
         if highest >= lowest {
             self.probe_at(candidate.clamp(lowest, highest), log);
         }
@@ -374,7 +374,7 @@ impl Progress {
                 in_flight.sent(InFlightMessage { request_id: message.request_id, last, bytes });
                 self.next_index = last.next();
             }
-            State::Snapshot => unreachable!("no entries are sent in the snapshot state"),
+            State::Snapshot => unreachable!("entries must not be sent to a follower that needs a snapshot"),
         }
         Some(message)
     }
@@ -421,9 +421,8 @@ impl Progress {
         entries: Vec<EntryMeta>,
         header: LeaderHeader,
     ) -> AppendEntries {
-        let prev = self.next_index.prev().expect("the next index is above the match");
-        let term =
-            log.term_at(prev).expect("the next index is past the log start and at most one past the end");
+        let prev = self.next_index.prev().expect("next_index must be greater than match_index");
+        let term = log.term_at(prev).expect("the log must have the term of the entry before next_index");
         self.message(EntryId::new(term, prev), entries, header)
     }
 

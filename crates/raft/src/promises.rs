@@ -109,7 +109,7 @@ impl Promises {
     pub(super) fn persist(&mut self, write: WriteSeq, out: &mut Effects) {
         assert!(
             write <= self.last_write,
-            "write {write} was reported durable, but the last write is {}",
+            "write {write} was reported durable, but the last write issued is {}",
             self.last_write
         );
         self.durable = self.durable.max(write);

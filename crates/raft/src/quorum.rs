@@ -36,7 +36,7 @@ impl Configuration {
     /// Panics if `voters` is empty.
     pub fn new(voters: impl IntoIterator<Item = NodeId>) -> Self {
         let voters: BTreeSet<_> = voters.into_iter().collect();
-        assert!(!voters.is_empty(), "a cluster has at least one voter");
+        assert!(!voters.is_empty(), "a cluster must have at least one voter");
         Self { voters, outgoing: None, learners: BTreeSet::new() }
     }
 
@@ -47,7 +47,7 @@ impl Configuration {
     #[must_use]
     pub fn with_outgoing(self, outgoing: impl IntoIterator<Item = NodeId>) -> Self {
         let outgoing: BTreeSet<_> = outgoing.into_iter().collect();
-        assert!(!outgoing.is_empty(), "a joint configuration has at least one outgoing voter");
+        assert!(!outgoing.is_empty(), "a joint configuration must have at least one outgoing voter");
         Self { outgoing: Some(outgoing), ..self }
     }
 
@@ -116,7 +116,7 @@ impl Configuration {
     /// Returns the highest value (such as a match index) that a majority of each voter set has reached.
     pub fn reached<T: Ord + Copy>(&self, value_of: impl Fn(NodeId) -> T) -> T {
         let reached = self.voter_sets().map(|set| majority_reached(set, &value_of));
-        reached.min().expect("there is always a set of voters")
+        reached.min().expect("a configuration must have at least one set of voters")
     }
 
     fn voter_sets(&self) -> impl Iterator<Item = &BTreeSet<NodeId>> {

@@ -266,7 +266,7 @@ impl Raft {
 
     /// Compacts the log up to `through`, in any role. On a leader, lagging peers may then need a snapshot.
     pub(super) fn compact(&mut self, through: LogIndex, out: &mut Effects) {
-        assert!(through <= self.commit, "entry {through} is compacted before it is committed");
+        assert!(through <= self.commit, "entry {through} cannot be compacted: it is not committed yet");
         self.log.compact(through);
         if let Role::Leader(leader) = &mut self.role {
             for peer in leader.peers.values_mut() {

@@ -73,8 +73,8 @@ pub struct Admission {
     work: Arc<Pool>,
     /// The request memory that one user or client address may hold.
     request_pool_bytes: usize,
-    /// The response memory that one connection may hold: a quarter of its user's limit, so that a client that stops
-    /// reading blocks its own connection before it blocks others.
+    /// The response memory that one connection may hold: a quarter of the per-user limit. A client that stops reading
+    /// therefore blocks only its own connection, and not the user's other connections.
     connection_response_bytes: usize,
     max_pending_bytes: usize,
 }
@@ -129,7 +129,8 @@ struct Held {
 #[derive(Debug, Default)]
 pub struct ResponsePermit(Option<(OwnedSemaphorePermit, PoolPermit)>);
 
-/// A kind of work with limited concurrency. Each kind has its own queue per user, so that it cannot stall other kinds.
+/// A class of requests whose concurrency is limited. Each user has a separate quota and queue for each class, so that a
+/// backlog in one class cannot stall the others.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Work {
     /// A write that touches this many keys.
@@ -239,7 +240,8 @@ impl Connection {
 }
 
 impl Reservation {
-    /// Takes the memory permit for the next `bytes` of the response. The caller must hold it until they are written.
+    /// Moves the response memory permit out of the reservation, and shrinks it to the `bytes` that are about to be
+    /// sent. The caller must hold the permit until those bytes are written to the connection.
     pub fn take_response_permit(&self, bytes: usize) -> ResponsePermit {
         let mut permit = std::mem::take(&mut self.held().response);
         permit.shrink_to(bytes);
@@ -254,9 +256,10 @@ impl Reservation {
         self.0.connection.take(self.0.account, bytes)
     }
 
-    /// Reserves memory to execute one more message of a stream concurrently. Returns `None` once the user holds half of
-    /// the stream memory limit, because the other half is kept for new streams. The stream then executes one message at
-    /// a time.
+    /// Reserves memory so that a stream can execute one more of its requests concurrently.
+    ///
+    /// Returns `None` once the user holds half of the stream memory limit, because the other half is kept for opening
+    /// new streams. The stream then executes its requests one at a time.
     pub(crate) fn reserve_in_flight(&self) -> Option<PoolPermit> {
         let pool = &self.0.connection.admission.streams.requests;
         pool.take_leaving(self.tenant(), REQUEST_OVERHEAD_BYTES, STREAM_POOL_BYTES / 2)
@@ -298,8 +301,8 @@ impl Reservation {
         Some(ResponsePermit(Some((own, pool.take_in_turn(self.tenant(), bytes)?))))
     }
 
-    /// Reserves memory for a response, waiting at most until `deadline`. The caller must hold no other permit
-    /// meanwhile.
+    /// Reserves memory for a response, waiting at most until `deadline`. The caller must not hold another permit during
+    /// the wait, because that could block the requests that would free the memory.
     pub(crate) async fn reserve_response(
         &self,
         bytes: usize,
@@ -329,8 +332,8 @@ impl Reservation {
             return Some(permit);
         };
         let missing = bytes - permit.bytes();
-        // The per-connection limit may be exceeded here: it only paces the connection, while the pool bounds total
-        // memory.
+        // Continue even if the connection's own response memory limit is exhausted. That limit only throttles the
+        // connection; the shared pool is what bounds total memory.
         let own =
             |bytes| Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes));
         let own = own(missing).or_else(|_| own(0)).ok()?;
@@ -361,9 +364,11 @@ impl Reservation {
     pub(crate) async fn reserve_work(&self, work: Work, deadline: Instant) -> Result<PoolPermit, Error> {
         let (lane, keys, what, limit) = match work {
             Work::Write(keys) => (0, keys, "the per-user quota of keys in pending writes", WORK_POOL_KEYS),
-            // Reads are limited because each builds a page of up to 100 KiB before it reserves response memory.
+            // Limit concurrent range reads, because each one builds a page of up to 100 KiB before it reserves memory
+            // for its response.
             Work::Read => (1, WORK_POOL_KEYS / 128, "the quota of concurrent range reads", 128),
-            // 512 keep-alives take tens of milliseconds, so one user cannot delay another user's renewals for longer.
+            // Each user may have 512 keep-alives in flight. Processing that many takes tens of milliseconds, which
+            // bounds how long one user can delay the lease renewals of other users.
             Work::KeepAlive => (2, WORK_POOL_KEYS / 512, "the quota of concurrent keep-alives per user", 512),
         };
         let pooled = self.0.connection.admission.work.wait(self.tenant().lane(lane), keys, deadline).await;

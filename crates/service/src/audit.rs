@@ -53,7 +53,9 @@ impl Audit {
     }
 
     /// Submits a change to the node and then records it in the audit log. With `--audit-log-required`, the change is
-    /// also recorded beforehand. `describe` builds the event from the change's effect, or from `None` if it is unknown.
+    /// also recorded beforehand.
+    ///
+    /// `describe` builds the audit event. It receives the result of the change, or `None` if the result is not known.
     pub(crate) fn submit(
         &self,
         context: &RequestContext,
@@ -125,8 +127,10 @@ impl Audit {
         event.by(|| self.user(context, auth))
     }
 
-    /// The user name under which a request is audited. If authentication fails, this falls back to the user at
-    /// admission, and then to the client certificate's common name, whether or not such a user exists.
+    /// Returns the user name to record in the audit log for a request.
+    ///
+    /// If the credential no longer authenticates, this is the user that it authenticated when the request arrived.
+    /// Failing that, it is the client certificate's common name, even if no such user exists.
     fn user(&self, context: &RequestContext, auth: Option<&Access>) -> Option<String> {
         let local = self.node.auth();
         match auth.or(local.as_deref()).map(|access| context.principal.user(access)) {

@@ -42,8 +42,11 @@ impl Service {
         Ok(Reply { header, value: AuthOverview { access: Arc::clone(store.access()), usage } })
     }
 
-    /// Applies one auth change. For a new token, `expires_s` is a lifetime, which is converted to an expiry time with
-    /// this node's clock. A token to remove may be identified by the first 12 digits of its SHA-256, without its user.
+    /// Applies one change to the roles, users or tokens.
+    ///
+    /// For a new token, `expires_s` is given as a lifetime, and this node converts it to an expiry time using its own
+    /// clock. A token to remove may be identified by only the first 12 hex digits of its SHA-256, without naming its
+    /// user.
     ///
     /// # Errors
     /// Fails if the principal is not an operator, the role, user or token does not exist, or the change would lock out
@@ -79,8 +82,10 @@ impl Service {
         Ok(self.write(context, Command::Access(change)).await?.header)
     }
 
-    /// Disables auth for `--disable-auth`, acting as an arbitrary operator. Returns whether auth was enabled. This
-    /// checks no credentials, so it must never be exposed to clients.
+    /// Disables auth when the node is started with `--disable-auth`. The change is submitted in the name of one of the
+    /// existing operator users. Returns whether auth was enabled before.
+    ///
+    /// This method checks no credentials, so it must never be exposed to clients.
     ///
     /// # Errors
     /// Fails if the write fails, for example without a leader. The caller retries.
@@ -157,7 +162,8 @@ impl Service {
     }
 }
 
-/// Checks that the principal would be an operator once auth is enabled.
+/// Checks that the caller would still have operator permissions once auth is enabled, so that callers cannot lock
+/// themselves out.
 fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<(), Error> {
     match Permission::Operate.check(context, Some(access)) {
         Ok(_) => Ok(()),

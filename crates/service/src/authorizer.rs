@@ -35,7 +35,8 @@ pub(crate) enum Permission<'a> {
     Read(&'a KeyRange),
     /// The permissions for all operations in both branches of the transaction.
     Txn(&'a Txn),
-    /// The permissions for a write, as far as they can be checked without the keys in the store.
+    /// The permissions for a write. Only those that follow from the command itself are checked, not those that depend
+    /// on which keys the store contains.
     Write(&'a Command),
     GrantLeases,
     Observe,
@@ -180,7 +181,8 @@ impl Authorizer {
 
     /// Waits until the caller of a stream has lost `permission`, and returns the error that ends the stream.
     ///
-    /// A node that cannot reach a majority cannot confirm the revocation, so it waits until it can.
+    /// The loss of permission must be confirmed with a majority, because the local auth state may be stale. Without a
+    /// majority, this method keeps waiting, unless the token has expired.
     pub(crate) async fn revoked(&self, context: &RequestContext, permission: Permission<'_>) -> Error {
         let mut changes = self.node.handle().feed().auth_changes();
         loop {
@@ -188,8 +190,8 @@ impl Authorizer {
                 Ok(()) => self.time_to_expiry(context),
                 Err(error) if error.reason != crate::Reason::NoLeader => return error,
                 Err(error) => match permission.check(context, self.node.auth().as_ref()) {
-                    // The token's expiry may have been extended elsewhere, so return "no leader": the client tries
-                    // another node.
+                    // The token has expired according to this node, but the node has no majority and may have missed an
+                    // extension. Return "no leader" instead of a denial, so that the client tries another node.
                     Err(Denial::Expired(..)) => return error,
                     _ => Some(CONFIRM_PAUSE),
                 },
@@ -215,10 +217,12 @@ impl Authorizer {
                 let current = context.principal.known_user(self.node.auth().as_ref()).map(str::to_owned);
                 current.or_else(|| context.admitted_user.as_deref().map(str::to_owned))
             }
-            // Skip the request id lookup: an unauthenticated client must not learn which requests others have sent.
+            // Return no user, so that the code below does not look up whether this request id was already applied. An
+            // unauthenticated client must not learn which requests other clients have sent.
             Denial::NoCredentials | Denial::Unknown(_) | Denial::Invalid(_) => None,
         };
-        // An earlier attempt, sent just before the token expired, may be in the Raft log but not yet applied.
+        // If the token expired only recently, the outcome is unknown: an earlier attempt of this write may be in the
+        // Raft log and not yet applied.
         let has_just_expired =
             matches!(&denial, Denial::Expired(_, token) if now_s() < token.expires_s + MAX_IN_FLIGHT_S);
         let error = Error::from(denial);
@@ -231,8 +235,9 @@ impl Authorizer {
                 }
             }
             (Command::Idempotent(RequestId { issued: Some(_), .. }, _), None) => error.maybe_applied_before(),
-            // Without an issued revision the request is usually not a retry, so the message mentions no earlier
-            // attempt.
+            // A request id without `issued` (the store's revision when the request was first sent) usually means that
+            // the request is not a retry. So report an unknown outcome, but do not mention an earlier attempt in the
+            // message.
             (Command::Idempotent(..), None) => error.with_outcome(WriteOutcome::Unknown),
             (_, None) => error.not_applied(),
         };

@@ -42,7 +42,8 @@ pub const MAX_BACKUPS: usize = 2;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// How many backup chunks may be queued for the client, in addition to the chunk that is waiting to be queued.
+/// The capacity of the queue of backup chunks for the client. The sending task holds one more chunk while the queue is
+/// full.
 const QUEUED_CHUNKS: usize = 2;
 
 /// The rate limit for reading a backup: about a third of a modest disk's throughput.
@@ -57,7 +58,7 @@ pub struct BackupOptions {
     /// Whether to back up this node's local state, which works without a majority. If false, the backup includes every
     /// write that was acknowledged before the call.
     pub serializable: bool,
-    /// Whether to append a stamp with the time and the Lograft version to the backup.
+    /// Whether to append a trailer to the backup that records the time of the backup and the Lograft version.
     pub stamped: bool,
 }
 
@@ -192,7 +193,8 @@ impl Service {
                 Err(error) if attempts == OPEN_ATTEMPTS => return Err(failed(&error)),
                 Err(error) => {
                     debug!(%error, "cannot open the snapshot for a backup; trying the next one");
-                    // Reporting corruption is harmless if a newer snapshot has already replaced this one.
+                    // Report the snapshot as corrupt, so that the node replaces it. The file may instead have been
+                    // deleted in favor of a newer snapshot; the report is harmless in that case.
                     if error.is_permanent() {
                         self.handle().report_corruption(info.id, &error).await?;
                     }
@@ -252,8 +254,8 @@ impl Service {
                     if let Source::File(id, _) = source
                         && error.is_permanent()
                     {
-                        // The report fails only if the node is stopping. The corruption is then detected at the next
-                        // startup.
+                        // Ignore the error: reporting fails only if the node is stopping, and the next startup then
+                        // detects the corruption.
                         let _ = self.handle().report_corruption(id, &error).await;
                     }
                     Err(failed(&error))

@@ -84,12 +84,15 @@ pub(crate) type LeaderBlockers = SingleFlight<Vec<String>>;
 impl Service {
     /// Returns the node's status. This works without a majority.
     ///
+    /// With `with_peers`, response memory is also reserved for the status of every other member, which the front end adds.
+    ///
     /// # Errors
     /// Fails if the principal lacks the observe permission, or the node has stopped.
-    pub async fn status(&self, context: &RequestContext) -> Result<NodeStatus, Error> {
+    pub async fn status(&self, context: &RequestContext, with_peers: bool) -> Result<NodeStatus, Error> {
         self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
         let status = self.status_for_peer().await?;
-        context.reserve_response(status.node.members.len() * MEMBER_BYTES).await?;
+        let members = status.node.members.len();
+        context.reserve_response(members * MEMBER_BYTES * if with_peers { members } else { 1 }).await?;
         Ok(status)
     }
 
@@ -121,8 +124,9 @@ impl Service {
         }
         self.0.node.request(context, ClientRequest::Barrier).await?;
         let status = self.handle().status().await?;
-        // The first configuration is not committed until every initial member has started. While a member is missing,
-        // the node still reports ready, because a majority can serve requests.
+        // Report "bootstrapping" if all initial members have been heard from (their feature level is known) but the
+        // first configuration entry is not committed yet. While an initial member has not started, that entry cannot be
+        // committed. The node reports ready in that case, because a majority can serve requests.
         if status.configuration_index == LogIndex::ZERO
             && status.members.iter().all(|member| member.feature_level > 0)
         {
@@ -142,7 +146,8 @@ impl Service {
         let mut causes: Vec<_> = status.write_blockers.iter().map(ToString::to_string).collect();
         match ready {
             Err(error) => causes.push(error.to_string()),
-            // The leader has just confirmed a read, so the node is still healthy if this query to the leader times out.
+            // Ask the leader whether it rejects writes. A timeout is ignored and the node counts as healthy, because
+            // the leader has just confirmed a read.
             Ok(()) => causes.extend(
                 timeout_at(context.deadline, self.leader_blockers(&status)).await.unwrap_or_default(),
             ),
@@ -169,9 +174,9 @@ impl Service {
             false => match self.0.node.request(context, ClientRequest::Barrier).await {
                 Err(RequestError::ReadTimedOut { waited_ms }) => {
                     let message = format!(
-                        "no leader confirmed the members within {waited_ms} ms, and membership cannot change without \
-                         a majority: `lograft doctor` shows which members are down, and `lograft member list \
-                         --serializable` shows this node's local view"
+                        "no leader confirmed the member list within {waited_ms} ms, and membership cannot change \
+                         without a majority: `lograft doctor` shows which members are down, and `lograft member \
+                         list --serializable` shows this node's local view"
                     );
                     return Err(Error::new(Reason::NoLeader, message));
                 }
@@ -275,7 +280,8 @@ impl Service {
         Err(Error::rejected(Reason::MemberChangeRejected, message))
     }
 
-    /// Returns the node's status, with two further reasons for rejecting writes: shutdown and an unwritable audit log.
+    /// Returns the node's status. If the node is shutting down or its required audit log cannot be written, adds that
+    /// to the status's list of reasons for rejecting writes.
     async fn status_with_blockers(&self) -> Result<Status, Error> {
         let mut status = self.handle().status().await?;
         status.write_blockers.extend(self.handle().is_leaving().then_some(WriteBlocker::ShuttingDown));

@@ -56,7 +56,8 @@ pub struct RequestContext {
     pub(crate) trace: Option<Trace>,
     /// The request's HTTP method and path; `None` if there is no audit log.
     pub(crate) audit_line: Option<Arc<str>>,
-    /// The user at the time of admission. The audit log needs it if a stream is denied after its token was removed.
+    /// The user that the request authenticated as when it arrived. If the token is later removed while a stream is
+    /// open, the audit log records the denial under this name.
     pub(crate) admitted_user: Option<Arc<str>>,
     /// The authentication error, if authentication failed.
     unauthenticated: Option<Box<Error>>,
@@ -117,8 +118,8 @@ impl Service {
             trace: head.trace.clone(),
             audit_line: self.0.audit.is_logged().then(|| format!("{} {}", head.line.0, head.line.1).into()),
             admitted_user: identity.user,
-            // The outcome is unknown: the request may be a retry of a write that was applied while the credential was
-            // still valid, and a large body is rejected without being decoded.
+            // This error reports an unknown write outcome, because it is used to reject a large body without decoding
+            // it. That body could be a retry of a write that was applied while the credential was still valid.
             unauthenticated: denial
                 .map(|denial| Box::new(Error::from(denial).with_outcome(WriteOutcome::Unknown))),
         })
@@ -146,7 +147,8 @@ impl Service {
         match &context.unauthenticated {
             Some(error) if total_bytes > MAX_UNAUTHENTICATED_BODY_BYTES => match error.outcome {
                 Some(WriteOutcome::Unknown) => Err(self.0.audit.denied(context, (**error).clone(), None)),
-                // No majority has confirmed that the credential is invalid, so this is not audited as a denial.
+                // Reject the request, but do not audit it as a denial: the node could not reach a majority to confirm
+                // that the credential is invalid.
                 Some(WriteOutcome::NotApplied) | None => Err((**error).clone()),
             },
             Some(_) | None => context.reservation.cover_body(total_bytes),
@@ -171,7 +173,8 @@ impl RequestContext {
         self.deadline = self.deadline.min(Instant::now() + timeout);
     }
 
-    /// The context for the next step of a stream, with a new `--request-timeout`.
+    /// Returns a copy of this context with a fresh `--request-timeout` deadline, for the next operation of a long-lived
+    /// stream.
     pub(crate) fn next_step(&self) -> Self {
         Self { deadline: Instant::now() + self.request_timeout, trace: None, ..self.clone() }
     }

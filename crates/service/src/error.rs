@@ -114,7 +114,8 @@ impl Error {
         Self { message, outcome: Some(WriteOutcome::Unknown), ..self }
     }
 
-    /// The error for reaching the limit that `what` names.
+    /// Creates an "overloaded" error for a limit that was reached. `what` is the name of the limit, and `limit` is its
+    /// value.
     pub(crate) fn overloaded(what: &'static str, limit: usize) -> Self {
         RequestError::Overloaded { what, limit }.into()
     }
@@ -198,9 +199,9 @@ impl From<&Refusal> for Error {
             Refusal::TooLarge => Self::new(
                 Reason::TxnTooLarge,
                 format!(
-                    "the transaction would compare, delete or search more than {MAX_TOUCHED_KEYS} keys, or return more than \
-                     {MAX_RETURNED_BYTES} bytes: process fewer keys at a time. To delete them all, send DeleteRange \
-                     with a limit of {MAX_TOUCHED_KEYS} until there are no more"
+                    "the transaction would compare, delete or search more than {MAX_TOUCHED_KEYS} keys, or return \
+                     more than {MAX_RETURNED_BYTES} bytes: process fewer keys at a time. To delete a large range, \
+                     repeat DeleteRange with a limit of {MAX_TOUCHED_KEYS} until no keys remain"
                 ),
             ),
             Refusal::NoLease(lease) => Self::lease_expired(*lease),
@@ -249,8 +250,9 @@ impl From<&Refusal> for Error {
             ),
             Refusal::TooOld { expired_through } => {
                 let message = format!(
-                    "outcome unknown: the request is too old to know whether it was applied, or its response was too \
-                     large to be stored: request ids up to revision {expired_through} have expired"
+                    "outcome unknown: the cluster has no stored result for this request id. Either the request is \
+                     too old to know whether it was applied (request ids up to revision {expired_through} have \
+                     expired), or its response was too large to be stored"
                 );
                 return Self::new(Reason::RequestIdExpired, message).with_outcome(WriteOutcome::Unknown);
             }

@@ -74,8 +74,8 @@ impl Service {
         Ok(self.while_authorized(context, StreamPermission::Authenticated, stream.boxed()))
     }
 
-    /// Checks that the principal may renew a lease. Returns `None` if so, and the header for a "lease not found"
-    /// response if the lease does not exist or belongs to another user.
+    /// Checks that the caller may renew a lease, and returns `None` if the renewal may proceed. If the lease does not
+    /// exist or belongs to another user, returns the response header with which to report "lease not found".
     async fn authorize_keep_alive(
         &self,
         context: &RequestContext,

@@ -15,7 +15,7 @@ use crate::{Error, Reply, RequestContext, Service, WriteOutcome, validate};
 
 /// The overhead of a key-value pair in a response, in addition to its key and value: revisions, lease and JSON field
 /// names.
-const PAIR_OVERHEAD_BYTES: usize = 128;
+pub(crate) const PAIR_OVERHEAD_BYTES: usize = 128;
 
 /// The conditions and the request id of a Set or a Delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,8 +94,9 @@ impl Service {
         self.0.node.catch_up_for(consistency).await;
         let permission = Permission::Read(&selection.range);
         match self.0.authorizer.authorize(context, permission, Freshness::ConfirmDenial).await {
-            // If no majority confirmed the denial, continue: the read is authorized again below, against the state it
-            // reads.
+            // This early permission check fails with `NoLeader` if the local auth state denies the read and no majority
+            // is available to confirm that. Continue in that case: the read is authorized again below, against the same
+            // state that it reads.
             Err(error) if error.reason != Reason::NoLeader => return Err(error),
             Ok(()) | Err(_) => {}
         }
@@ -192,9 +193,11 @@ impl Service {
             if limit == 0 || error.reason != Reason::RequestIdReused {
                 return error;
             }
-            // An earlier attempt with this request id probably deleted keys, so the limited range now ends elsewhere.
-            let message = "outcome unknown: an earlier request with this request_id has deleted the first keys of the \
-                range, or was a different request: use a new request_id for the remaining keys";
+            // The request id was already used for a different command. This is probably a retry: the first attempt
+            // deleted keys, so applying `limit` again has produced a different end key.
+            let message = "outcome unknown: this request_id was already used, either by an earlier attempt that \
+             has deleted the first keys of the range, or by a different request: use a new request_id for the \
+             remaining keys";
             Error::new(Reason::PartiallyApplied, message).with_outcome(WriteOutcome::Unknown)
         })?;
         match txn_effect(value)?.effects.pop() {
@@ -246,8 +249,8 @@ impl Service {
         validate::operation(&mut operation, 0, self.limits())?;
         let WriteOptions { if_mod_revision, if_lease, request_id, prev_kv } = options;
         if_lease.map_or(Ok(()), validate::lease)?;
-        // `prev_kv` needs a transaction, because the result of a plain command is stored for retries and forwarded
-        // between nodes without the previous value.
+        // `prev_kv` needs a transaction. The result of a plain Set or Delete loses the previous value when it is stored
+        // for retries or forwarded between nodes.
         let is_plain = if_lease.is_none() && !prev_kv;
         let command = match operation {
             Op::Set { key, value: Some(value), lease: Attachment::None, .. } if is_plain => {

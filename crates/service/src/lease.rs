@@ -88,8 +88,9 @@ impl Service {
     /// time.
     pub async fn revoke(&self, context: &RequestContext, lease: LeaseId) -> Result<Reply<u64>, Error> {
         validate::lease(lease)?;
-        // A user without the permission to grant leases may still own one, and may try to revoke it. Reject that user's
-        // invalid attempts here, so that they cannot fill the Raft log.
+        // A user who may not grant leases is still allowed to revoke a lease that they own. If such a user names a
+        // missing lease or another user's lease, reject the request before it is proposed, so that the user cannot fill
+        // the Raft log with failing revocations.
         let may_not_grant =
             |auth| matches!(Permission::GrantLeases.check(context, auth), Err(Denial::Forbidden(_)));
         let local = self.0.node.auth();
@@ -169,7 +170,11 @@ impl Service {
         let limit = match limit {
             0 => MAX_LISTED,
             1..=MAX_LISTED => limit,
-            _ => return Err(Error::invalid(format!("limit is {limit} leases, the maximum is {MAX_LISTED}"))),
+            _ => {
+                return Err(Error::invalid(format!(
+                    "the requested limit is {limit} leases, the maximum is {MAX_LISTED}"
+                )));
+            }
         };
         self.deny_unauthenticated(context)?;
         let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
@@ -203,7 +208,8 @@ impl Service {
     /// Checks that the user stays within a fair share of the lease limit. Grants that are in flight do not count.
     async fn check_lease_count(&self, context: &RequestContext, lease: LeaseId) -> Result<(), Error> {
         let view = ClientRequest::View { consistency: Consistency::Serializable };
-        // Skip the check if the local store cannot be read, as while a snapshot is loading: the leader can still grant.
+        // Skip the check if the local store cannot be read, for example while a snapshot is loading. The leader can
+        // still grant the lease.
         let response = self.0.node.request(context, view).await.map(|response| response.body);
         let Ok(ResponseBody::Viewed(store)) = response else { return Ok(()) };
         let (limit, all) = (self.limits().max_leases, store.lease_count());
@@ -211,7 +217,8 @@ impl Service {
             .principal
             .known_user(store.enabled_access())
             .map_or(all, |user| store.lease_count_of(user));
-        // A retried grant skips the limit, so that the client learns that its lease exists.
+        // Do not enforce the limit if the lease already exists. The request is then probably a retry, and the client
+        // must learn that its lease exists.
         if store.lease(lease).is_some() || is_fair(Pool::size(limit), all + 1, own + 1) {
             return Ok(());
         }

@@ -55,7 +55,10 @@ impl Node {
     }
 
     /// Submits a request within the context's deadline and its connection's concurrency limit.
-    #[expect(clippy::manual_async_fn, reason = "an `async fn` would hold the request twice")]
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an `async fn` would store two copies of the request in its future, making the future larger"
+    )]
     pub(crate) fn request(
         &self,
         context: &RequestContext,
@@ -82,8 +85,8 @@ impl Node {
         Ok(response.auth_state)
     }
 
-    /// Like [`Self::barrier`], but with a short timeout. Concurrent callers share one barrier, which counts against no
-    /// user's quota.
+    /// Confirms with a majority that this node is up to date, like [`Self::barrier`] but with a short timeout.
+    /// Concurrent callers share one read barrier, which does not count against any user's quota.
     pub(crate) async fn confirm(&self) -> Result<(), Error> {
         let handle = self.handle.clone();
         let options = RequestOptions { timeout: Some(CONFIRM_TIMEOUT), ..RequestOptions::default() };
@@ -95,8 +98,9 @@ impl Node {
         Ok(())
     }
 
-    /// Lets a restarted node catch up before a serializable read, because auth may have been enabled while it was down.
-    /// Without a majority the wait soon times out, because serializable reads must work in that situation.
+    /// Before a serializable read on a restarted node, waits until the node has caught up, because auth may have been
+    /// enabled while the node was down. The wait is limited to a few seconds, because serializable reads must also work
+    /// without a majority.
     pub(crate) async fn catch_up_for(&self, consistency: Consistency) {
         if consistency == Consistency::Linearizable || self.has_caught_up() {
             return;

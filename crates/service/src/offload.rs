@@ -21,7 +21,7 @@ use crate::{Error, RequestContext};
 /// Work on up to this many bytes runs inline, because handing it to another thread costs more than it saves.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// Visiting a key costs as much as processing this many bytes.
+/// The CPU cost of scanning one key. Costs are expressed as the number of bytes that take equally long to process.
 pub(crate) const KEY_BYTES: usize = 64;
 
 /// How many offloaded jobs of one user or client address run concurrently. Further jobs wait, and never start if their
@@ -37,7 +37,8 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let mut threads = Builder::new_multi_thread();
     threads.worker_threads(Pool::size(JOBS_PER_TENANT)).thread_name("lograft-offload").on_thread_start(
         || {
-            // If lowering the priority fails, other requests only wait longer.
+            // Ignore the error: if the thread's priority cannot be lowered, the only effect is higher latency for other
+            // requests.
             let _ = nice(NICENESS);
         },
     );

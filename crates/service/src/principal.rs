@@ -96,7 +96,8 @@ impl Principal {
         self.user(auth?).ok()
     }
 
-    /// Returns the party whose quotas a request counts against: its user, or else the client's address.
+    /// Returns the owner of the quotas that a request counts against: the authenticated user, or else the client's
+    /// address.
     pub(crate) fn tenant(&self, auth: Option<&Arc<Access>>, remote: &Remote) -> Tenant {
         self.known_user(auth)
             .map(Tenant::user)

@@ -227,6 +227,21 @@ fn streams_take_nothing_from_calls_and_leave_memory_for_other_users() {
 }
 
 #[tokio::test]
+async fn a_write_reserves_the_overhead_of_each_pair_that_it_will_return() {
+    let fixture = Fixture::new(LONG_MS).await;
+    for key in 0..1000 {
+        let set = Command::Set { key: key.to_string().into(), value: "".into(), if_mod_revision: None };
+        fixture.service.handle().request(ClientRequest::Write(set), RequestOptions::default()).await.unwrap();
+    }
+    let (context, delete) =
+        (fixture.context("").await, DeleteRange { prev_kv: true, ..DeleteRange::default() });
+    assert!(
+        fixture.abandon(fixture.service.delete_range(&context, delete).map(|result| result.map(drop))).await
+    );
+    assert!(fixture.admission.reserved_bytes() > 1000 * crate::kv::PAIR_OVERHEAD_BYTES);
+}
+
+#[tokio::test]
 async fn only_work_on_many_bytes_leaves_the_thread() {
     let context = Fixture::new(LONG_MS).await.context("").await;
     let thread = || std::thread::current().id();

@@ -48,7 +48,9 @@ pub fn list_limit(requested: u64, limits: &Limits) -> Result<u32, Error> {
     match u32::try_from(requested) {
         Ok(0) => Ok(limit),
         Ok(requested) if requested <= limit => Ok(requested),
-        Ok(_) | Err(_) => Err(Error::invalid(format!("limit is {requested} keys, the maximum is {limit}"))),
+        Ok(_) | Err(_) => {
+            Err(Error::invalid(format!("the requested limit is {requested} keys, the maximum is {limit}")))
+        }
     }
 }
 
@@ -72,9 +74,9 @@ pub(crate) fn lease(lease: LeaseId) -> Result<(), Error> {
 
 pub(crate) fn request_id(request_id: &RequestId) -> Result<(), Error> {
     match request_id.id.len() {
-        0 => Err(Error::invalid("an issued_revision needs a request_id")),
+        0 => Err(Error::invalid("an issued_revision needs a request_id: set both, or omit issued_revision")),
         _ if request_id.id.contains('\0') => {
-            Err(Error::invalid("request_id contains the byte 0: use printable text"))
+            Err(Error::invalid("request_id contains a NUL byte: use printable text"))
         }
         1..=MAX_REQUEST_ID_BYTES => Ok(()),
         bytes => {
@@ -100,13 +102,13 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
         1 => {}
         _ if changes.iter().any(|change| matches!(change, MemberChange::Update { .. })) => {
             return Err(Error::invalid(
-                "an update cannot be combined with other changes: send it separately",
+                "a member update cannot be combined with other changes: send it separately",
             ));
         }
         2..=MAX_MEMBER_CHANGES => {}
         count => {
             return Err(Error::invalid(format!(
-                "{count} changes are given, the limit is {MAX_MEMBER_CHANGES}"
+                "the request has {count} membership changes, the limit is {MAX_MEMBER_CHANGES}"
             )));
         }
     }
@@ -117,7 +119,9 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
     let normalize = |member: &str, urls: &mut Vec<String>| {
         // The detailed message may quote a URL twice, so use a shorter one if a URL is long.
         let explain = |message| match urls.iter().find(|url| url.len() > MAX_QUOTED_BYTES / 2) {
-            Some(long) => format!("the peer URLs of {member} cannot be used; one is {}", quote(long)),
+            Some(long) => {
+                format!("the peer URLs of {member} cannot be used; they include the long URL {}", quote(long))
+            }
             None => message,
         };
         *urls = check_peer_urls(member, urls).map_err(|message| Error::invalid(explain(message)))?;

@@ -54,7 +54,8 @@ pub struct WatchOptions {
     pub prev_kv: bool,
     /// Whether to send an empty batch whenever nothing has changed for [`crate::Timing::watch_progress`].
     pub progress: bool,
-    /// Whether to send a coalesced diff if the changes were compacted, instead of failing with [`Reason::Compacted`].
+    /// What to do if the changes that the watch needs were compacted. If true, send a coalesced diff, which has only
+    /// the latest change of each key. If false, fail with [`Reason::Compacted`].
     pub coalesce: bool,
 }
 
@@ -65,9 +66,10 @@ pub struct WatchBatch {
     pub header: Header,
     /// The changes, and the watch's resume position after them.
     pub changes: ChangeBatch,
-    /// Whether the client may resume from the batch's position. False while the start revision is in the future,
-    /// because a node treats a position beyond the cluster's revision as coming from a diverged history, as after a
-    /// restore.
+    /// Whether the client may use this batch's position to resume the watch.
+    ///
+    /// This is false until the cluster reaches the watch's start revision. A node would mistake a position beyond the
+    /// cluster's revision for one from a diverged history, such as from before a restore.
     pub is_resumable: bool,
     /// An upper bound on the encoded size of the changes, in bytes.
     pub size_bytes: usize,
@@ -109,9 +111,11 @@ impl Service {
         let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };
         self.authorize_watch(context, &range).await?;
         match start {
-            // Catch up first, to skip changes that were already acknowledged. Without a majority, use the local state.
+            // Catch up with the leader first, so that the watch does not report writes that were acknowledged before it
+            // started. Ignore the error: without a majority, the watch starts at the local revision.
             WatchStart::Now => drop(self.0.node.confirm().await),
-            // `confirm` has a short timeout, so that the client has time left to try another node.
+            // The initial contents must be up to date, so fail without a majority. `confirm` has a short timeout, which
+            // leaves the client time to try another node.
             WatchStart::Initial => self.0.node.confirm().await.map_err(|_| lagging())?,
             WatchStart::Revision(_) | WatchStart::Resume(_) => {}
         }
@@ -209,8 +213,8 @@ impl Watch {
         let range = self.subscription.watcher.range();
         if Permission::Read(range).check(&self.context, self.service.0.node.auth().as_ref()).is_err() {
             self.service.authorize_watch(&self.context, range).await?;
-            // A newer auth state allows the read after all. End the stream, so that the client resumes under that
-            // state.
+            // The local auth state denied the read, but the up-to-date auth state allows it, so this node was lagging.
+            // End the stream with a retryable error, so that the client resumes the watch.
             return Err(lagging());
         }
         self.sent_at = Some(Instant::now());
@@ -248,8 +252,9 @@ impl Watch {
                         return Ok((ChangeBatch { position, ..ChangeBatch::default() }, permit));
                     }
                     if is_progress_due {
-                        // Changes may arrive during the confirmation, so the loop checks for changes again before it
-                        // reports progress.
+                        // Confirm that this node is up to date before sending a progress notification. Changes may
+                        // arrive in the meantime, so the loop checks for changes once more before it sends the
+                        // notification.
                         self.confirm_progress().await?;
                         is_confirmed = true;
                     } else {
@@ -259,7 +264,8 @@ impl Watch {
                 }
             };
             batch.changes.retain(|change| self.options.includes(change));
-            // Skip empty batches, except for a coalesced diff: the client must learn that the diff is complete.
+            // Skip an empty batch, unless it is part of a coalesced diff (a summary of compacted changes). The client
+            // needs even an empty diff batch to learn that the diff is complete.
             if batch.changes.is_empty() && !batch.is_diff {
                 continue;
             }
@@ -282,8 +288,8 @@ impl Watch {
         }
     }
 
-    /// Reads the next batch from the buffer of recent changes. Waits first, so that one user's watches are served
-    /// fairly.
+    /// Reads the next batch from the buffer of recent changes. First waits in the queue that all watches of this user
+    /// share, so that one user's watches cannot monopolize the thread.
     async fn read_window(&mut self) -> Result<WindowRead, Error> {
         let batch_bytes = self.service.limits().watch_response_bytes;
         self.subscription.queue.turn().await;
@@ -299,8 +305,8 @@ impl Watch {
         Ok(read)
     }
 
-    /// Reads the next part of a coalesced diff from the store, for a watch whose position precedes the buffered
-    /// changes.
+    /// Catches up a watch that has fallen behind the buffer of recent changes. Scans the store for keys that changed
+    /// since the watch's position, and returns the next batch of that coalesced diff.
     async fn read_diff(&mut self) -> Result<Option<ChangeBatch>, Error> {
         let (before, batch_bytes) =
             (self.subscription.watcher.position(), self.service.limits().watch_response_bytes);
@@ -334,16 +340,18 @@ impl Watch {
             Some(slot) => slot.run(diff).await,
             None => diff(),
         };
-        // Without coalescing, a diff is an error. The exception is a partly delivered listing, which is always
-        // completed.
+        // If the client did not opt in to coalesced diffs, fail with "compacted" instead of sending one. The exception
+        // is a client that is still receiving a listing of the range, such as the initial contents: that listing is
+        // always completed.
         if batch.is_some() && before.is_whole() && !self.options.coalesce {
             return Err(compacted(before.complete));
         }
         Ok(batch)
     }
 
-    /// Restarts the watch if its position is beyond the cluster's newest revision, or fails it if coalescing is off.
-    /// Such a position comes from a diverged history, such as an earlier restore of the same backup.
+    /// Checks whether the client resumed from a position beyond the cluster's newest revision. Such a position comes
+    /// from a diverged history, for example from another cluster restored from the same backup. In that case the watch
+    /// restarts with the full contents of its range, or fails with "compacted" if the `coalesce` option is off.
     async fn check_history(&mut self) -> Result<(), Error> {
         let position = self.subscription.watcher.position();
         if position.newest > self.feed().present().revision {
@@ -374,7 +382,8 @@ impl Watch {
             return timeout_at(self.sent_at.unwrap_or_else(Instant::now) + interval, woken).await.is_err();
         }
         if self.is_ahead {
-            // Wake up periodically to retry `check_history`, which needs a majority.
+            // Wait with a timeout, so that `check_history` is retried even if no key changes: it may have failed to
+            // reach a majority. Both a wakeup and a timeout lead to the retry, so the result is ignored.
             let _ = timeout_at(Instant::now() + interval, woken).await;
         } else {
             woken.await;

@@ -2,7 +2,7 @@
 
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
-use lograft_kv::{Command, Effect, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Refusal, Store, Txn};
+use lograft_kv::{Command, Effect, KeyRange, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Refusal, Store, Txn};
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::Reason;
 use tokio::runtime::Handle;
@@ -10,18 +10,20 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::admission::Work;
 use crate::audit::AuditEvent;
-use crate::kv::effect_bytes;
-use crate::offload::scan_cost_bytes;
+use crate::kv::{PAIR_OVERHEAD_BYTES, effect_bytes};
 use crate::principal::Denial;
 use crate::{Error, Reply, RequestContext, ResponsePermit, Service, WriteOutcome, lease};
 
-/// A transaction that can touch at most this many keys does not count against its user's work quota. 1,500 covers one
-/// page of a List plus all other operations.
+/// A transaction that can touch at most this many keys is exempt from the per-user quota of keys in pending writes.
+/// 1,500 is enough for one page of a List plus the transaction's other operations.
 const CHEAP_KEYS: usize = 1500;
 
-/// A transaction reserves at least its worst-case keys and response bytes divided by these factors, because the store
-/// may change between the estimate and the apply. One user can still have 64 range transactions in flight, or 4,096
-/// transactions that return a value.
+/// Lower bounds for a transaction's reservation. Its cost is estimated from the current store, but the store may change
+/// before the transaction is applied. So it reserves at least 1/`WORK_DIVISOR` of its worst-case key count, and at
+/// least 1/`RESPONSE_DIVISOR` of its worst-case response size.
+///
+/// With these values, one user can still have 64 range transactions in flight, or 4,096 transactions that return a
+/// value.
 const WORK_DIVISOR: usize = 32;
 const RESPONSE_DIVISOR: usize = 64;
 
@@ -68,7 +70,8 @@ impl Service {
                         _ => Ok(reply),
                     }
                 };
-                // An earlier attempt with the same request id may have been applied while it was still allowed.
+                // If the write has a request id, report an unknown outcome instead of "not applied": an earlier attempt
+                // may have been applied before the user lost the permission.
                 retry.await.map_err(|error| match unsigned {
                     Command::Idempotent(..) if error.outcome == Some(WriteOutcome::NotApplied) => {
                         error.maybe_applied_before()
@@ -102,11 +105,11 @@ impl Service {
         let response = result?;
         let ResponseBody::Applied(outcome) = response.body else { return Err(Error::unexpected_response()) };
         if let Some(permit) = permit {
-            // The values may have grown since the estimate. Fail rather than wait for more memory, because a waiting
-            // result would occupy memory that no reservation covers.
+            // Enlarge the reservation if the returned values are larger than estimated. If no memory is free, fail
+            // instead of waiting, because the result would occupy unreserved memory during the wait.
             let permit = context.reservation.grow(permit, effect_bytes(&outcome.effect)).ok_or_else(|| {
-                let message = "outcome unknown: no memory is available for the write's result: read the pending \
-                    responses, then retry with the same request id";
+                let message = "outcome unknown: no memory is available for the write's result: receive the \
+                 responses to your outstanding requests to free memory, then retry with the same request id";
                 Error::new(Reason::Overloaded, message).with_outcome(WriteOutcome::Unknown)
             })?;
             context.reservation.attach(permit);
@@ -124,8 +127,8 @@ impl Service {
         // Assume the worst case if the local store cannot be read, as while a snapshot is loading.
         let view = self.0.node.view(context, Consistency::Serializable).await;
         let cost = view.map_or(worst, |(_, store)| Cost::estimate(context, &store, command, worst));
-        // Reserve response memory first: a client that reads nothing may wait long, and must hold no work permit
-        // meanwhile.
+        // Reserve response memory before work quota. If the client is not reading its responses, the wait for memory
+        // can be long, and the request must not hold work quota during that time.
         let response = context.reservation.reserve_response(cost.response_bytes, context.deadline).await?;
         let work = match cost.keys {
             0 => None,
@@ -164,7 +167,8 @@ impl Cost {
                 Self {
                     keys: keys.clamp(worst.keys / WORK_DIVISOR, worst.keys),
                     response_bytes: returned_bytes(store, txn)
-                        .clamp(worst.response_bytes / RESPONSE_DIVISOR, worst.response_bytes),
+                        .clamp(worst.response_bytes / RESPONSE_DIVISOR, worst.response_bytes)
+                        + PAIR_OVERHEAD_BYTES * returned_pairs(store, txn),
                 }
             }
             Command::Revoke { lease, .. } if lease::is_visible(context, store, *lease) => {
@@ -183,9 +187,25 @@ fn inner(command: &Command) -> &Command {
     }
 }
 
-/// An estimate of the bytes that a transaction would return from `store`.
+/// An upper bound on the number of results and key-value pairs that a transaction would return from `store`.
+fn returned_pairs(store: &Store, txn: &Txn) -> usize {
+    let keys = |range: &KeyRange, limit: usize| {
+        usize::try_from(store.usage(range).keys).map_or(limit, |keys| keys.min(limit))
+    };
+    let operation_pairs = |operation: &Op| match operation {
+        Op::DeleteRange { range, prev_kv: true } => keys(range, MAX_TOUCHED_KEYS),
+        Op::List(selection) if !selection.count_only => keys(&selection.range, selection.limit as usize),
+        Op::Get { .. } | Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } | Op::List(_) => 1,
+        Op::Txn(inner) => returned_pairs(store, inner),
+    };
+    let branches =
+        [&txn.success, &txn.failure].map(|branch| branch.iter().map(operation_pairs).sum::<usize>());
+    branches[0].max(branches[1])
+}
+
+/// An upper bound on the bytes of the keys and values that a transaction would return from `store`.
 fn returned_bytes(store: &Store, txn: &Txn) -> usize {
-    let range_bytes = |range| scan_cost_bytes(store, range);
+    let range_bytes = |range| usize::try_from(store.usage(range).bytes).unwrap_or(usize::MAX);
     let operation_bytes = |operation| match operation {
         &Op::Get { ref key }
         | &Op::Set { ref key, prev_kv: true, .. }

@@ -32,8 +32,8 @@ const LOCK_FILE: &str = "LOCK";
 const META_FILE: &str = "meta.json";
 const RESTORE_FILE: &str = "restore.started";
 /// Safe advice for a missing or corrupt meta file. An empty directory instead would lose acknowledged writes.
-const RESTORE_META: &str = "restore this one file from the newest copy of the directory, and leave all other files \
-                            unchanged: restoring older versions of them can lose acknowledged writes";
+const RESTORE_META: &str = "restore only meta.json from the newest copy of the directory. Leave all other files \
+    unchanged, because restoring older versions of them can lose acknowledged writes";
 /// The text that precedes the checksum value in `meta.json`.
 const CHECKSUM_FIELD: &str = ",\n  \"crc32c\": ";
 /// The size limit for `meta.json`, which is read into memory.
@@ -183,7 +183,7 @@ pub enum DirectoryError {
          files back. If they are lost and the other members are a majority, replace the node with \
          `lograft member replace {name}`{}",
         file.as_ref().map_or_else(String::new, |file| format!(
-            "; if there are no other members, a copy of {} is a backup for `lograft restore`", file.display()
+            "; if there are no other members, pass a copy of {} to `lograft restore` as the backup", file.display()
         ))
     )]
     LogLost {
@@ -452,7 +452,10 @@ impl Directory {
     /// Panics if the directory is not initialized, or if `meta` has a different incarnation.
     pub fn update(&mut self, meta: Meta) -> Result<(), DirectoryError> {
         let before = self.meta.as_ref().expect("the directory should be initialized");
-        assert_eq!(meta.incarnation, before.incarnation, "a directory's incarnation must not change");
+        assert_eq!(
+            meta.incarnation, before.incarnation,
+            "a metadata update tried to change the data directory's incarnation (its random ID)"
+        );
         self.write_meta(meta)
     }
 

@@ -104,7 +104,9 @@ pub enum LogError {
         reason: &'static str,
     },
     /// The write does not fit: nothing of it was written. It may be tried again once a segment is prepared.
-    #[error("no space in the log for a write of {bytes} bytes: the next segment is not ready")]
+    #[error(
+        "no space in the log for a write of {bytes} bytes: the next segment is not ready (not preallocated yet)"
+    )]
     NoSpace {
         /// The space that the write needs.
         bytes: u64,

@@ -395,7 +395,7 @@ impl<O: Os> Log<O> {
         assert_eq!(
             segment.header.id,
             self.last_segment().id + 1,
-            "only one segment may be prepared at a time"
+            "the preallocated segment does not directly follow the log's last segment"
         );
         self.preparing = None;
         self.disk_full = false;
@@ -464,7 +464,7 @@ impl<O: Os> Log<O> {
         let Some(first) = entries.first() else { return Ok(()) };
         if Some(first.id.index) != log_start.index.checked_add(1) || first.id.term < log_start.term {
             return Err(LogError::OutOfOrder(format!(
-                "entry {} cannot follow a log reset to {log_start}",
+                "entry {} cannot follow {log_start}, the entry to which the log is being reset",
                 first.id
             )));
         }
@@ -653,7 +653,7 @@ impl LogOptions {
         } else if !min.is_multiple_of(page) || !max.is_multiple_of(page) {
             "segment sizes must be multiples of 4096 bytes"
         } else if capacity(min) <= reserve {
-            "the reserved bytes leave no space for entries in the smallest segment"
+            "the reserve leaves no space for entries in a segment of the minimum size"
         } else {
             return Ok(());
         };

@@ -177,7 +177,7 @@ pub(super) fn examine<O: Os>(
     let first = probes.first().map_or(1, |probe| probe.header.id);
     // A log begins with segment 1. If the first one left has a higher number, earlier ones were removed.
     if found.tail.is_none() && (first > 1 || was_started(os, dir)?) {
-        let reason = "the log was created earlier, but all segments with a start record are missing";
+        let reason = "the log was created earlier, but all segments that were in use are missing";
         return Err(corrupt(segment_path(dir, first), 0, LogIndex::ZERO, reason));
     }
     found.recorded_committed = found.state.committed;
@@ -245,7 +245,7 @@ fn load_up_to<O: Os>(
         return Err(LogError::Foreign { file: path, found: header.identity, expected });
     }
     if header.id != id {
-        return Err(refuse("the file is a copy of another segment"));
+        return Err(refuse("the file is a copy of another segment: its header does not match its name"));
     }
     if header.size_bytes != size {
         return Err(refuse("the file size does not match the segment header"));
@@ -389,7 +389,10 @@ impl SegmentCursor {
     fn start<F>(&mut self, found: &mut Scan<F>, image: &Image<F>, is_first: bool) -> Result<(), String> {
         let (start, record, crc) = image.start().ok_or("the segment has no start record")?;
         if start.prev_segment != image.header.id - 1 {
-            return Err(format!("the start record names segment {} as its predecessor", start.prev_segment));
+            return Err(format!(
+                "the start record names segment {} as its predecessor, which is not the previous segment",
+                start.prev_segment
+            ));
         }
         if is_first {
             found.state = State::at(&start, record.id())?;
@@ -429,7 +432,10 @@ impl SegmentCursor {
         segment: u32,
     ) -> Result<(), String> {
         if record.prev_crc != self.last_crc {
-            return Err("the record's checksum chain is broken".to_owned());
+            return Err(
+                "the checksum chain is broken: the record does not contain the previous record's checksum"
+                    .to_owned(),
+            );
         }
         match found.state.take(record)? {
             LogChange::None => {}

@@ -201,7 +201,10 @@ impl State {
             ));
         }
         if Some(id.index) != self.last_index.checked_add(1) || id.term != self.last().term {
-            return Err(format!("the segment begins at {id}, but the log ended at {}", self.last()));
+            return Err(format!(
+                "the segment begins at {id}, but the log ended at {} in the previous segment",
+                self.last()
+            ));
         }
         self.take_committed(start.committed)
     }

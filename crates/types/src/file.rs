@@ -1,6 +1,9 @@
 //! Reads small files whose paths are given by flags: keys, certificates, tokens and the configuration.
 
-#![expect(clippy::disallowed_types, reason = "these files are not part of a node's storage")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "key, certificate, token and configuration files are not node storage, so std::fs is allowed"
+)]
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

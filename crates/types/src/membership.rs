@@ -224,7 +224,9 @@ impl Membership {
     /// # Errors
     /// Fails if the membership violates an invariant; see [`Self::check`].
     pub fn encode(&self) -> Result<Vec<u8>, MembershipError> {
-        check(self.index.get() < MAX_COUNTER, || format!("index {} is out of range", self.index))?;
+        check(self.index.get() < MAX_COUNTER, || {
+            format!("the configuration's log index {} is out of range", self.index)
+        })?;
         check(self.members.len() <= MAX_MEMBERS, || format!("too many members: {}", self.members.len()))?;
         check(!self.voters.is_empty(), || "no voters".to_owned())?;
         let ids: Vec<NodeId> = self.members.iter().map(|member| member.id).collect();
@@ -242,7 +244,9 @@ impl Membership {
             member.check(self)?;
         }
         let json = serde_json::to_vec(self).map_err(|error| MembershipError(error.to_string()))?;
-        check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("too large: {} bytes", json.len()))?;
+        check(json.len() <= MAX_MEMBERSHIP_BYTES, || {
+            format!("the encoded configuration is too large: {} bytes", json.len())
+        })?;
         Ok(json)
     }
 
@@ -251,7 +255,9 @@ impl Membership {
     /// # Errors
     /// Fails if the bytes are not canonical JSON, or the membership violates an invariant.
     pub fn decode(json: &[u8]) -> Result<Self, MembershipError> {
-        check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("too large: {} bytes", json.len()))?;
+        check(json.len() <= MAX_MEMBERSHIP_BYTES, || {
+            format!("the encoded configuration is too large: {} bytes", json.len())
+        })?;
         // serde's error message may quote an untrusted field name, so replace any control characters.
         let invalid =
             |error: serde_json::Error| MembershipError(error.to_string().replace(char::is_control, "?"));
@@ -270,7 +276,7 @@ impl ConfiguredMember {
             .any(|ids| ids.contains(id));
         check(has_role, || format!("member {id} is neither a voter nor a learner"))?;
         check(*added_index <= membership.index, || {
-            format!("member {id} was added at {added_index}, after this configuration")
+            format!("member {id} was added at log index {added_index}, after this configuration's own index")
         })?;
         let plain = |text: &str, max_len: usize| {
             (1..=max_len).contains(&text.len()) && !text.chars().any(|char| char.is_control())

@@ -33,7 +33,7 @@ pub const MAX_PEER_URLS: usize = 4;
 pub fn check_peer_urls(member: &str, urls: &[String]) -> Result<Vec<String>, String> {
     if urls.is_empty() {
         let message = format!(
-            "{member} has no peer URL: give one at which the other members reach it, http://HOST:PORT"
+            "{member} has no peer URL: give the http://HOST:PORT at which the other members can reach it"
         );
         return Err(message);
     }

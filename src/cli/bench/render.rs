@@ -109,7 +109,10 @@ impl Row<'_> {
 fn notes(report: &Report) -> String {
     let mut notes = String::new();
     if let Some(run) = report.run.as_ref().filter(|run| run.unsent > 0) {
-        notes += &format!("run unsent: {} operations were due, but no client was free\n", run.unsent);
+        notes += &format!(
+            "run unsent: {} operations were due, but were not sent because all clients were busy\n",
+            run.unsent
+        );
     }
     if let Some(check) = &report.check {
         notes += &format!("check: {} keys, {} wrong, {} unread\n", check.keys, check.wrong, check.unread);

@@ -73,8 +73,9 @@ impl Plan {
         let used = self.nodes.iter().find(|node| Directory::is_begun(&node.data_dir));
         if let (Some(missing), Some(used)) = (missing, used) {
             return Err(format!(
-                "{} was used by a cluster, and {} is missing or empty: put the original directory back, because \
-                 starting without it can lose acknowledged writes; nothing was started",
+                "{} was used by a cluster, but another member's data directory {} is missing or empty: put the \
+                 original directory back, because starting without it can lose acknowledged writes; nothing was \
+                 started",
                 used.data_dir.display(),
                 self.nodes[missing].data_dir.display()
             ));
@@ -112,7 +113,7 @@ impl Record {
 /// The error message for a directory that was created with different `--nodes` or ports.
 pub(super) fn other_cluster(dir: &Path, members: &[String]) -> String {
     format!(
-        "{} belongs to a cluster of {} ({}), created with different flags: use the same --nodes, \
+        "{} belongs to a cluster of {} node(s) ({}) that was created with different flags: use the same --nodes, \
          --base-client-port and --tls again, or another --data-dir; nothing was started",
         dir.display(),
         members.len(),

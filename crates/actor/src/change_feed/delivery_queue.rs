@@ -1,8 +1,9 @@
 //! Fair scheduling of the watches of one tenant (a user or client address).
 //!
-//! One write may wake thousands of watches, each with a large response to build. The runtime would run them all before
-//! returning to the actor, the links or any other client. So after a burst of responses, the remaining watches queue up
-//! and yield to all other tasks. This is not a rate limit: on an idle node the next burst follows immediately.
+//! One write may wake thousands of watches, each with a large response to build. The async runtime would run all of
+//! them before it runs the actor, the peer connections or any other client's requests. So after a burst of responses,
+//! the remaining watches queue up and yield to all other tasks. This is not a rate limit: on an idle node the next
+//! burst follows immediately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,8 +34,8 @@ impl DeliveryQueue {
         let mut is_first = self.line.try_lock().is_ok();
         while !is_first || self.is_spent() {
             let (queue, (call, called)) = (Arc::clone(self), oneshot::channel());
-            // Wait for the lock in a separate task. The watch is not polled while its client is not reading, so it
-            // could otherwise block the queue.
+            // Wait for the lock in a separate task. A watch is not polled while its client is not reading, so a watch
+            // that acquired the lock itself could block all watches queued behind it.
             spawn(async move {
                 let _first = queue.line.lock().await;
                 if queue.is_spent() {
@@ -45,14 +46,15 @@ impl DeliveryQueue {
                 let _ = call.send(());
             });
             if called.await.is_err() {
-                // The runtime is shutting down.
+                // The spawned task was dropped, which happens only when the runtime shuts down. Stop waiting.
                 return;
             }
             is_first = true;
         }
     }
 
-    /// Counts `bytes`, or equivalent work, toward the amount after which the watches must yield to other tasks.
+    /// Records that a watch has produced `bytes` of responses, or done an equivalent amount of work. Once the total
+    /// reaches the burst limit, the watches of this queue must yield to other tasks.
     pub fn spend(&self, bytes: usize) {
         self.spent_bytes.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -135,7 +135,7 @@ impl<T> Node<T> {
     fn measure(&mut self) {
         let below = [&self.left, &self.right].into_iter().filter_map(|tree| Some(&tree.0.as_ref()?.reach));
         let furthest = below.chain([&self.range.end]).max_by(|one, other| compare_ends(one, other));
-        self.reach = furthest.expect("the range ends should include the node's own").clone();
+        self.reach = furthest.expect("a subtree should contain at least the range of its root").clone();
     }
 }
 

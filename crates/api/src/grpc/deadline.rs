@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName};
 
-/// The maximum margin by which a response precedes the client's deadline.
+/// The node responds at most this long before the client's deadline, to leave time for the response to arrive.
 ///
 /// On a machine with overloaded CPUs, each side can be delayed by 100 ms. A client that times out first reports "no
 /// response" instead of the node's more useful error, such as "no leader".
 const MAX_MARGIN: Duration = Duration::from_millis(250);
 
-/// The request's timeout, minus a fifth (at most 250 ms) for the response to reach the client, which would otherwise
-/// not learn the outcome of its write. `None` if the header is missing or malformed.
+/// Returns how long the node may work on a request; `None` if the `grpc-timeout` header is missing or malformed.
+///
+/// This is the client's timeout minus a margin of one fifth (at most 250 ms). The margin lets the response arrive
+/// before the client gives up, so that the client learns the outcome of its write.
 pub(super) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let timeout = parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?)?;
     Some(timeout.saturating_sub((timeout / 5).min(MAX_MARGIN)))

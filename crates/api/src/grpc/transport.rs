@@ -1,7 +1,8 @@
 //! Runs the handler of a method through tonic, after admission.
 //!
-//! tonic allocates as much memory as a message's length prefix declares. A single request message is therefore passed
-//! to tonic only after it has fully arrived and its memory is reserved. Client stream messages have a small size limit.
+//! tonic allocates as much memory as a message's length prefix declares. So if a method takes a single request message,
+//! that message is passed to tonic only after it has fully arrived and its memory is reserved. For methods that take a
+//! stream of messages, a small size limit per message bounds the allocation instead.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -49,7 +50,8 @@ const BATCH_BYTES: usize = 32 * KIB;
 /// The memory overhead of a queued client stream frame, in addition to its payload.
 const FRAME_OVERHEAD_BYTES: usize = 128;
 
-/// The memory that a reflection stream holds if its client stops reading: a few descriptors.
+/// The memory reserved for a gRPC reflection stream. It covers the few protobuf descriptors that stay buffered if the
+/// client stops reading.
 const REFLECTION_BYTES: usize = 200 * KIB;
 
 /// How long a reflection stream may last. Tools keep one open while they work.
@@ -161,7 +163,8 @@ async fn call_standard_service(call: &Call, request: Request<Body>) -> Response<
     response.map(Body::new)
 }
 
-/// Converts an error raised by tonic itself (a failed decompression) into one with a reason and an outcome.
+/// Converts an error response that tonic itself produced, such as for a failed decompression, into a Lograft error with
+/// a reason code and a write outcome. Other responses are returned unchanged.
 fn with_reason(response: Response<tonic::body::Body>) -> Result<Response<Body>, Error> {
     match Status::from_header_map(response.headers()) {
         Some(status) if status.details().is_empty() => Err(from_status(&status)),
@@ -254,7 +257,8 @@ async fn read_message(
         return Err(Error::invalid("the request cannot be read: its message is missing or incomplete"));
     };
     let mut max_bytes = message.len();
-    // A gzip stream ends with its uncompressed size. tonic then decompresses no more than that.
+    // The last four bytes of gzip data declare its uncompressed size. Reserve memory for that size, and use it as
+    // tonic's decompression limit, so that a false declaration cannot exceed the reservation.
     if let Some(size) = message.last_chunk().filter(|_| is_compressed && is_gzip) {
         let size = u32::from_le_bytes(*size) as usize;
         check_size(size)?;
@@ -272,9 +276,9 @@ fn split_prefix(bytes: &[u8]) -> Option<(bool, usize, &[u8])> {
 
 /// Reads the body of a client stream as it arrives.
 ///
-/// If the client stops reading responses, its further requests are not polled. They would queue up in the HTTP library,
-/// outside any memory limit. This function instead reserves memory for every queued frame but the first, and fails the
-/// stream if no memory is available.
+/// If the client stops reading responses, the handler stops reading requests. Those requests would then queue up in the
+/// HTTP library, outside any memory limit. So this function moves them to its own queue, and reserves memory for every
+/// queued frame except the first. It fails the stream if no memory is available.
 fn read_ahead(body: Body, reservation: Reservation) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
     spawn(async move {

@@ -56,6 +56,9 @@ pub(super) async fn backup(call: Call, parts: Parts, _: Bytes) -> HandlerResult 
     let mut response = respond::stream("application/x-ndjson", Body::from_stream(backup.chunks));
     let headers = response.headers_mut();
     headers.insert(CONTENT_LENGTH, HeaderValue::from(backup.size_bytes));
-    headers.insert(CONTENT_DISPOSITION, HeaderValue::try_from(disposition).expect("the name must be ASCII"));
+    headers.insert(
+        CONTENT_DISPOSITION,
+        HeaderValue::try_from(disposition).expect("the backup's file name must be ASCII"),
+    );
     Ok(response)
 }

@@ -22,7 +22,8 @@ const PARAMETER: &str = "if_mod_revision";
 
 /// The `ETag` of a key with this mod_revision.
 pub(super) fn etag(mod_revision: u64) -> HeaderValue {
-    HeaderValue::from_str(&quoted(mod_revision)).expect("digits should be a valid header")
+    HeaderValue::from_str(&quoted(mod_revision))
+        .expect("a quoted revision should be a valid HTTP header value")
 }
 
 fn quoted(mod_revision: u64) -> String {
@@ -97,8 +98,8 @@ impl WriteCondition {
         }
     }
 
-    /// The response to a failed write. If this condition did not hold, the message names the header that the client
-    /// sent.
+    /// Builds the response to a failed write. If the write failed because of this precondition, the error message names
+    /// the header in which the client sent the precondition.
     pub(super) fn refusal(self, error: Error) -> Response<Body> {
         let Some(Detail::ModRevision(found)) = error.detail else { return respond::error_response(&error) };
         let is = match found.get() {
@@ -194,7 +195,8 @@ impl ReadCondition {
     }
 }
 
-/// Truncates a header value for an error message. The value is printable ASCII and already quoted.
+/// Truncates a header value for an error message. No escaping or quoting is needed, because the value is printable
+/// ASCII and entity tags include their own quotes.
 fn shown(value: &str) -> &str {
     &value[..value.floor_char_boundary(MAX_QUOTED_BYTES)]
 }

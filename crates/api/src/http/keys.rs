@@ -1,4 +1,4 @@
-//! `/v1/kv`: keys in the path, values as bodies.
+//! The HTTP handlers for `/v1/kv`. The key is part of the URL path, and the value is the request or response body.
 
 use super::HandlerResult;
 use crate::call::Call;
@@ -23,7 +23,8 @@ fn key_and_query(uri: &Uri, known: &[&str]) -> Result<(Bytes, Query), Error> {
     Ok((key, Query::parse(uri.query(), known)?))
 }
 
-/// Returns the `Idempotency-Key` header without its structured-field quotes, or an empty string if it is absent.
+/// Returns the value of the `Idempotency-Key` header without surrounding quotes, or an empty string if the header is
+/// absent.
 pub(super) fn request_id(headers: &HeaderMap) -> Result<String, Error> {
     let mut ids = headers.get_all("idempotency-key").iter();
     let Some(id) = ids.next() else { return Ok(String::new()) };
@@ -218,7 +219,9 @@ pub(super) async fn list(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
 }
 
 fn put_header(headers: &mut HeaderMap, header: &v1::Header) {
-    let id = |id: u64| HeaderValue::from_str(&id_text(id)).expect("digits should be a valid header");
+    let id = |id: u64| {
+        HeaderValue::from_str(&id_text(id)).expect("a formatted id should be a valid HTTP header value")
+    };
     headers.insert("lograft-cluster-id", id(header.cluster_id));
     headers.insert("lograft-node-id", id(header.node_id));
     headers.insert("lograft-term", HeaderValue::from(header.term));

@@ -108,7 +108,8 @@ pub(super) async fn readyz(mut call: Call, parts: Parts, _: Bytes) -> HandlerRes
     let (name, role) = (status.name.clone(), &status.role);
     let _ = writeln!(lines, "[+]node {name} ({role})");
     let (applied, committed) = (status.applied_index, status.commit_index);
-    let _ = writeln!(lines, "[{}]applied {applied} of {committed} committed", mark(applied == committed));
+    let _ =
+        writeln!(lines, "[{}]applied {applied} of {committed} committed entries", mark(applied == committed));
     for finding in diagnose(&Inquiry::named(&[(name, Ok(status))])) {
         let _ = writeln!(lines, "[{}]{}", mark(finding.grade == Grade::Ok), finding.text);
     }

@@ -53,15 +53,15 @@ pub(super) fn empty(status: StatusCode) -> Response<Body> {
 /// Converts a GET response into a HEAD response: drops the body but keeps its length.
 pub(super) fn without_body(response: Response<Body>) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
-    // A 304 response to GET has no body either, and thus no length.
+    // Do not set `Content-Length` for status 304, because the corresponding GET response has no body either.
     if let (Some(bytes), true) = (body.size_hint().exact(), parts.status != StatusCode::NOT_MODIFIED) {
         parts.headers.insert(CONTENT_LENGTH, HeaderValue::from(bytes));
     }
     Response::from_parts(parts, Body::empty())
 }
 
-/// A response whose body is produced over time. Without `X-Accel-Buffering: no`, nginx holds it back until its buffer
-/// is full.
+/// Builds a streaming response. It sets `X-Accel-Buffering: no`, because an nginx proxy would otherwise delay the data
+/// until its buffer is full.
 pub(super) fn stream(content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = with_type(StatusCode::OK, content_type, body);
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

@@ -351,8 +351,8 @@ async fn parameters_are_known_unambiguous_and_of_their_kind() {
             "/v1/kv/k?if_mod_revision=%2B1",
             r#"parameter if_mod_revision is "+1", but must be a number from 0 to 18446744073709551615"#,
         ),
-        ("GET", "/v1/kv?limit=1001", "limit is 1001 keys, the maximum is 1000"),
-        ("GET", "/v1/kv?limit=99999999999", "limit is 99999999999 keys, the maximum is 1000"),
+        ("GET", "/v1/kv?limit=1001", "the requested limit is 1001 keys, the maximum is 1000"),
+        ("GET", "/v1/kv?limit=99999999999", "the requested limit is 99999999999 keys, the maximum is 1000"),
     ] {
         edge.send(method, path, "").await.assert_invalid(message);
     }

@@ -1,7 +1,7 @@
 //! Changes as Server-Sent Events (the `text/event-stream` of the HTML standard), which every browser understands.
 //!
-//! The id of an event is the watch's position. A disconnected client resumes on any node by sending that id as
-//! `Last-Event-ID`. An `EventSource` does so automatically.
+//! The id of an event encodes the watch's position in the change history. A disconnected client resumes on any node by
+//! sending that id as `Last-Event-ID`. A browser's `EventSource` does so automatically.
 
 use super::HandlerResult;
 use crate::call::Call;
@@ -74,11 +74,13 @@ fn event(response: Result<v1::WatchResponse, Error>) -> Bytes {
         Err(error) => return format!("event: error\ndata: {}\n\n", respond::error_document(&error)).into(),
     };
     let id = match response.position.as_str() {
-        // Without an id, a reconnecting client resumes from the revision that it originally requested.
+        // The watch has no resume position yet, so send no event id. A client that reconnects then starts again from
+        // the revision that it originally requested.
         "" => String::new(),
         position => format!("id: {position}\n"),
     };
-    // The last response of a coalesced diff is sent as data even if it has no events.
+    // A response without changes is sent without a `data` line. There are two exceptions, which the client must see: a
+    // restart of the watch, and the end of a coalesced diff (a summary of compacted changes).
     if response.events.is_empty() && !response.restart && !response.coalesced {
         // An event needs at least one line, so send an SSE comment if there is no id.
         return if id.is_empty() { ":\n\n".into() } else { (id + "\n").into() };

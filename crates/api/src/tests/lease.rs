@@ -84,7 +84,7 @@ async fn leases_are_listed_page_by_page() {
     assert_eq!(page(0, 2).await, (vec![3, 7], true));
     assert_eq!(page(7, 2).await, (vec![9], false));
     let refused = invalid(api.leases(v1::LeaseListRequest { start_after: 0, limit: 1001 }).await);
-    assert_eq!(refused, "limit is 1001 leases, the maximum is 1000");
+    assert_eq!(refused, "the requested limit is 1001 leases, the maximum is 1000");
 }
 
 #[tokio::test]

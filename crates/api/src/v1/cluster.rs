@@ -14,7 +14,7 @@ use crate::call::Call;
 
 impl Call {
     pub(crate) async fn status(self, request: v1::StatusRequest) -> Result<v1::StatusResponse, Error> {
-        let status = self.service().status(&self.context).await?;
+        let status = self.service().status(&self.context, request.others).await?;
         let own = status.node.header;
         let others = status.node.members.iter().filter(|member| request.others && member.id != own.node);
         let others = others.map(async |member| {
@@ -103,7 +103,8 @@ fn member_change(change: v1::MemberChange) -> Result<MemberChange, Error> {
     })
 }
 
-/// Converts a committed configuration to a member list. Runtime fields are filled in from this node's status.
+/// Converts a committed membership configuration to a member list. Member fields that the configuration does not store
+/// are filled in from this node's status.
 fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
     let Members { membership: Membership { voters, learners, members, .. }, status } = reply.value;
     let known = status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();

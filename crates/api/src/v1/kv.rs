@@ -104,8 +104,8 @@ pub(super) fn deleted_range(delete: v1::DeleteRangeRequest, limits: &Limits) -> 
     let end = (delete.end, delete.end_bytes);
     if [&prefix, &start, &end].iter().all(|(text, bytes)| text.is_empty() && bytes.is_empty()) {
         return Err(Error::invalid(
-            "no range is given: set prefix, start or end; a start of one zero byte (%00 in a URL, \"\\u0000\" in JSON) \
-             means every key",
+            "no range is given: set prefix, start or end; to delete every key, set start to one zero byte (%00 in \
+             a URL, \"\\u0000\" in JSON)",
         ));
     }
     key_range(prefix, start, end, limits)

@@ -66,7 +66,7 @@ impl Converter<'_> {
                 check_no_options(None, delete.if_lease, &delete.request_id)?;
                 if delete.limit > 0 {
                     return Err(Error::invalid(
-                        "DeleteRange does not support limit in a transaction: set end instead",
+                        "DeleteRange does not support limit in a transaction: set end to bound the range instead",
                     ));
                 }
                 Op::DeleteRange { prev_kv: delete.prev_kv, range: kv::deleted_range(delete, self.limits)? }
@@ -109,7 +109,12 @@ fn compare(compare: v1::Compare) -> Result<Compare, Error> {
         Ok(Relation::NotEqual) => Ordering::NotEqual,
         Ok(Relation::Greater) => Ordering::Greater,
         Ok(Relation::Less) => Ordering::Less,
-        Err(_) => return Err(invalid(&format!("has the unknown result {}", compare.result))),
+        Err(_) => {
+            return Err(invalid(&format!(
+                "has the unknown result {}: expected EQUAL, NOT_EQUAL, GREATER or LESS",
+                compare.result
+            )));
+        }
     };
     let operand = match compare.operand {
         Some(Wire::Value(value)) => Operand::Value(value.into()),
@@ -123,7 +128,8 @@ fn compare(compare: v1::Compare) -> Result<Compare, Error> {
     Ok(Compare { keys, result, operand })
 }
 
-/// Rejects options on an operation that belong to the whole transaction.
+/// Rejects `if_mod_revision`, `if_lease` and `request_id` on an operation inside a transaction. Conditions and the
+/// request id must be set on the transaction itself.
 fn check_no_options(
     if_mod_revision: Option<u64>,
     if_lease: Option<u64>,

@@ -25,7 +25,9 @@ impl Call {
     ) -> Result<BoxStream<'static, Result<WatchBatch, Error>>, Error> {
         let start = match (watch.position.as_str(), watch.initial, watch.from_revision) {
             (_, true, 1..) => {
-                return Err(Error::invalid("initial and from_revision are mutually exclusive"));
+                return Err(Error::invalid(
+                    "the watch options initial and from_revision are mutually exclusive",
+                ));
             }
             ("", true, 0) => WatchStart::Initial,
             ("", false, 0) => WatchStart::Now,

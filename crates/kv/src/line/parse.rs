@@ -268,7 +268,7 @@ fn decode_key(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> 
 fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {
     match parse_json(line)? {
         RawAccess { access } if access == Access::default() => {
-            Err("the access line has no roles and no users".to_owned())
+            Err("the access control line has no roles and no users".to_owned())
         }
         raw => Ok(Line::Access(raw.access)),
     }

@@ -42,7 +42,10 @@ impl Reservations {
     /// Accounts for an expired record. All of the user's other records in the block must expire with it.
     pub(super) fn remove(&mut self, user: u64, block: u64, bytes: u64) {
         self.blocks.remove(&block_key(user, block));
-        let usage = self.users.get_mut(&user).expect("a user with request records should have a usage entry");
+        let usage = self
+            .users
+            .get_mut(&user)
+            .expect("a user with deduplication records should have an entry in the per-user usage table");
         usage.requests -= 1;
         usage.bytes -= bytes;
         if usage.requests == 0 {

@@ -171,7 +171,7 @@ impl Store {
                 Err(refusal) => Effect::Refused(refusal),
             },
             Command::Authenticated(..) | Command::Idempotent(..) => {
-                unreachable!("the caller should have unwrapped the user and request id")
+                unreachable!("an Authenticated or Idempotent command was not unwrapped before execution")
             }
         };
         Outcome { revision: self.revision, effect }
@@ -246,7 +246,7 @@ impl Store {
     /// # Panics
     /// If the transaction may change something.
     pub fn read(&self, user: Option<&str>, txn: &Txn) -> Effect {
-        assert!(!txn.is_write(), "only log entries may change the store");
+        assert!(!txn.is_write(), "a transaction that writes was passed to the read-only path");
         // Cloning is O(1), and a read-only transaction does not modify the clone.
         self.clone().run_txn(user, txn, self.revision)
     }
@@ -272,7 +272,7 @@ impl Store {
         listed_bytes: &mut usize,
     ) -> TxnEffect {
         let succeeded =
-            decisions.next().expect("the plan should have a branch for every executed transaction");
+            decisions.next().expect("every executed transaction should have a precomputed comparison result");
         let operations = if succeeded { &txn.success } else { &txn.failure };
         let mut effects = Vec::with_capacity(operations.len());
         for operation in operations {
@@ -346,7 +346,8 @@ impl Store {
             versioned = Some(Arc::clone(&stored.versioned));
             stored
         });
-        let versioned = versioned.expect("update should always call its closure");
+        let versioned = versioned
+            .expect("the map's update method should have called the closure that builds the new value");
         let prev = prev.map(|prev| self.retire(prev));
         // Hashing a large value costs as much as many small keys.
         self.touched_keys += versioned.value.len() / HASHED_BYTES;

@@ -324,7 +324,7 @@ impl StoreCheck {
                     return Err(LineError::Requests { found });
                 }
             }
-            Line::Pair(..) => unreachable!("key-value pairs must not be in BlockCheck::others"),
+            Line::Pair(..) => unreachable!("found a key-value pair among a snapshot block's metadata lines"),
         }
         Ok(())
     }

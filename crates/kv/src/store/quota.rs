@@ -84,7 +84,7 @@ impl<'c> Growth<'c> {
 
     fn add(&mut self, txn: &'c Txn, decisions: &mut impl Iterator<Item = bool>, store: &Store) {
         let succeeds =
-            decisions.next().expect("the plan should have a branch for every executed transaction");
+            decisions.next().expect("every executed transaction should have a precomputed comparison result");
         for operation in if succeeds { &txn.success } else { &txn.failure } {
             match operation {
                 Op::Set { key, value, .. } => {

@@ -11,10 +11,11 @@ use crate::cache;
 use crate::event::Effects;
 use crate::halt::HaltReason;
 
-/// The most keys that one pass of the event loop lists for reads, and the most that it changes or compares for writes.
+/// The maximum number of keys that one pass of the event loop processes. The limit applies separately to the keys
+/// listed by reads and to the keys changed or compared by writes.
 ///
-/// 100,000 keys take tens of milliseconds to list or compare, and hundreds to delete. This bounds how long large
-/// requests delay heartbeats.
+/// The limit bounds how long large requests can delay heartbeats. Listing or comparing 100,000 keys takes tens of
+/// milliseconds, and deleting them takes hundreds of milliseconds.
 const MAX_TURN_KEYS: usize = 100_000;
 
 impl Node {
@@ -111,7 +112,7 @@ impl Node {
     fn command_applied(&mut self, entry: &Entry, command: &AppliedCommand, effects: &mut Effects) {
         self.applier.move_changes(&mut effects.changes);
         if command.has_jumped {
-            // The revision jumped, so watches must resync.
+            // The command skipped a range of revisions, so watches cannot continue incrementally and must resync.
             effects.changes.clear();
             effects.replaced = Some(self.store().revision());
         }
@@ -138,7 +139,9 @@ impl Node {
     /// Starts replacing the node's state with a snapshot that the Raft core has accepted.
     pub(super) fn on_installed(&mut self, last: EntryId, carried: &StepPayloads, effects: &mut Effects) {
         let StepPayloads::Install { file, membership } = carried else {
-            unreachable!("the Raft core installed a snapshot, but the input had none")
+            unreachable!(
+                "the Raft core installed a snapshot, but the event being processed carries no snapshot"
+            )
         };
         mark!(SnapshotInstalled);
 
@@ -146,7 +149,7 @@ impl Node {
 
         let is_alone = self.raft.last() == last;
         if is_alone {
-            // The log was discarded, or ends at the snapshot's last entry.
+            // The log has no entries after the installed snapshot, so none of the cached entries is needed.
             self.cache.clear();
         }
         self.memberships.install(last.index, membership.clone(), is_alone);
@@ -164,7 +167,7 @@ impl Node {
         effects: &mut Effects,
     ) {
         if !self.applier.awaits(id) {
-            // A newer snapshot was installed meanwhile.
+            // A newer snapshot was installed while this one was being loaded, so discard the loaded store.
             mark!(LoadSuperseded);
             effects.discarded = store.ok().map(|store| *store);
             return;

@@ -55,7 +55,8 @@ impl Node {
 
     /// Handles a client's request for a snapshot that covers everything applied so far.
     pub(super) fn on_snapshot_request(&mut self, token: ClientToken, effects: &mut Effects) {
-        // While an installed snapshot is being loaded, that snapshot satisfies the request.
+        // If a snapshot from the leader is still being loaded, `covered` is that snapshot's index, so the request needs
+        // no new snapshot.
         let covered = self.applier.covered();
         if covered == LogIndex::ZERO {
             effects.client_responses.push((token, Err(RequestError::NothingApplied)));

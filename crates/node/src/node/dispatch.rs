@@ -21,10 +21,10 @@ use crate::pending::{Kind, Operation, Origin, Read};
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
 use crate::write_blocker::WriteBlocker;
 
-/// The most leadership confirmation rounds in flight. No round completes until the leader's first entry is committed,
-/// so rounds can pile up even after their reads have timed out.
+/// The maximum number of ReadIndex rounds (leadership confirmations) in flight. No round completes until the leader has
+/// committed an entry of its own term, so rounds can pile up even after their reads have timed out.
 ///
-/// 1024 allows one round per pass of the event loop for the duration of several network round trips.
+/// With 1024, every pass of the event loop can start a round for as long as several network round trips take.
 const MAX_READ_ROUNDS: usize = 1024;
 
 impl Node {
@@ -94,8 +94,9 @@ impl Node {
     ) {
         match consistency {
             Consistency::Linearizable => self.pending.park(Operation::Read { read, token }, timeout_ms),
-            // Queue Lists, which can be slow, so that they are spread over several passes of the event loop. Queue all
-            // reads while a snapshot is being loaded or the log is being replayed after a restart.
+            // Two kinds of serializable reads are queued instead of being answered at once. List requests can be slow,
+            // so they are spread over several passes of the event loop. Any read must wait while a snapshot is being
+            // loaded or the log is being replayed after a restart.
             Consistency::Serializable
                 if matches!(read, Read::List(_))
                     || self.applier.is_replacing()
@@ -165,8 +166,10 @@ impl Node {
         }
     }
 
-    /// Stops waiting for responses from a failed leader once another leader is elected. The broken link takes two
-    /// election timeouts to detect. After a handover the old leader still responds, so its requests keep waiting.
+    /// Gives up on the requests that were forwarded to a failed leader, as soon as another leader is elected. Otherwise
+    /// they would wait until the broken connection is detected, which takes two election timeouts.
+    ///
+    /// After a leadership handover the old leader still responds, so the requests forwarded to it keep waiting.
     fn take_back_forwards(&mut self, effects: &mut Effects) {
         let Some(leader) = self.raft.leader() else { return };
         self.forwarding.led_by(leader);
@@ -181,8 +184,8 @@ impl Node {
         }
     }
 
-    /// Every local reason why this node rejects writes or cannot store them. Uses the same predicates as
-    /// [`Self::dispatch`], the log space check and the leadership handover.
+    /// Returns every condition that currently makes this node reject writes or unable to store them. The conditions are
+    /// the ones that [`Self::dispatch`], the log space check and the leadership handover test.
     pub(super) fn write_blockers(&self) -> Vec<WriteBlocker> {
         let blockers = [
             self.space_blocker().filter(|blocker| *blocker != WriteBlocker::DiskFull),
@@ -198,7 +201,8 @@ impl Node {
         blockers
     }
 
-    /// The disk-full condition, here or on a majority of voters, that restricts the leader to deletes; `None` if none.
+    /// Returns why the leader accepts only deletes: its own disk is full, or too few voters have disk space to form a
+    /// quorum. `None` if neither is the case.
     fn space_blocker(&self) -> Option<WriteBlocker> {
         if !self.credit.takes_commands() {
             return Some(WriteBlocker::DiskFull);
@@ -272,9 +276,10 @@ impl Node {
             let cost = credit::cost(EntryKind::Normal, &payload);
             // Three kinds of commands are allowed on a full disk:
             // - Deletes and lease revocations, which free space.
-            // - The revision bump, without which a restored cluster cannot start.
-            // - Lease renewals. Each one avoids a revocation entry, and a lease needs at most one while the disk is
-            //   full, because no new deadline is logged.
+            // - The command that raises the revision after a restore, without which the cluster cannot start.
+            // - Lease renewals, which clear a lease's logged deadline. Without the renewal, the lease would expire and
+            //   need a revocation entry instead. Each lease needs at most one renewal, because no new deadlines are
+            //   logged while the disk is full.
             let is_free = takes_commands
                 || command.only_deletes()
                 || matches!(command, Command::Bump { .. })

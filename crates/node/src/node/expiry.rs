@@ -31,8 +31,8 @@ impl Node {
         self.lease_clock.follow_role(&self.raft, &self.applier, &self.config)
     }
 
-    /// Writes the lease clock and all lease deadlines to the log, as far as they fit, so that the next leader does not
-    /// extend any lease.
+    /// Before a leadership handover: writes the lease clock (the time base of lease deadlines) and all lease deadlines
+    /// to the log, as far as log space allows. The next leader then resumes the timers instead of extending the leases.
     pub(super) fn checkpoint_before_handover(&mut self, effects: &mut Effects) {
         while self.runs_lease_timers()
             && let Some(checkpoint) = self.lease_clock.final_checkpoint(&self.config.limits)

@@ -26,8 +26,8 @@ impl Node {
         }
     }
 
-    /// On the leader of a newly restored cluster: proposes the revision bump, which must precede all other commands.
-    /// Returns whether other commands may be proposed.
+    /// On the leader of a cluster that was just restored from a backup: proposes the command that raises the revision,
+    /// which must precede all other commands. Returns whether other commands may be proposed.
     pub(super) fn raise_revision(&mut self, effects: &mut Effects) -> bool {
         let revision = self.store().revision();
         let Some(bump) = self.reconfiguration.revision_bump(view!(self), revision) else { return true };
@@ -68,7 +68,8 @@ impl Node {
         let carried = StepPayloads::Configuration(payload.into());
         self.step(Input::Configure { configuration, size_bytes }, carried, effects);
         if !membership.voters.contains(&self.config.identity.node) {
-            // The new configuration removes this leader's vote, so it will step down. Log the lease deadlines first.
+            // The new configuration removes this leader from the voters, so it will step down. First write the lease
+            // deadlines to the log, so that the next leader does not extend any lease.
             self.checkpoint_before_handover(effects);
         }
     }
@@ -108,14 +109,15 @@ impl Node {
             }
         }
         if !unchanged.is_empty() {
-            // Confirm leadership first: a deposed leader may have a stale membership.
+            // These requests change nothing. Confirm leadership before reporting that, because a deposed leader may
+            // have a stale membership.
             let id = self.pending.confirm(unchanged);
             self.step(Input::Read { id }, StepPayloads::Nothing, effects);
         }
     }
 
-    /// Appends the joint configuration for a requested change once the voters have shown that their disks work. Until
-    /// then, the request stays queued.
+    /// Appends the joint configuration for a requested change, once the new voters have shown that their disks work by
+    /// flushing a no-op entry. Until then, the request stays queued.
     fn begin_change(&mut self, waiter: WaiterId, membership: Membership, effects: &mut Effects) {
         match self.probe_disks(ChangeCause::Request(waiter), &membership, effects) {
             ProbeResult::Passed => {
@@ -130,7 +132,8 @@ impl Node {
         }
     }
 
-    /// Checks that the disks needed by the joint configuration `next` work. Appends a no-op entry to test them if due.
+    /// Checks that the voters that the joint configuration `next` depends on have working disks. If a new test is
+    /// needed, appends a no-op entry that those voters must flush.
     fn probe_disks(&mut self, cause: ChangeCause, next: &Membership, effects: &mut Effects) -> ProbeResult {
         let result = self.reconfiguration.probe_result(cause, view!(self), next);
         if result == ProbeResult::Due && self.propose_own([Command::NOOP], effects) == 1 {
@@ -160,7 +163,8 @@ impl Node {
     pub(super) fn end_changes(&mut self, effects: &mut Effects) {
         let changing = self.pending.changing();
         if changing.is_empty() || self.applier.is_replacing() {
-            // While a snapshot is loading, the applied index is below that of the oldest known membership.
+            // No change can be confirmed while an installed snapshot is being loaded: the membership at the applied
+            // index is unknown, because the snapshot has already replaced the older memberships.
             return;
         }
         let now = self.memberships.at(self.applied());
@@ -254,8 +258,9 @@ impl Node {
         }
     }
 
-    /// Handles a report that this node uses the address of another cluster's member. The node halts only if it
-    /// bootstrapped a single-node cluster, because only such a cluster can be created by accident.
+    /// Handles another cluster's report that this node runs under the name and address of one of that cluster's
+    /// members. This node halts only if it bootstrapped a single-node cluster, because only such a cluster can be
+    /// created by accident.
     pub(super) fn on_displaced(&self, why: String, effects: &mut Effects) {
         let is_initial_member = self.config.added_index == LogIndex::ZERO && !self.config.is_restored;
         if is_initial_member && self.memberships.members().len() == 1 {

@@ -15,8 +15,8 @@ use crate::pending::{Kind, Operation, Origin, Read, WaiterId};
 use crate::request::{ClientResponse, Header, RequestError, ResponseBody};
 
 impl Node {
-    /// Responds to the request that proposed entry `id`. If a request proposed a different entry at that index, a new
-    /// leader has overwritten its entry, and the request fails.
+    /// Responds to the request that proposed the applied entry `id`. A request that proposed a different entry at the
+    /// same index fails, because a new leader has overwritten that entry.
     pub(super) fn answer_waiters(&mut self, id: EntryId, outcome: Option<&Outcome>, effects: &mut Effects) {
         while let Some((waiter, proposed)) = self.pending.take_proposed_through(id.index) {
             let is_change =
@@ -156,7 +156,10 @@ impl Node {
                 effects.client_responses.push((token, Ok(ClientResponse { auth_state, ..*response })));
                 return 0;
             }
-            _ => unreachable!("only reads, lease requests and answered writes may wait for an applied index"),
+            _ => unreachable!(
+                "only reads, lease requests and writes whose result is already known may wait for an \
+             index to be applied"
+            ),
         };
         let response = self.read(&read);
         let keys = match &response.body {
@@ -182,7 +185,8 @@ impl Node {
         self.response(self.store().revision(), body)
     }
 
-    /// Fails the requests that have timed out, each with what is known of its outcome.
+    /// Fails the requests that have timed out. Each error states whether the request is known not to have been applied,
+    /// or its outcome is unknown.
     pub(super) fn time_out_requests(&mut self, effects: &mut Effects) {
         for waiter in self.pending.tick() {
             let error = timed_out(&waiter, self.applied(), self.applier.commit());
@@ -195,8 +199,10 @@ impl Node {
     pub(super) fn cover_waiters(&mut self, covered: LogIndex, effects: &mut Effects) {
         while let Some((waiter, _)) = self.pending.take_proposed_through(covered) {
             mark!(WaiterCovered);
-            let reason =
-                format!("this node installed a snapshot at index {covered} before it applied the entry");
+            let reason = format!(
+                "this node installed a snapshot at index {covered} instead of applying the write's log \
+                 entry, so it does not know the result"
+            );
             self.fail(waiter, RequestError::UnknownOutcome { reason }, effects);
         }
     }

@@ -15,7 +15,8 @@ use crate::snapshot_file::SnapshotInfo;
 use crate::stale_directory::DiskWatermark;
 use crate::{identity, operator_log, peer, stale_directory};
 
-/// The data that accompanies an input to the Raft core. The core sees only sizes, so the node builds entries from this.
+/// The payloads that accompany an input to the Raft core. The core handles only the sizes of payloads, so the node uses
+/// this data to build the log entries that the core appends.
 pub(super) enum StepPayloads {
     Nothing,
     /// The entries of an AppendEntries request from the leader.
@@ -91,7 +92,10 @@ impl Node {
                 vec![Entry { id, kind: EntryKind::Configuration, payload }]
             }
             (append, _) => {
-                unreachable!("the Raft core appended {append:?}, but the input had no such payloads")
+                unreachable!(
+                    "the Raft core appended {append:?}, but the event being processed carries no payloads \
+                 for these entries"
+                )
             }
         };
         if self.memberships.append(&entries) {
@@ -144,7 +148,8 @@ impl Node {
         self.cache.evict(self.raft.persisted_index());
     }
 
-    /// Passes a member's acknowledgement to the Raft core, and records the member if it completed a quorum.
+    /// Passes a member's acknowledgement to the Raft core. If the commit index advances as a result, records which
+    /// member caused that.
     fn acknowledged(&mut self, by: NodeId, input: Input, effects: &mut Effects) {
         let commit = self.raft.commit();
         self.step(input, StepPayloads::Nothing, effects);
@@ -202,7 +207,8 @@ impl Node {
             }
             PeerRequest::Install(install) => self.on_install_request(from, reply_to, install, effects),
         }
-        // The request may have named a new leader, or shown that the leader has stepped down.
+        // Re-run the failure detector: the request may have come from a new leader, or shown that the leader has
+        // stepped down.
         if effects.halt.is_none() {
             self.detect_failure(effects);
         }
@@ -255,8 +261,8 @@ impl Node {
         };
         if fits.is_err() {
             self.peers.count_refused();
-            // End the transfer even though its response is rejected, for example from a removed peer. Otherwise the log
-            // would retain the transfer's entries forever.
+            // If the rejected response (for example from a removed peer) answers a snapshot transfer, still end the
+            // transfer. Otherwise the entries kept in the log for that peer would never be compacted.
             if let Some((term, _)) = transfer_result {
                 self.snapshots.transfer_answered(from, term, false);
                 let term = self.raft.term();
@@ -265,7 +271,8 @@ impl Node {
             return;
         }
         self.peers.received(&envelope, stale_directory::durable_term(&response), self.pending.now_ms());
-        // End the snapshot transfer before stepping the Raft core, which may request the next one to this peer.
+        // Mark the snapshot transfer as finished before stepping the Raft core, because the core may immediately
+        // request another transfer to the same peer.
         if let Some((term, installed)) = transfer_result {
             self.snapshots.transfer_answered(from, term, installed);
         }

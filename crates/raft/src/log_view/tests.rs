@@ -96,7 +96,7 @@ fn pitfall_22_a_dropped_prefix_leaves_the_log_start_and_no_other_term() {
 }
 
 #[test]
-#[should_panic(expected = "entry 6 is compacted before it is durable")]
+#[should_panic(expected = "entry 6 cannot be compacted: it is not durable yet")]
 fn what_is_not_durable_is_not_dropped() {
     let mut log = log(&[]);
     log.append(entry(2, 6), WriteSeq::new(1));

@@ -92,7 +92,7 @@ fn both_sets_of_a_joint_configuration_must_agree() {
 }
 
 #[test]
-#[should_panic(expected = "a cluster has at least one voter")]
+#[should_panic(expected = "a cluster must have at least one voter")]
 fn a_configuration_without_voters_panics() {
     Configuration::new([]);
 }

@@ -440,7 +440,7 @@ fn a_compaction_of_what_is_gone_already_changes_nothing() {
 }
 
 #[test]
-#[should_panic(expected = "entry 2 is compacted before it is committed")]
+#[should_panic(expected = "entry 2 cannot be compacted: it is not committed yet")]
 fn what_is_not_committed_is_not_compacted() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1])]);
     cluster.step(1, Input::Compact { through: index(2) });
@@ -464,13 +464,13 @@ fn a_node_starts_with_the_commit_index_that_it_knows() {
 }
 
 #[test]
-#[should_panic(expected = "commit 16 is past the log's end 15@3")]
+#[should_panic(expected = "commit index 16 is past the log's end 15@3")]
 fn a_commit_index_past_the_logs_end_is_a_bug() {
     started(16);
 }
 
 #[test]
-#[should_panic(expected = "commit 9 is before the log start 10@3")]
+#[should_panic(expected = "commit index 9 is before the log start 10@3")]
 fn a_commit_index_before_the_log_start_is_a_bug() {
     started(9);
 }

@@ -97,8 +97,8 @@ impl PartSequence {
         if !fits || bytes == 0 {
             let next = self.bytes;
             let reason = format!(
-                "got {bytes} bytes at offset {offset} of {size_bytes}, expected offset {next} of \
-                {size}"
+                "got a chunk of {bytes} bytes at offset {offset} of a {size_bytes}-byte file, but expected a \
+                 non-empty chunk at offset {next} within a {size}-byte file"
             );
             return Err(BackupError::Broken { reason });
         }
@@ -212,7 +212,7 @@ impl IncomingBackup {
 impl Drop for IncomingBackup {
     fn drop(&mut self) {
         if !self.is_finished {
-            // If removal fails, the next backup to the same path replaces the temporary file.
+            // Ignore the error: the next backup to the same path replaces a leftover temporary file.
             let _ = fs::remove_file(&self.temporary);
         }
     }
@@ -231,7 +231,8 @@ fn rename_without_replacing(from: &Path, to: &Path) -> Result<(), BackupError> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),
         Err(rustix::io::Errno::EXIST) => Err(BackupError::Exists { path: to.to_owned() }),
-        // Some network file systems cannot check and rename in one step.
+        // Some network file systems do not support a rename that fails if the target exists. Fall back to a separate
+        // existence check and a plain rename.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS | rustix::io::Errno::NOTSUP) => {
             refuse_existing(to)?;
             fs::rename(from, to).map_err(io_error("rename", from))

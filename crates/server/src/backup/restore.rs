@@ -1,4 +1,5 @@
-//! Restores a backup: creates, offline and from a snapshot, the data directory of a node of a new cluster.
+//! Restores a backup. A restore runs offline, and turns the backup's snapshot into the data directory of one node of a
+//! new cluster.
 //!
 //! The new cluster begins with the backup's state: the keys, the revisions, the last entry's index and term, and so
 //! the state hash, are unchanged. The cluster id, node ids and configuration are new. The new cluster id depends on the
@@ -6,9 +7,9 @@
 //! node of the old cluster nor an empty node can join. Every node writes a byte-identical snapshot.
 //!
 //! The order of writes makes a crash or an error harmless: first a durable marker that a restore has begun, then the
-//! snapshot, and last `meta.json`, which identifies the node. Until then, no node starts in the directory, and another
-//! restore starts over. The log is created at the first start, with the term of the backup's last entry
-//! ([`lograft_storage::Log`]).
+//! snapshot, and last `meta.json`, which identifies the node. Until `meta.json` is written, a node refuses to start in
+//! the directory, and the restore can be run again from the beginning. The log is created at the node's first start,
+//! with the term of the backup's last entry ([`lograft_storage::Log`]).
 //!
 //! A restore empties its directory first, so the backup must lie elsewhere.
 //!
@@ -98,7 +99,8 @@ pub fn restore(
     })?;
     lograft_node::verify(&backup, load_threads())?;
     let restored = config.restored(backup.id(), rand::random())?;
-    // Drop the backup's feature level (the cluster version). As in any new cluster, the members announce their levels.
+    // The new configuration does not inherit the backup's feature level (the cluster version). As in any new cluster,
+    // the members announce the feature levels that they support.
     let configuration = Membership::first(&restored.members);
     configuration.check()?;
     let mut directory = Directory::open_for_restore(&config.data_dir)?;

@@ -1,8 +1,9 @@
-//! Verifies the files of a stopped node, or a backup. It reads every byte and changes nothing.
+//! Verifies the files of a stopped node, or a backup. Verification reads every byte and changes nothing.
 //!
-//! For a snapshot, it checks the framing, the checksums, each line, the order and number of the keys, and the state
-//! hash. For the log, it runs the checks of startup, and checks that the log reaches back to the newest intact
-//! snapshot. It also reports intact files that belong to a node that has stopped permanently.
+//! A snapshot is checked for its framing, its checksums, the validity of each line, the order and number of its keys,
+//! and its state hash. The log gets the same checks as at startup, and must reach back to the newest intact snapshot.
+//! Verification also reports if the files are intact but their node may never start again, for example because it was
+//! removed from the cluster.
 //!
 //! Caveats: a node can start with a corrupt newest snapshot if the log reaches back to an older one, but verification
 //! reports any corruption. Nothing checks whether the commands in the log can be applied.
@@ -107,7 +108,8 @@ pub struct LogFindings {
     pub problem: Option<Problem>,
 }
 
-/// The live entries of a log. An entry overwrites all earlier records at its index and above.
+/// The range of log entries that have not been overwritten. An entry record overwrites all previously written entries
+/// with the same or a higher index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LiveEntries {
     /// The first entry's index and the last entry's id; `None` if the log has no entries.

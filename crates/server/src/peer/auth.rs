@@ -8,9 +8,9 @@
 //! looks for the sender's name there ([`Registry`]). Those members may lag too. Only a majority is sure to include a
 //! member with a later configuration.
 //!
-//! If only a minority responds and no response lists the name, refusing the peer could cost the cluster its only
-//! quorum. As a fallback, the node then accepts two kinds of certificate: one that names this cluster's id, and one for
-//! a name that the operator listed and that is not known to be removed.
+//! If only a minority responds and no response lists the sender's name, refusing the sender could leave the cluster
+//! without a quorum. As a fallback, the node then accepts two kinds of certificate: one that names this cluster's id,
+//! and one for a member that is listed in the startup flags and is not known to be removed.
 //!
 //! An attacker can force a minority response by keeping the other members from accepting new connections. The fallback
 //! is therefore disabled if a read barrier over the existing links confirms that this node is up to date.
@@ -52,9 +52,11 @@ pub(super) const UNNAMED: NodeId = NodeId::new(0);
 struct MemberSurvey {
     /// The members in this node's configuration when the survey started.
     asked: Arc<[Member]>,
-    /// The member names in the up-to-date configurations that the survey found.
+    /// The member names from those reported configurations that are at least as recent as this node's. If a read
+    /// barrier confirmed that this node is up to date, the names from its own configuration.
     names: BTreeSet<String>,
-    /// Whether the responders and this node form a majority of the voters, or this node is confirmed up to date.
+    /// Whether the member names are conclusive. They are if this node and the members that responded form a majority of
+    /// the voters, or if a read barrier confirmed that this node's configuration is up to date.
     is_majority: bool,
     /// The index of this node's committed configuration; 0 if it is unknown or not needed.
     own_index: LogIndex,
@@ -87,7 +89,8 @@ impl Registry {
         Self { dialer, question, listed, node: None, survey: SingleFlight::default() }
     }
 
-    /// Lets the registry use a read barrier on `node` to confirm that the local membership is current.
+    /// Enables a read barrier on `node`, which confirms that the local configuration is up to date when an unknown peer
+    /// is looked up.
     pub(crate) fn with_node(self, node: NodeHandle) -> Self {
         Self { node: Some(node), ..self }
     }
@@ -95,12 +98,12 @@ impl Registry {
     /// Whether to accept a certificate that matches no member in this node's configuration. The
     /// [module documentation](self) gives the rules.
     async fn accepts(&self, actor: &PeerHandle, certificate: &Certificate) -> bool {
-        // A survey's age counts from its start. Add the timeout, since an unresponsive member delays the result that
-        // long.
+        // Reuse the other members' cached responses if they are recent. Their age is measured from when the requests
+        // were sent, and an unresponsive member delays the result by `SURVEY_TIMEOUT`, so allow for that too.
         let mut survey =
             self.survey.since(Instant::now() - SURVEY_TIMEOUT - SURVEY_INTERVAL, self.ask(actor)).await;
         if survey.asked != actor.members().await {
-            // The cached survey may list a member that was removed since.
+            // The membership has changed, so ask again: the cached responses may list a member that has been removed.
             survey = self.survey.since(Instant::now(), self.ask(actor)).await;
         }
         let cluster = actor.identity().cluster;
@@ -148,7 +151,8 @@ fn names_since(index: LogIndex, reported: Vec<(NodeId, Membership)>) -> BTreeSet
     newer.flat_map(|(_, reported)| reported.members).map(|member| member.name).collect()
 }
 
-/// Whether this node and the responders form a majority. Learners do not count: membership can change without them.
+/// Whether this node and the members that reported their configurations form a majority of the voters. Learners do not
+/// count, because a membership change can commit without them.
 fn is_majority(own: NodeId, asked: &[NodeId], reported: &[(NodeId, Membership)]) -> bool {
     let Some((_, newest)) = reported.iter().max_by_key(|(_, reported)| reported.index) else { return false };
     let votes = |id: &&NodeId| !newest.learners.contains(id);
@@ -166,8 +170,10 @@ pub(super) struct PeerAuth {
     cached: Option<CachedAuth>,
 }
 
-/// The last sender that was authenticated. Any membership change invalidates the entry, so that a removed member's
-/// certificate is checked again. The node's check for removed senders is not enough: it trusts the claimed sender id.
+/// Caches the last successful authentication of a sender.
+///
+/// Any membership change invalidates the cache, so that a removed member's certificate is checked again. The node also
+/// refuses messages from removed members, but only by their sender id, which a peer can forge.
 #[derive(Clone, Debug)]
 struct CachedAuth {
     from: NodeId,
@@ -264,8 +270,9 @@ impl PeerAuth {
         let shown = self.certificate.as_ref().map(ToString::to_string).unwrap_or_default();
         let cluster = self.actor.identity().cluster;
         let advice = format!(
-            "if this is a new member that the refusing node does not know yet, add it to that node's --initial-cluster; if \
-             it reuses the name of a removed member, give it a certificate with the URI lograft://{cluster}/NAME"
+            "if the sender is a new member that the receiving node does not know yet, add the sender to the \
+             receiving node's --initial-cluster; if the sender reuses the name of a removed member, give it a \
+             certificate with the URI lograft://{cluster}/NAME"
         );
         Refusal::OtherCertificate { name: "a member".to_owned(), certificate: format!("{shown}: {advice}") }
     }

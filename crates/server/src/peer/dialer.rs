@@ -17,8 +17,8 @@ use lograft_net::{self as net, Duplex, Resolver, Stream};
 
 /// How long a peer may take to accept a TCP connection, once its name is resolved.
 ///
-/// 5 s allows several round trips on a congested network. A long timeout does not delay reconnecting, because the dial
-/// keeps starting new attempts meanwhile.
+/// 5 s allows several round trips on a congested network. A long timeout does not delay reconnecting, because further
+/// connection attempts are started while an earlier one is still pending.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the TLS handshake may take.
@@ -66,8 +66,8 @@ impl Dialer {
         Self { max_age: Some(max_age), ..self }
     }
 
-    /// Completes when a link established now should reconnect, so that both sides authenticate again with their current
-    /// certificates.
+    /// Waits until a peer connection that is opened now is due for replacement: it has reached its maximum age, or the
+    /// TLS files were reloaded. Reconnecting makes both sides authenticate with their current certificates.
     pub(super) async fn outdated(&self) {
         let Some(max_age) = self.max_age else { return pending().await };
         // Add jitter so that the links do not all reconnect at once.

@@ -18,8 +18,8 @@ pub struct LocalHandshakeInfo {
 }
 
 impl LocalHandshakeInfo {
-    /// `fixed` is constant for the life of the process. `reached_at` is the URL at which a peer last reached the node
-    /// before this start.
+    /// Creates the information that this node advertises in peer handshakes. `fixed` holds the fields that never change
+    /// while the process runs. `reached_at` is the URL at which a peer last reached the node in an earlier run.
     pub fn new(fixed: HandshakeInfo, reached_at: Option<String>) -> Self {
         Self { fixed, reached_at: watch::Sender::new(reached_at) }
     }

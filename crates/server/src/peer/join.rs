@@ -55,27 +55,31 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a node without other configured members listens for peers before it bootstraps.
 ///
-/// 1 s longer than the interval at which peers redial an unreachable host, since a peer may also be backing off or
-/// waiting for DNS.
+/// Members of an existing cluster redial an unreachable host at a fixed interval. This period is 1 s longer, since a
+/// member may also be backing off or waiting for DNS.
 const LISTEN_PERIOD: Duration = REDIAL_INTERVAL.saturating_add(Duration::from_secs(1));
 /// How long a node on a loopback address listens for peers before it bootstraps. Failed connection attempts return
 /// immediately on loopback, so the period only has to exceed the peers' reconnect backoff.
 const LOOPBACK_LISTEN_PERIOD: Duration = Duration::from_millis(500);
-/// How many inconclusive join attempts may always postpone the bootstrap. When a peer dials a new node, the node asks
-/// to join that peer's cluster. An inconclusive answer restarts the listening period, because the cluster may be
-/// electing a leader. Restarts stop once both this count and [`CALLER_PERIOD`] are exceeded, so that no peer can block
-/// the bootstrap forever.
+/// The number of inconclusive join attempts that may postpone the bootstrap, however long they take.
+///
+/// Before it bootstraps, a new node listens for peers of an existing cluster, and sends a join request to any peer that
+/// dials it. An inconclusive answer restarts the listening period, because that cluster may be electing a leader. The
+/// period is no longer restarted once both this count and [`CALLER_PERIOD`] are exceeded, so that no peer can block the
+/// bootstrap forever.
 const CALLER_QUESTIONS: u32 = 3;
-/// How long after startup inconclusive join attempts may always postpone the bootstrap. See [`CALLER_QUESTIONS`].
+/// For this long after startup, a new node postpones its bootstrap whenever a peer dials it but gives no conclusive
+/// answer to its join request. After this time, only the first [`CALLER_QUESTIONS`] such answers postpone it.
 const CALLER_PERIOD: Duration = Duration::from_secs(5);
-/// The capacity of the queue of peers that dialed a new node and are yet to be sent a join request. A peer that does
-/// not fit is dropped, and dials again later.
+/// A new node sends a join request to each peer that dials it. This is the maximum number of peers queued for such a
+/// request. If the queue is full, the peer is ignored, and dials again later.
 pub(crate) const MAX_CALLERS: usize = 16;
 /// How often a joining node logs the members that it is waiting for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 /// The length to which the reason in a join response is truncated.
 const MAX_REASON_BYTES: usize = 1024;
-/// The status that a restored node reports for a member that was not restored from its backup.
+/// The explanation that a node restored from a backup shows while it waits for a member that was not restored from the
+/// same backup.
 const NOT_RESTORED: &str =
     "that member was not restored from this backup: stop it and restore the same backup on it";
 
@@ -86,8 +90,8 @@ pub struct JoiningNode {
     pub name: String,
     /// The unique id of the node's data directory.
     pub incarnation: u64,
-    /// The highest feature level that the node supports; 0 marks the join request as a probe that must not admit the
-    /// node.
+    /// The highest feature level (cluster version) that the node supports. 0 turns the join request into a probe: the
+    /// node only asks whether the cluster expects it, and the cluster never admits it.
     pub feature_level: u32,
     /// The id of the cluster that the node would bootstrap; `None` if it may only join.
     pub bootstrap_cluster: Option<ClusterId>,
@@ -164,8 +168,9 @@ pub struct JoinRefusal {
 /// One member's answer to a join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum JoinAnswer {
-    /// The member allows the bootstrap. `own` describes that member. If it has already bootstrapped, `known` lists the
-    /// initial members that it has persisted.
+    /// The responding member agrees to bootstrap a new cluster. `own` holds that member's data directory id and feature
+    /// level. If the member has already bootstrapped, `known` holds the same data for all initial members, as persisted
+    /// by that member.
     MayBootstrap {
         own: InitialMemberInfo,
         known: BTreeMap<String, InitialMemberInfo>,
@@ -229,7 +234,9 @@ impl JoiningNode {
                         missing.push(format!("{member} (has not joined a cluster either)"))
                     }
                     JoinAnswer::Joined(_) | JoinAnswer::Refused(..) => {
-                        unreachable!("a final answer has already ended the loop")
+                        unreachable!(
+                            "a join response that admits or refuses this node must have been handled earlier"
+                        )
                     }
                     JoinAnswer::Nothing(why) => missing.push(format!("{member} ({why})")),
                 }
@@ -250,20 +257,21 @@ impl JoiningNode {
             let waited = begun.elapsed();
             if missing.is_empty() && self.bootstrap_cluster.is_some() && listening_since.elapsed() >= listens
             {
-                // An initial member that has bootstrapped first also dials this node.
+                // Warn only if this node was dialed from a different cluster. Being dialed from its own cluster is
+                // normal, because another initial member may have finished bootstrapping first.
                 if let Some((caller, cluster)) = last_caller
                     && Some(cluster) != self.bootstrap_cluster
                 {
                     warn!(
                         caller,
                         %cluster,
-                        "bootstrapping a new cluster, although a member of an existing cluster dialed this address and did \
-                         not admit this node; if this node replaces a member, stop it, empty its data directory and check \
-                         that it can reach that member"
+                        "bootstrapping a new cluster, although a member of an existing cluster dialed this address \
+                         and did not admit this node. If this node should join the existing cluster instead, stop \
+                         this node, empty its data directory, and check that it can reach the member that dialed"
                     );
                 }
-                // Prefer the directory ids that a bootstrapped member has persisted: a directory may have been replaced
-                // since.
+                // If another member has already bootstrapped, the data directory ids that it persisted override the ids
+                // just reported, because a member's directory may have been replaced since that bootstrap.
                 initial_members.extend(written);
                 return Ok(JoinResult::Bootstrap(initial_members));
             }
@@ -300,13 +308,15 @@ impl JoiningNode {
                 Some(JoinAnswer::Refused(reason, id)) if id == wants => {
                     return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
-                // Do not bootstrap: clients of the expected member would find an empty cluster at its address.
+                // The peer's cluster expects a member with another name at this address. Fail instead of bootstrapping,
+                // or that member's clients would connect to a new, empty cluster.
                 Some(JoinAnswer::Refused(..))
                     if self.others.is_empty() && self.bootstrap_cluster.is_some() =>
                 {
                     let reason = format!(
-                        "the existing cluster expects member {wants} at this address, but that member is not named {}: start this node with the \
-                         name that `lograft member list` shows for that member, or remove that member, or choose another peer URL",
+                        "the existing cluster expects member {wants} at this address, but that member is not named \
+                         {} like this node: start this node with the name that `lograft member list` shows for \
+                         member {wants}, or remove member {wants}, or give this node another peer URL",
                         self.name
                     );
                     return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
@@ -400,8 +410,9 @@ impl JoiningNode {
                     .map(|membership| initial_member_infos(&membership));
                 JoinAnswer::MayBootstrap { own, known: known.unwrap_or_default() }
             }
-            // A restored node retries after a refusal. The refusing cluster may come from an earlier restore of the
-            // same backup and so have the same id, and the operator may want both clusters to keep running.
+            // A node restored from a backup does not treat a refusal as final, and keeps retrying. The refusing cluster
+            // may come from an earlier restore of the same backup, which gives it the same cluster id. The operator may
+            // want both clusters to keep running.
             Answer::Refused if self.is_restored => JoinAnswer::Nothing(response.reason),
             Answer::Refused => JoinAnswer::Refused(response.reason, NodeId::new(response.node_id)),
             Answer::Joined => match Membership::decode(&response.membership) {
@@ -530,7 +541,8 @@ async fn ask(
     // Sanitize the peer's strings: they reach the log, stderr, systemd and clients.
     match answer.await {
         Ok(response) if let Err(refusal) = check_protocol(response.protocol) => match response.answer() {
-            // A cluster exists there, so this node must not bootstrap another one in its place.
+            // Honour a refusal even from a peer with another protocol version: it proves that a cluster exists, so this
+            // node must not bootstrap a second one.
             Answer::Refused => {
                 Ok(v1::JoinResponse { name: String::new(), reason: refusal.to_string(), ..response })
             }
@@ -595,9 +607,9 @@ impl JoiningNodeService {
         match self.bootstrap_cluster {
             _ if self.others.is_empty() => true,
             None => is_listed,
-            // Also trust an unlisted member that was added later, so that the cluster is not bootstrapped twice. Over
-            // TLS its certificate must name the cluster id, because any server with a certificate from the CA can claim
-            // that id in a handshake.
+            // Trust a member of the same cluster even if `--initial-cluster` does not list it: it may have been added
+            // later, and ignoring it could bootstrap the cluster twice. With TLS, an unlisted member's certificate must
+            // name the cluster id, because any server with a certificate from the CA can claim that id in a handshake.
             Some(own) => {
                 caller.cluster == own && (is_listed || certificate.is_none_or(|shown| shown.is_bound_to(own)))
             }
@@ -633,19 +645,22 @@ impl Raft for JoiningNodeService {
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let hello = request.get_ref();
         Self::authenticate(&request, &hello.name, Some(ClusterId::new(hello.cluster_id)))?;
-        // Ignore a peer that is only trying a fallback URL: its configuration has no member at this address.
+        // Ignore a peer that dialed a fallback URL instead of a member's configured URL. Such a dial is no evidence
+        // that this address belongs to a member of the peer's cluster.
         let Some(caller) = Caller::from_handshake(hello).filter(|_| !hello.is_search) else {
             return Err(Self::not_yet());
         };
         if self.trusts(&caller, request.extensions().get()) {
-            // If the queue is full, the caller retries. The queue is closed once the node has bootstrapped or joined.
+            // Ignore the error. If the queue is full, the peer dials again later. If the queue is closed, this node has
+            // already bootstrapped or joined.
             let _ = self.callers.try_send(caller);
         } else if self.ignored.should_log(caller.name.clone()) {
             warn!(
                 caller = caller.name,
                 cluster = %caller.cluster,
-                "ignoring a node that expects a member at this address; if this node belongs to that cluster, list that node \
-                 with its current peer URL in --initial-cluster"
+                "ignoring a node that expects a member of its cluster at this address, because that node is not a \
+                 known peer; if this node should join that cluster, list the remote node with its current peer URL \
+                 in --initial-cluster"
             );
         }
         Err(Self::not_yet())
@@ -718,7 +733,8 @@ pub(crate) fn evaluate_join(
         lograft_node::Joiner { name: &asks.name, incarnation: asks.incarnation, bootstrap_cluster };
     let name = &asks.name;
     match lograft_node::check_join(cluster, membership, joining_node) {
-        // Give the harmless advice first: restoring the whole cluster discards all writes since the backup.
+        // The message suggests replacing the one member before it suggests restoring the whole cluster, because a
+        // restore discards all writes since the backup.
         JoinVerdict::Refused(_) if asks.is_restored => JoinVerdict::Refused(format!(
             "that member belongs to cluster {cluster}, but {name} was restored from a backup. If only {name} has lost its data, give it \
              an empty directory and run `lograft member replace {name}`. Only if the backup is to replace the whole cluster, stop \

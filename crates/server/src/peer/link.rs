@@ -54,10 +54,11 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 /// How long a peer has to answer a handshake. HTTP/2 pings detect a dead connection sooner.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long connections that are being replaced may take to deliver their entries in flight, and then again their
-/// remaining responses. HTTP/2 pings detect a dead connection sooner.
+/// The timeout for draining a link's old connections when they are replaced. It applies twice: to the wait for the
+/// acknowledgements of entries in flight, and then to reading the remaining responses. HTTP/2 pings detect a dead
+/// connection sooner.
 ///
-/// 1 min: sending the most entries that the Raft core allows in flight takes 34 s at 2 Mbit/s.
+/// 1 min: at 2 Mbit/s, sending a full window of in-flight entries takes 34 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Capacity of the channels between the link task and its gRPC streams. Kept small, so that a backlog stays in the
@@ -96,8 +97,8 @@ struct Session {
     data: RaftClient<Channel>,
     control: RaftClient<Channel>,
     handshake_info: HandshakeInfo,
-    /// The minimum state that this node's disk must contain, judging by the messages that the peer has received from
-    /// it.
+    /// The data directory id, term and acknowledged entry that the peer has seen in this node's earlier messages. If
+    /// this node's disk lacks any of them, its data directory was replaced or is a stale copy.
     watermark: DiskWatermark,
 }
 
@@ -162,7 +163,7 @@ impl Link {
             }
             warn!(peer = %self.peer.name, %broken, "no link to the peer; retrying");
             has_warned = true;
-            // If the outbox is closed during this delay, the next attempt detects it.
+            // This delay need not watch for the outbox being closed: the next connection attempt checks for that.
             tokio::time::sleep(BACKOFF.0).await;
         }
     }
@@ -194,7 +195,8 @@ impl Link {
     /// server that accepts connections but never responds.
     async fn find_at(&self, urls: &[String], has_warned: &mut bool) -> Session {
         let mut attempts = FuturesUnordered::new();
-        // The first URL is the configured one, and gets a head start.
+        // Stagger the attempts, so that the first URL (the one in the cluster configuration) is dialed before the
+        // fallback URLs.
         let delays = (0..).map(|index| BACKOFF.0 * index);
         attempts.extend(urls.iter().zip(delays).map(|(url, pause)| self.attempt(url, pause)));
         let mut failures = BTreeMap::new();
@@ -243,7 +245,8 @@ impl Link {
     async fn moved_from(&self, url: &str) {
         let mut urls = self.urls.clone();
         if urls.wait_for(|urls| !urls.iter().any(|known| known == url)).await.is_err() {
-            // The actor has dropped this peer. It closes the outbox too, and that ends the link.
+            // The actor no longer needs a link to this peer. Wait forever: the actor also closes the outbox, which
+            // cancels this future.
             std::future::pending().await
         }
     }
@@ -373,13 +376,15 @@ impl Link {
                 Err(broken) = self.deliver_entries(entries) => return Err(broken),
                 next = replacement => next,
             };
-            // The request stream for entries is now closed. The peer ends the response stream after its last
-            // acknowledgement.
+            // The request stream for entries is now closed, and the peer closes the response stream after its last
+            // acknowledgement. Wait for that. Ignore a timeout or an error: the Raft core resends unacknowledged
+            // entries.
             let _ = timeout(DRAIN_TIMEOUT, acknowledgements).await;
             Ok(next)
         };
-        // These tasks keep running while the entries in flight drain. In particular, the keepalives on the forward
-        // stream must still be read. Otherwise HTTP/2 pings are sent, which can time out queued behind the entries.
+        // Heartbeats, votes and forwarded requests continue while the entries in flight are drained. In particular, the
+        // keepalives on the stream of forwarded requests must still be read. Otherwise the connection looks idle and an
+        // HTTP/2 ping is sent, which can time out while it is queued behind the entries.
         let others = async {
             tokio::try_join!(
                 self.deliver_urgent(control, &heartbeats, &last_heartbeat),
@@ -441,8 +446,9 @@ impl Link {
         forwards: mpsc::Sender<v1::ForwardRequest>,
         outstanding: &OpenForwards,
     ) -> Result<Never, LinkError> {
-        // This loop can be cancelled at any await, so first reserve capacity in the actor's queue and in the stream. A
-        // request taken from the outbox is then sent or reported without another await, and cannot be lost.
+        // This loop can be cancelled at any await, so reserve capacity in the actor's queue and in the stream before
+        // taking a request from the outbox. The request is then sent, or reported as failed, without another await, so
+        // cancellation cannot lose it.
         let mut report = self.actor.reserve().await?;
         loop {
             let permit = forwards.reserve().await.map_err(|_| LinkError::Ended)?;

@@ -71,8 +71,8 @@ enum IncomingFile {
     Nothing,
     /// The snapshot is partial, or complete but unverified.
     Part(SnapshotReceiver<HostOs>),
-    /// The snapshot is complete and verified, but still has its temporary name. Its sender is authenticated again
-    /// before the rename, because the next startup loads any snapshot that has its final name.
+    /// The snapshot is complete and verified, but still has its temporary file name. The sender is authenticated once
+    /// more before the rename. The rename is the point of no return, because a restart loads a renamed snapshot.
     Verified(SnapshotReceiver<HostOs>, SnapshotFile<HostOs>),
     /// The snapshot is durable under its final name, but not installed yet, for example because a deposed leader sent
     /// it.
@@ -216,7 +216,7 @@ impl Receiver {
         tokio::select! {
             () = tokio::time::sleep(PARTIAL_FILE_TTL) => {}
             _ = turns.wait_for(|now| now.number != turn) => return,
-            // The next startup deletes the partial file.
+            // The node is shutting down. Leave the partial snapshot file, which the next startup deletes.
             _ = stopping.wait_for(|stop| *stop) => return,
         }
         let mut held = Arc::clone(&self.incoming).lock_owned().await;
@@ -317,11 +317,14 @@ impl Stream<'_> {
     async fn finish(&self, mut held: IncomingGuard) -> Result<Membership, Status> {
         let mut auth = self.auth.clone();
         loop {
-            // Authenticate the sender again at every step. It may be removed from the cluster meanwhile, and can
-            // prolong verification by sending a large snapshot.
+            // Authenticate the sender again before each step of verifying and renaming the snapshot. Verifying a large
+            // snapshot takes long, and the sender may be removed from the cluster meanwhile.
             self.receiver.authenticate_sender(&mut auth, self.envelope).await?;
             if let IncomingFile::Whole(file, membership) = &*held {
-                assert_eq!(file.id, self.install.file.id, "the received snapshot must be the announced one");
+                assert_eq!(
+                    file.id, self.install.file.id,
+                    "the received snapshot must have the id that its sender announced"
+                );
                 return Ok(membership.clone());
             }
             let (cluster, announced) = (self.receiver.files.cluster(), self.install.file);
@@ -378,15 +381,16 @@ impl Stream<'_> {
                 biased;
                 done = &mut work => return done,
                 _ = repeat.tick() => {
-                    // If the channel is full, an acknowledgement is on its way already.
+                    // Ignore the error: if the channel is full, it already holds an acknowledgement that serves as a
+                    // keepalive.
                     let _ = self.answers.try_send(Ok(self.acknowledgement(self.install.file.size_bytes)));
                 }
             }
         }
     }
 
-    /// Runs `work` unless this stream ends first. Work on a blocking thread still runs to completion, and the next
-    /// stream waits for it.
+    /// Runs `work`, but fails early if this snapshot stream is preempted, its sender disconnects, or the node shuts
+    /// down. Work on a blocking thread cannot be cancelled: it runs to completion, and the next stream waits for it.
     async fn unless_over<T>(&self, work: impl Future<Output = T>) -> Result<T, Status> {
         tokio::select! {
             biased;
@@ -411,7 +415,8 @@ async fn over(
     }
 }
 
-/// Performs one step of finishing a fully received snapshot. The last two steps verify the file and rename it.
+/// Advances a fully received snapshot by one step towards installation. Call it repeatedly: the last step but one
+/// verifies the file's contents, and the last step renames the file.
 fn step(
     incoming: &mut IncomingFile,
     cluster: ClusterId,
@@ -447,7 +452,10 @@ fn check_header(
         return Err(SnapshotError::Foreign { path, found: header.cluster, expected: cluster });
     }
     if header.last != announced.last {
-        let reason = format!("the snapshot covers entries up to {}, not {}", header.last, announced.last);
+        let reason = format!(
+            "the snapshot covers entries up to {}, but its sender announced {}",
+            header.last, announced.last
+        );
         return Err(file.corrupt(reason));
     }
     header.configuration.check().map_err(|error| file.corrupt(error.to_string()))

@@ -51,7 +51,8 @@ pub struct RaftService {
     registry: Option<Arc<Registry>>,
     /// Provides this node's status to other members.
     status_source: Option<Arc<dyn StatusSource>>,
-    /// Sends a probing join request to a node of another cluster that dials this address. `None` while a probe is
+    /// The dialer for checking whether this node has taken the address of another cluster's member. The check is a join
+    /// request to the node of that cluster that dialed this address. `None` if the check is disabled or is already
     /// running, so that only one runs at a time.
     dialer: Arc<Mutex<Option<Dialer>>>,
     /// The end of the period in which this node checks whether it has taken the address of another cluster's member.
@@ -116,8 +117,9 @@ impl RaftService {
         Self { status_source: Some(source), ..self }
     }
 
-    /// Enables a check for nodes that have bootstrapped a cluster: for the duration `lasts`, a handshake from another
-    /// cluster makes the node ask whether it is running in place of a member of that cluster.
+    /// Enables address conflict detection for the duration `lasts`, on a node that bootstrapped its own cluster. If a
+    /// member of another cluster sends a handshake in that time, this node asks whether that cluster expects one of its
+    /// members at this address. If so, this node stops.
     pub(crate) fn on_probation(self, dialer: Dialer, lasts: Duration) -> Self {
         Self { dialer: Arc::new(Mutex::new(Some(dialer))), probation_ends: Instant::now() + lasts, ..self }
     }
@@ -172,15 +174,16 @@ impl RaftService {
         refused(refusal)
     }
 
-    /// Handles a handshake from another cluster. If that cluster has this node as a member, but with another data
-    /// directory, this node must stop serving.
+    /// Checks for an address conflict after a handshake from another cluster. If that cluster expects a member at this
+    /// node's address, but with a different data directory, this node must stop serving.
     fn check_displacement(&self, hello: &v1::HandshakeRequest, auth: &PeerAuth) {
         let Some(caller) =
             Caller::from_handshake(hello).filter(|caller| auth.may_be(&caller.name, caller.cluster))
         else {
             return;
         };
-        // Ignore a peer that is only trying a fallback URL: its configuration has no member at this address.
+        // Skip the check once the period for detecting address conflicts is over. Also skip it if the peer dialed a
+        // fallback URL, which is no evidence that this address belongs to a member of the peer's cluster.
         if Instant::now() >= self.probation_ends || hello.is_search {
             return;
         }
@@ -246,7 +249,8 @@ impl RaftService {
         {
             Ok(_) => Ok(true),
             Err(RequestError::ReadBehind { .. }) => Err(lags()),
-            // This node has just joined, and has only the member list from its join response.
+            // This node has just joined and has not received a configuration from the leader yet. The member list from
+            // its join response is not enough to decide another node's join request, so report that this node lags.
             Err(_)
                 if newest.index == LogIndex::ZERO
                     && self.handshake_info.fixed().added_index > LogIndex::ZERO =>
@@ -287,8 +291,8 @@ impl Raft for RaftService {
         let watermark = wire::watermark_from_wire(hello.watermark);
         if let Err(refusal) = auth.check(peer).await {
             if ![0, self.handshake_info.fixed().incarnation].contains(&watermark.incarnation) {
-                // The caller expects a different data directory on this node. This directory's record of removed
-                // members may not apply to the caller, so do not notify it of a removal.
+                // The peer expects this node to have a different data directory, so the list of removed members in this
+                // directory may not apply to the peer. Refuse the peer without reporting that it was removed.
                 return Err(self.refuse(peer, &refusal).await);
             }
             return Err(self
@@ -390,8 +394,9 @@ impl Raft for RaftService {
         let v1::MemberStatusRequest { cluster_id, from, to, run_id } = *request.get_ref();
         let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
         if from == self.actor.identity().node {
-            // The sender has this node's id, so it is probing whether a URL leads back to itself. The kind of refusal
-            // shows the sender whether it reached its own process or a duplicate.
+            // A request with this node's own id as the sender is a probe: the member is testing whether a URL leads
+            // back to itself. The type of the error shows whether the probe reached the process that sent it, or a
+            // second process that runs as the same member.
             let HandshakeInfo { name, run_id: own, .. } = self.handshake_info.fixed();
             return Err(refused(&match run_id {
                 other if other != 0 && other != *own => Refusal::DuplicateProcess { name: name.clone() },
@@ -492,7 +497,8 @@ impl Raft for RaftService {
             .timeout_repeating(keepalives)
             .map(|response| response.unwrap_or_else(|_| Ok(v1::ForwardResponse::default())));
         let stopping = self.stopping.clone();
-        // Evaluated once all responses have been delivered.
+        // If the node is shutting down, end the stream with the shutdown status. The check is lazy, so it runs only
+        // after all responses have been delivered.
         let end = std::iter::once_with(move || stopping.borrow().then(|| Err(wire::shutdown_status())));
         Ok(Response::new(Box::pin(responses.chain(tokio_stream::iter(end.flatten())))))
     }
@@ -508,8 +514,8 @@ impl Raft for RaftService {
     }
 }
 
-/// Waits for a permit to read one more request. The caller adds the permit back when it sends the response. Cancel
-/// safe.
+/// Takes one permit from `slots`, which limits the requests in flight on a stream. The permit is not released
+/// automatically: it must be added back when the response is sent. Cancel safe.
 async fn use_slot(slots: &Semaphore) {
     slots.acquire().await.expect("the semaphore should never be closed").forget();
 }

@@ -1,7 +1,9 @@
-//! Starts a link and a snapshot sender for each peer that the actor requests.
+//! Starts two tasks for each peer that the actor needs to reach: a link, which sends Raft messages and forwarded
+//! requests, and a snapshot sender.
 //!
-//! Both tasks exit when the actor closes the peer's queues or stops. A new link to the same peer may be up before the
-//! old one has reported its loss. The Raft core then resends the messages in flight, which is harmless.
+//! Both tasks exit when the actor closes the peer's queues or stops. A new link to the same peer may connect before the
+//! old link has reported its disconnection. That late report makes the Raft core resend the messages in flight, which
+//! is harmless.
 
 use std::sync::Arc;
 use std::time::Duration;

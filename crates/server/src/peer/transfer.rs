@@ -134,7 +134,8 @@ impl SnapshotSender {
             loop {
                 let Some(transfer) = *transfers.borrow_and_update() else { break };
                 tokio::select! {
-                    // A transfer that has ended is reported even if the next one is already waiting.
+                    // Poll the current transfer first, so that its result is reported even if the next transfer is
+                    // already waiting.
                     biased;
                     result = self.run_transfer(transfer, &mut failures) => match result {
                         Ok(()) => break,
@@ -273,7 +274,8 @@ impl SnapshotSender {
                 );
                 sent.send_replace(next_offset);
             }
-            // A peer with the complete snapshot repeats its last acknowledgement while it verifies and installs it.
+            // Extend the deadline on progress, and also when the peer repeats its final acknowledgement: that is its
+            // keepalive while it verifies and installs the snapshot.
             if begun.is_none() || next_offset > before || next_offset == file.size_bytes {
                 deadline = Instant::now() + STALL_TIMEOUT;
                 progress.send_replace(TransferProgress { begun: begun.or(Some(next_offset)), next_offset });
@@ -320,7 +322,8 @@ async fn push(
         // Update `sent` before sending, because the acknowledgement may arrive before this task resumes.
         sent.send_replace(offset + bytes);
         if requests.send(chunk).await.is_err() {
-            // The response stream reports the cause of the failure.
+            // The request stream is closed. Wait here, so that the reader of the response stream fails the transfer
+            // with the actual cause.
             return std::future::pending().await;
         }
         sleep(pace.pause_after(bytes)).await;

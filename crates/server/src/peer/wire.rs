@@ -407,8 +407,9 @@ pub(super) enum InstallAnswer {
     Last(InstallSnapshotResponse),
 }
 
-/// Decodes a response to a snapshot that was sent in `term`. Fails if the response has a lower term or an implausible
-/// number. The node ignores such responses, so the transfer must fail here or it never ends.
+/// Decodes a response to a snapshot that was sent in `term`. Fails if the response has a lower term, or a term or
+/// commit index too large for any real cluster. The node would ignore such a response and wait forever, so the transfer
+/// must fail here.
 pub(super) fn install_response_from_wire(
     wire: &v1::InstallSnapshotResponse,
     term: Term,
@@ -423,7 +424,7 @@ pub(super) fn install_response_from_wire(
     };
     if response.term < term {
         return Err(Refusal::Malformed(format!(
-            "a response with term {} to a snapshot sent in term {term}",
+            "the InstallSnapshot response has term {}, which is lower than the request's term {term}",
             response.term
         )));
     }

@@ -15,10 +15,12 @@ use super::usage::{ConnectionUsage, OpenRequest, Unread};
 /// A large response is passed to the HTTP library in parts of this size, because the library copies each part.
 const PART_BYTES: usize = 64 * KIB;
 
-/// A response body that the HTTP library has not polled yet counts as this many bytes that the client has not read.
+/// The size assumed for a response body that is waiting to be polled by the HTTP library. It is added to the
+/// connection's unread bytes, so that a client that stops reading eventually times out.
 const UNPOLLED_BYTES: usize = KIB;
 
-/// A request body. Receiving its data counts as useful work, which resets the connection's frame flood detection.
+/// A request body. Receiving its data resets the connection's HTTP/2 frame flood counter, so that a large upload is not
+/// throttled as a flood.
 #[derive(Debug)]
 pub(super) struct IncomingBody {
     pub(super) body: Incoming,
@@ -49,8 +51,8 @@ impl Body for IncomingBody {
     }
 }
 
-/// A response body. Until its bytes are written to the connection, they hold the request's memory reservation and count
-/// as not yet read by the client.
+/// A response body. It keeps the request's memory reservation until its bytes are written to the connection. Until
+/// then, the bytes also count as unread by the client, for the timeout that disconnects stalled clients.
 #[derive(Debug)]
 pub(crate) struct OutgoingBody {
     body: axum::body::Body,
@@ -120,7 +122,8 @@ impl Body for OutgoingBody {
     }
 }
 
-/// Response bytes that hold their memory permit, and count as not read by the client, until they are dropped.
+/// A chunk of a response that was passed to the HTTP library. Until the library drops the chunk, the response's memory
+/// stays reserved and the bytes count as unread by the client.
 struct Sent {
     bytes: Bytes,
     _unread: Unread,

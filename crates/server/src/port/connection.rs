@@ -93,10 +93,11 @@ impl Default for Timeouts {
     }
 }
 
-/// How many frames may arrive for requests that were rejected before they were fully received. Beyond that, the HTTP
-/// library assumes an attack and closes the connection, with all other requests on it.
+/// When the server rejects a request early, the rest of its body may already be in transit. This is the maximum number
+/// of such late HTTP/2 frames. Beyond it, the HTTP library assumes an attack and closes the connection, which fails all
+/// other requests on that connection.
 ///
-/// 16 Ki frames: 256 MiB that a client had already sent. The library's default is 16 MiB.
+/// 16,384 frames of 16 KiB allow for 256 MiB in transit. The library's default allows for 16 MiB.
 const MAX_LATE_FRAMES: usize = 16 << 10;
 
 /// How many bytes of an unread response the HTTP library buffers per stream.
@@ -136,7 +137,7 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
     };
     let handshakes = Arc::clone(&port.handshakes);
     match handshakes.make(port.timeouts.first_bytes, tls.accept(stream)).await {
-        // The peer CA may also issue client certificates, which must not open the peer port.
+        // Only a node certificate may connect to the peer port. The peer CA may also have issued client certificates.
         Some(Ok(AcceptedStream::Tls(_, Some(shown))))
             if port.audience == Audience::Peers && !shown.certificate.is_node_certificate() =>
         {
@@ -234,7 +235,7 @@ async fn serve_stream(
             }
             _ = periods.tick() => {
                 if usage.next_period() {
-                    debug!("closing a connection that does not read its responses");
+                    debug!("closing connection: the client is not reading its responses");
                     return;
                 }
                 if idle.after(timeouts.unread, &usage) >= timeouts.idle {
@@ -269,7 +270,8 @@ async fn serve_stream(
     }
 }
 
-/// Combines the results of serving and sending: a connection ends when serving completes or sending fails.
+/// Combines the poll results of the HTTP server and of flushing the connection's write buffer. The connection ends when
+/// the HTTP server completes or the flush fails.
 fn and_sent(served: Poll<Result<(), BoxError>>, sent: Poll<io::Result<()>>) -> Poll<Result<(), BoxError>> {
     match sent {
         Poll::Ready(Err(error)) if served.is_pending() => Poll::Ready(Err(error.into())),

@@ -60,8 +60,8 @@ impl ConnectionLimits {
     }
 }
 
-/// One in this many of a port's allowed connections is reserved for addresses that have fewer than
-/// [`FEW_CONNECTIONS`] open, so that a single address cannot lock out all others.
+/// The reserved share of a port's connection limit is the limit divided by this number. Only IP addresses with fewer
+/// than [`FEW_CONNECTIONS`] open connections may use that share, so that one address cannot lock out all others.
 const RESERVED_SLOTS_DIVISOR: usize = 10;
 
 /// An address with fewer open connections than this may use the reserved part of the connection limit.

@@ -33,8 +33,9 @@ impl Handshakes {
         Self { audience, turns: Semaphore::new(MAX_CONCURRENT), failures: RateLimitedLog::default() }
     }
 
-    /// Drives a handshake, holding a permit only while polling it, so that a slow client delays no other handshake.
-    /// Returns `None` if the total wait for the client exceeds `remaining`.
+    /// Runs a TLS handshake. One of the [`MAX_CONCURRENT`] permits is held only while the handshake is polled, not
+    /// while it waits for the client, so a slow client delays no other handshake. Returns `None` if the total wait for
+    /// the client exceeds `remaining`.
     ///
     /// Waiting for a permit does not count against the timeout. Otherwise every handshake would time out in a flood.
     pub(super) async fn make<T>(

@@ -246,7 +246,7 @@ impl Port {
             let port = self.clone().with_tls(tls.clone().filter(|_| url.is_tls()));
             let mut stopping = stopping.clone();
             serve(listener, port, async move {
-                // A dropped sender also means that the server has stopped.
+                // Ignore the error: it means that the `stopping` channel was closed, which also signals shutdown.
                 let _ = stopping.wait_for(|stop| *stop).await;
             })
             .boxed()
@@ -299,7 +299,10 @@ pub(crate) async fn serve(listener: Listener, port: Port, shutdown: impl Future<
     drop(stop);
     let finished = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(port.grace.0, finished).await.is_err() {
-        debug!(connections = connections.len(), "closing connections that still have requests");
+        debug!(
+            connections = connections.len(),
+            "shutdown grace period expired: closing connections that still have requests in flight"
+        );
     }
 }
 

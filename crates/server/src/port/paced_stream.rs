@@ -21,16 +21,17 @@ const MAX_UNSENT_BYTES: usize = 64 << 10;
 /// Processing 32 KiB of minimum-size HTTP/2 frames takes about a millisecond.
 const TURN_BYTES: usize = 32 << 10;
 
-/// A connection is throttled after this many HTTP/2 frames without useful work. It then waits for one [`PAUSE`] per
-/// [`TURN_FRAMES`] further frames.
+/// A connection is throttled as a flood after this many HTTP/2 frames without useful work, such as request body data or
+/// a response to an admitted request. Reading then stops for [`PAUSE`] after every [`TURN_FRAMES`] frames.
 ///
 /// 4096 frames let a client finish sending 64 MiB of a rejected request's body without being throttled.
 const FLOOD_FRAMES: usize = 4096;
 
-/// How many frames a throttled connection may send per pause. Processing them takes 0.1 ms.
+/// How many HTTP/2 frames are read from a throttled connection between two pauses. Processing them takes 0.1 ms.
 const TURN_FRAMES: usize = 512;
 
-/// The pause of a throttled connection. 100 ms: twenty flooding connections then use 1 % of a CPU.
+/// How long the server stops reading from a connection that floods it with HTTP/2 frames. With 100 ms, twenty flooding
+/// connections use 1 % of a CPU.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A connection yields to the others after sending this many bytes. That takes about as long as reading [`TURN_BYTES`].
@@ -40,8 +41,9 @@ const TURN_SENT_BYTES: usize = 256 << 10;
 /// small HTTP/2 frames.
 const TURN_REQUESTS: usize = 32;
 
-/// A connection that sends many small requests yields after reading only this many bytes. The lower limit is needed
-/// because the HTTP library first reads all available bytes, and then starts all the requests in them without yielding.
+/// The read budget of a connection that sends many small requests: its task yields to other connections after reading
+/// this many bytes. The budget is smaller than [`TURN_BYTES`], because the HTTP library first reads all available
+/// bytes, and then starts all the requests in them without yielding.
 ///
 /// 8 KiB holds about seventy requests without a body.
 const CROWDED_TURN_BYTES: usize = 8 << 10;
@@ -63,11 +65,13 @@ struct Inner<S> {
     usage: Arc<ConnectionUsage>,
     /// The bytes read since the connection last yielded to other connections.
     read_bytes: usize,
-    /// The bytes sent since sending last yielded to other connections.
+    /// The bytes written to the socket since a write last yielded to other connections. Limited by [`TURN_SENT_BYTES`].
     sent_bytes: usize,
-    /// How many requests the connection had started when it last resumed reading after a yield.
+    /// The connection's total request count when its read budget was last reset. The difference from the current total
+    /// is limited by [`TURN_REQUESTS`].
     begun: usize,
-    /// Whether the bytes read before the last yield were mostly small requests. If so, the connection yields sooner.
+    /// Whether the connection has recently sent many small requests. If so, its task yields to other connections after
+    /// reading [`CROWDED_TURN_BYTES`] instead of [`TURN_BYTES`].
     is_crowded: bool,
     turn: Turn,
     pause: Option<Pin<Box<Sleep>>>,
@@ -78,8 +82,8 @@ struct Inner<S> {
 enum Turn {
     /// The connection may read.
     Own,
-    /// The connection must yield. Reads keep returning `Pending` until it has, because the HTTP library polls several
-    /// times before its task yields.
+    /// The connection has used up its read budget. Every read returns `Pending` until the task has yielded to the
+    /// scheduler. One `Pending` is not enough, because the HTTP library polls several times before its task yields.
     Ended,
     /// The task has yielded, so the next read starts with a fresh read budget.
     Next,
@@ -179,7 +183,8 @@ impl<S> Inner<S> {
             Turn::Own => {}
             Turn::Ended => return Poll::Pending,
             Turn::Next => {
-                // All requests that were read before the yield have started by now, so `requests` counts them.
+                // Choose the next read budget from the number of requests per byte just read. That number is accurate
+                // only now, after the HTTP library has started every request in those bytes.
                 self.is_crowded = requests * TURN_BYTES / TURN_REQUESTS >= self.read_bytes;
                 (self.read_bytes, self.begun, self.turn) = (0, begun, Turn::Own);
                 return Poll::Ready(());
@@ -205,7 +210,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
         Poll::Ready(Ok(bytes.len()))
     }
 
-    /// Does nothing: see [`PacedStream::send`].
+    /// Deliberately does not flush, so that writes are batched. [`PacedStream::send`] sends the buffered bytes.
     fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

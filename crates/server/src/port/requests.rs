@@ -26,11 +26,11 @@ use super::body::{IncomingBody, OutgoingBody};
 use super::usage::{ConnectionUsage, OpenRequest};
 use crate::tls::Certificate;
 
-/// For flood detection, a request counts as this many HTTP/2 frames if it is rejected, or if it has to wait behind
-/// other requests on its connection.
+/// The penalty added to a connection's HTTP/2 frame flood counter for each request that is rejected, or that has to
+/// wait behind other requests on the connection.
 ///
-/// With 128, a connection that only opens requests is soon throttled. A response to an admitted request resets the
-/// count.
+/// With 128, a connection that keeps sending such requests is soon throttled. The counter is reset by each response to
+/// a request that passed admission control.
 const WAITING_FRAMES: usize = 128;
 
 /// If a client has left more than this many response bytes unread, its rejected requests get responses without a body.
@@ -40,8 +40,8 @@ const MAX_UNRESERVED_BYTES: usize = 64 << 10;
 /// The destination to which the requests of one connection are dispatched.
 pub(super) enum Target {
     Api(Box<Port>, Session),
-    /// The peer port, or the client port of a node that is still bootstrapping. The routes of the peer port find the
-    /// connection's certificate and activity among a request's extensions.
+    /// The router of the peer port, or of the client port while the node is bootstrapping. On the peer port, the last
+    /// field holds the connection's certificate and activity tracker, which are added to each request's extensions.
     Router(Box<Port>, Router, Option<(Option<Arc<Certificate>>, Activity)>),
     /// Every request gets this error.
     Reject(Error),
@@ -109,7 +109,8 @@ impl hyper::service::Service<Request<Incoming>> for Handler {
 pub(super) struct Responding {
     served: BoxFuture<'static, Served>,
     request: Option<OpenRequest>,
-    /// Set for peer requests, which need no memory reservation: the peer port limits its concurrent streams instead.
+    /// Whether the request counts as admitted without a memory reservation. True for peer requests, which bypass
+    /// admission control: the peer port limits its concurrent streams instead.
     is_admitted: bool,
     /// Whether to send `connection: close`. `None` over HTTP/2, which uses GOAWAY instead.
     is_closing: Option<Arc<AtomicBool>>,

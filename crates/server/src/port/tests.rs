@@ -228,7 +228,7 @@ async fn requests_over_the_limit_are_invalid_and_exactly_the_limit_is_read() {
 async fn list_limits_are_checked_and_zero_is_the_servers_own_bound() {
     let (port, mut kv) = port().await;
     let list = |limit| v1::ListRequest { limit, ..Default::default() };
-    let message = "limit is 1001 keys, the maximum is 1000";
+    let message = "the requested limit is 1001 keys, the maximum is 1000";
     assert_invalid(&kv.list(list(1001)).await.unwrap_err(), message);
     kv.list(list(1000)).await.unwrap();
     kv.list(list(0)).await.unwrap();

@@ -17,8 +17,9 @@ pub(crate) struct ConnectionUsage {
     begun: AtomicUsize,
     /// The HTTP/2 frames received since the connection last did useful work, such as delivering a request body.
     idle_frames: AtomicUsize,
-    /// The response bytes that the client has not read yet. Two counters alternate, one per timeout period, so that
-    /// bytes left over from the previous period can be detected.
+    /// The response bytes that the client has not read yet. Time is divided into periods of the unread-response
+    /// timeout, and the two counters are used in alternate periods. If the older counter is not 0 at the end of a
+    /// period, the client has stalled.
     unread_bytes: [AtomicUsize; 2],
     period: AtomicUsize,
 }
@@ -60,8 +61,9 @@ impl ConnectionUsage {
         self.idle_frames.store(0, Ordering::Relaxed);
     }
 
-    /// Whether more than `limit` HTTP/2 frames have arrived without useful work. If so, subtracts `forgiven` from the
-    /// frame count, so that the connection can read that many frames after its pause.
+    /// Whether the connection must be throttled, because more than `limit` HTTP/2 frames have arrived since its flood
+    /// counter was reset. If so, subtracts `forgiven` from the counter, so that this many frames can be read before the
+    /// connection is throttled again.
     pub(super) fn is_flooding(&self, limit: usize, forgiven: usize) -> bool {
         if self.idle_frames.load(Ordering::Relaxed) <= limit {
             return false;

@@ -1,12 +1,12 @@
 //! Keeps this member's peer URL in the cluster configuration up to date, so that the other members can reach it.
 //!
-//! This runs at every start, because the member may have moved, or an operator may have changed its URL meanwhile. The
-//! current URL comes from `--initial-advertise-peer-urls`, or from the member's entry in `--initial-cluster`. That list
-//! may be years out of date. So its URL is used only if the member is reachable at that URL, and is not reachable at
-//! its URL in the cluster configuration.
+//! The check runs at every start, because the member may have moved, or an operator may have changed its URL meanwhile.
+//! The current URL comes from `--initial-advertise-peer-urls`, or from the member's entry in `--initial-cluster`. That
+//! entry may be years out of date. It is therefore used only if the member is reachable there, and is not reachable at
+//! the URL in the cluster configuration.
 //!
-//! A member that has a leader sends the change to the leader. A member without a leader may be unreachable for the
-//! leader, so the member asks each of the other members to forward the change.
+//! A member that knows the leader sends the new URL to the leader. If a member knows no leader, the reason may be that
+//! the leader cannot reach it. The member then asks each of the other members to forward the new URL.
 
 use std::time::Duration;
 
@@ -89,8 +89,8 @@ enum Source {
 impl OwnAddress {
     /// Derives the peer address from the settings. A default URL never replaces a URL that peers can reach.
     ///
-    /// A displaced member (one that stopped because its address belongs to another cluster's member) can only restart
-    /// at a new URL. So its URL is always treated as explicitly given.
+    /// A member that stopped because its address belongs to another cluster's member (a displaced member) may restart
+    /// only at a new URL. That URL is therefore treated as if `--initial-advertise-peer-urls` had set it.
     pub(super) fn from_config(config: &ServerConfig, meta: &Meta) -> Self {
         let displaced = (meta.member_state == MemberState::Displaced).then_some(&config.peer_url);
         let given = config.given_peer_url().or(displaced);
@@ -212,8 +212,8 @@ impl OwnAddress {
             }
         }
         if *source == Source::List && !self.is_here(dialer, status.header, &peer_url).await {
-            // Keep the URL in the cluster configuration. This member cannot connect to itself there, but it has a
-            // leader, so the leader can.
+            // This member cannot connect to itself at either URL. But it knows the leader, so the leader evidently
+            // reaches it. Leave the URL in the cluster configuration unchanged.
             return Ok(configured.into_iter().next().unwrap_or_default());
         }
         info!(peer_url, "this member has moved: updating its peer URL in the cluster configuration");
@@ -325,7 +325,7 @@ pub(super) async fn remember(
 ) {
     let mut reached = None;
     loop {
-        let before = directory.meta().expect("the directory should have metadata").clone();
+        let before = directory.meta().expect("an initialized data directory should have metadata").clone();
         let mut meta = before.clone();
         tokio::select! {
             biased;
@@ -351,8 +351,9 @@ fn known_at(peer_url: String, meta: Meta) -> Meta {
     if peer_url.is_empty() || known_peer_urls(&meta) == [peer_url.clone()] {
         return meta;
     }
-    // A displaced node had stopped because its address belonged to another cluster's member. At its new address it is a
-    // regular member again, and the period in which such a conflict stops it starts over.
+    // A displaced node had stopped because its address belonged to another cluster's member. Now that it has a new
+    // address, make it a regular member again, and restart its probation period, during which another such address
+    // conflict would stop it.
     let meta = match meta.member_state {
         MemberState::Displaced => mark_bootstrapped_alone(Meta { member_state: MemberState::Member, ..meta }),
         _ => meta,

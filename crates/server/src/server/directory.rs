@@ -42,7 +42,8 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
     check_symlinks(&config.data_dir).map_err(StartError::DanglingSymlink)?;
     let is_alone = config.others().is_empty();
     if is_alone && !config.may_bootstrap() && !Directory::is_initialized(&config.data_dir) {
-        // Fail before creating anything, so that a directory that was only moved away can be moved back.
+        // Fail before creating the data directory. If the operator has only moved the real directory away, a new one
+        // would be in the way of moving it back.
         return Err(ConfigError::Contradiction(
             "--initial-cluster-state existing: no member to contact; list the cluster's members in --initial-cluster"
                 .to_owned(),
@@ -138,7 +139,8 @@ pub(super) fn mark_bootstrapped_alone(meta: Meta) -> Meta {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the bootstrap time must survive restarts; a wrong clock only ends the probation early"
+    reason = "the bootstrap time is stored across restarts, so it needs the wall clock; a wrong clock only \
+     shortens the period in which another cluster can claim this node's address"
 )]
 fn seconds_since_1970() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
@@ -161,7 +163,7 @@ pub(super) async fn become_member(
     directory: &mut Directory,
     tls: &PortsTls,
 ) -> Result<(), StartError> {
-    let new = directory.meta().expect("the directory should have metadata").clone();
+    let new = directory.meta().expect("an initialized data directory should have metadata").clone();
     let is_restored = new.member_state == MemberState::Restored;
     let bootstrap_cluster = match config.may_bootstrap() {
         _ if is_restored => Some(new.cluster_id),
@@ -174,7 +176,8 @@ pub(super) async fn become_member(
         feature_level: config.feature_level,
         bootstrap_cluster,
         others: if is_restored { restored_with(config, &new)? } else { config.others() },
-        // False for a restored node, because members of the old cluster may still connect to its address.
+        // A node with a fixed address waits to be dialed by an existing cluster before it bootstraps. A restored node
+        // skips that wait, because members of the cluster that it replaces may still dial its address.
         has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
         is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
         is_restored,
@@ -215,12 +218,14 @@ fn member_meta(
     let is_restored = new.member_state == MemberState::Restored;
     Ok(match outcome {
         JoinResult::Bootstrap(others) => initial_member_meta(config, new, &others)?,
-        // The other restored members have already bootstrapped, with this directory as an initial member.
+        // The other nodes restored from the same backup have already bootstrapped the cluster, and recorded this node
+        // as an initial member. So start as an initial member, not as one that joined later.
         JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => {
             initial_member_meta(config, new, &BTreeMap::new())?
         }
         JoinResult::Joined(_) if is_restored => {
-            let why = "the restored cluster already exists: a joining node needs an empty data directory";
+            let why = "this directory was restored from a backup, but the restored cluster already exists: a \
+             joining node needs an empty data directory";
             return Err(ConfigError::OtherDirectory(format!("{}: {why}", path.display())).into());
         }
         JoinResult::Joined(JoinedMember {
@@ -254,8 +259,9 @@ fn restored_with(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, Stri
     let listed: BTreeMap<String, String> = config.others().into_iter().collect();
     if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
         return Err(ConfigError::OtherDirectory(format!(
-            "--initial-cluster lists {name}, and the backup was restored for a cluster without it: restore it into an empty \
-             directory with this --initial-cluster, or start the node with the flags that were passed to the restore"
+            "--initial-cluster lists {name}, but the backup was restored for a cluster without that member: \
+             restore the backup into an empty directory with this --initial-cluster, or start the node with the \
+             flags that were passed to the restore"
         )));
     }
     let others = meta.members.iter().filter(|member| member.id != meta.node_id);
@@ -333,7 +339,7 @@ fn with_corruption_advice(dir: &Path, name: &str, start_state: &StartState, erro
     let advice = if start_state.membership.voters.len() > 1 {
         format!("If the corruption cannot be repaired, and the other members are a majority, {replace}")
     } else {
-        // The snapshot lists one voter, but the cluster may have grown since.
+        // The snapshot lists only one voter, but members may have been added since, so give advice for both cases.
         format!(
             "If the corruption cannot be repaired, and the cluster has other members, {replace}; if it has none, {restore}"
         )
@@ -352,7 +358,7 @@ pub(super) struct OpenDirectory {
 
 /// Opens the directory, loads the newest snapshot, and recovers and flushes the log.
 pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<OpenDirectory, StartError> {
-    let meta = directory.meta().expect("the directory should have metadata");
+    let meta = directory.meta().expect("an initialized data directory should have metadata");
     let identity = meta.identity();
     directory.check_log()?;
     let files = SnapshotFiles::new(directory.path(), identity.cluster);

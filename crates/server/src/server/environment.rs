@@ -49,8 +49,9 @@ impl Environment for ServerEnvironment {
 const fn rejects_forwarded_writes(reason: Reason) -> bool {
     match reason {
         Reason::DiskFull | Reason::QuorumDiskFull | Reason::CommitStalled => true,
-        // These reasons do not affect forwarded writes. The followers can commit without the leader's disk. Each node
-        // audits only its own clients. A leader that is shutting down transfers leadership first.
+        // A leader still accepts forwarded writes in these cases. If its disk is stuck, the followers can commit
+        // without it. If its audit log fails, only its own clients are affected, because each node audits its own. If
+        // it is shutting down, it transfers leadership first.
         Reason::DiskStuck
         | Reason::AuditLog
         | Reason::ShuttingDown

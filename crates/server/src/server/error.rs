@@ -50,8 +50,9 @@ pub enum StartError {
     },
     /// The node was removed from its cluster.
     #[error(
-        "the node of {path} was removed from its cluster: delete the directory. If the member was replaced, start the \
-         node with an empty directory; otherwise add a new member with `lograft member add`"
+        "the node with the data directory {path} was removed from its cluster: delete the directory. If the member \
+         was replaced, start the node with an empty directory; otherwise add a new member with `lograft member \
+         add`"
     )]
     Removed {
         /// The data directory.
@@ -71,9 +72,10 @@ pub enum StartError {
     },
     /// The node bootstrapped a single-node cluster at an address that belongs to a member of another cluster.
     #[error(
-        "{path} belongs to a cluster that its node bootstrapped alone, at the address of member {name} of another \
-         cluster: to join that cluster, move the directory away and run `lograft member replace {name}`; to keep a \
-         separate cluster, start the node at another peer URL"
+        "the data directory {path} belongs to a single-node cluster that this node bootstrapped alone, but another \
+         cluster expects its member {name} at this node's address. To join the other cluster, move the directory \
+         away and run `lograft member replace {name}`; to keep a separate cluster, start the node at another peer \
+         URL"
     )]
     Displaced {
         /// The data directory.

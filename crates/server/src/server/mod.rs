@@ -87,7 +87,8 @@ impl Server {
     /// # Errors
     /// Fails if the data directory, a TLS file, the audit log or a listen address is unusable. Nothing is left running.
     pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
-        // Boxed, so that the node's tasks are compiled in this crate, and not in the caller's less optimised one.
+        // Box the future, so that the node's async code is compiled in this crate and not in the calling crate, which
+        // is built with less optimisation.
         Box::pin(Self::assemble(config))
     }
 
@@ -100,7 +101,7 @@ impl Server {
         let audit = open_audit(&config)?;
         let directory = members_directory(&config, &tls).await?;
         let OpenDirectory { directory, files, start_state, log, recovered } = open(&config, directory)?;
-        let meta = directory.meta().expect("the directory should have metadata");
+        let meta = directory.meta().expect("an initialized data directory should have metadata");
         if let Some(peers) = &tls.peers {
             peers.set_cluster(meta.cluster_id);
         }
@@ -204,7 +205,7 @@ impl Server {
             () = &mut stop => {
                 info!("shutting down");
                 if let Some(stop_actor) = self.stop_actor.take() {
-                    // The send fails only if the actor has already exited.
+                    // Ignore the error: the send fails only if the actor has already exited.
                     let _ = stop_actor.send(());
                 }
                 match tokio::time::timeout(self.stop_timeout, &mut self.actor).await {
@@ -237,7 +238,8 @@ impl Server {
             self.stop_ports.send_replace(true);
             while self.ports.join_next().await.is_some() {}
             let metrics = Arc::clone(self.handle.metrics());
-            // Flush traces on another thread: the connection to the collector needs this thread to keep running.
+            // Flush traces on a blocking thread. Blocking the current thread would stall the flush, because this thread
+            // drives the connection to the trace collector.
             blocking(move || metrics.traces().map(Traces::end)).await;
         }
         end
@@ -253,7 +255,7 @@ impl Server {
             meta.peer_url.clone()
         };
         if let Err(error) = self.directory.update(Meta { member_state, peer_url, ..meta }) {
-            warn!(%error, ?member_state, "cannot mark the data directory as no longer usable");
+            warn!(%error, ?member_state, "cannot record in the data directory that this node must not restart from it");
         }
     }
 }

@@ -63,7 +63,8 @@ where
 }
 
 fn for_peers(services: tonic::service::Routes) -> Routes {
-    // tonic accepts any content type, and browsers send some of them cross-origin without a CORS preflight.
+    // Reject requests without a gRPC content type. tonic would accept any type, including those that a web page can
+    // send cross-origin without a CORS preflight.
     let only_grpc = async |request: Request, next: Next| match is_grpc(&request) {
         true => {
             let uri = request.uri().clone();

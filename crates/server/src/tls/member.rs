@@ -21,10 +21,7 @@ pub(super) fn client(
     let verifier = Arc::new(CaVerifier { ca_roots, provider: Arc::clone(&provider) });
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config
-        .expect(
-            "the provider should support the default TLS \
-            versions",
-        )
+        .expect("the crypto provider should support the default TLS versions")
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = config.with_client_auth_cert(cert, key)?;

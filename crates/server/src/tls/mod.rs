@@ -60,8 +60,8 @@ const WARNING: Duration = Duration::from_secs(30 * DAY.as_secs());
 /// How often the warning about an expiring certificate is repeated.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// After the trusted CAs change, or a certificate shared by many connections expires, the affected connections are
-/// verified again, spread randomly over this time.
+/// The time over which the re-verification of open connections is spread at random. Many connections need it at once
+/// when the trusted CAs change, or when a certificate that they share expires.
 ///
 /// 2 s: verifying ten thousand connections takes about 0.7 s.
 const VERIFIED_WITHIN: Duration = Duration::from_secs(2);
@@ -120,8 +120,9 @@ pub(crate) struct PeerCertificate {
     pub(crate) certificate: Arc<Certificate>,
     /// The leaf certificate, followed by its intermediates.
     chain: Vec<CertificateDer<'static>>,
-    /// The expiry times of the chain's certificates. An expiry only triggers a new verification, because the chain may
-    /// include certificates that are not needed, such as a root or another CA's intermediate.
+    /// The expiry times of the chain's certificates. When one passes, the chain is verified again instead of being
+    /// rejected outright. The expired certificate may be one that verification does not need, such as a root or another
+    /// CA's intermediate.
     ends: BTreeSet<SystemTime>,
     ca_roots: Option<Arc<RootCertStore>>,
 }
@@ -235,7 +236,8 @@ impl Tls {
         cluster: Option<ClusterId>,
     ) -> io::Result<client::TlsStream<Stream>> {
         let config = self.loaded().client.clone().expect("a peer port must have a CA file");
-        // The verifier ignores the server name, and an IP address is not sent as SNI.
+        // rustls requires a server name, but the certificate verifier ignores it. Pass the peer's IP address, so that
+        // no SNI is sent.
         let name = stream.peer_addr()?.ip().into();
         let stream =
             TlsConnector::from(config).connect(name, stream).await.map_err(tls::client_handshake_error)?;
@@ -271,8 +273,12 @@ impl Tls {
         let (loaded, cert, key) = (self.loaded(), self.files.cert.display(), self.files.key.display());
         let mut warnings: Vec<_> = self.current().rejection.iter().cloned().collect();
         warnings.extend(expiry_warning(&format!("{cert}: the"), loaded.expires()));
-        warnings
-            .extend(self.current().defects.iter().map(|defect| format!("{cert} will be refused: {defect}")));
+        warnings.extend(
+            self.current()
+                .defects
+                .iter()
+                .map(|defect| format!("the certificate {cert} will be refused: {defect}")),
+        );
         warnings.extend(self.files.trusted_ca.iter().flat_map(|file| loaded.ca_warnings(file)));
         if loaded.is_key_public {
             warnings.push(format!(
@@ -357,13 +363,14 @@ impl Credentials {
 
     /// The earliest expiry of the node's certificate and its intermediates.
     fn expires(&self) -> SystemTime {
-        self.parsed.iter().map(Certificate::expires).min().expect("the chain should not be empty")
+        self.parsed.iter().map(Certificate::expires).min().expect("the certificate chain should not be empty")
     }
 
     /// Warns of CAs that have expired or will soon. Lograft ignores the dates of a CA, but OpenSSL and Go do not.
     fn ca_warnings(&self, file: &Path) -> impl Iterator<Item = String> {
         let (file, main) = (file.display(), self.cas.first());
-        // The file's other CAs may be left over from a rotation, or may still issue client or peer certificates.
+        // Also warn about the first of the file's other CAs to expire. The node cannot tell whether that CA is left
+        // over from a rotation or still issues client or peer certificates, so the warning covers both cases.
         let other = self.cas.iter().skip(1).min_by_key(|ca| ca.expires());
         let other = other.filter(|ca| ca.expires() <= system_time() + WARNING).map(|ca| {
             let tense = if ca.expires() < system_time() { "expired" } else { "expires" };
@@ -422,7 +429,7 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
     let (ca_roots, cas) = files.trusted_ca.as_deref().map(|file| load_cas(file, &cert)).transpose()?.unzip();
 
     let server = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
-    let server = server.expect("the provider should support the default TLS versions");
+    let server = server.expect("the crypto provider should support the default TLS versions");
     let server = match &ca_roots {
         Some(ca_roots) => {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(ca_roots), tls::provider());

@@ -17,7 +17,8 @@ use super::{Credentials, system_time};
 /// The party that will verify a port's certificate. It determines which checks the node runs on that certificate.
 #[derive(Debug)]
 pub(crate) enum Verifier {
-    /// Clients. The node cannot know which CAs and host names they use, so it checks against its own settings.
+    /// Clients verify the certificate. The node cannot know which CAs they trust or which host names they dial, so it
+    /// checks the certificate against its own CA files and advertised hosts.
     Clients {
         /// The hosts that the node advertises.
         hosts: Vec<String>,
@@ -57,7 +58,9 @@ impl Verifier {
         let (old_roots, new_roots) = match self {
             Self::Peers { .. } => (old.ca_roots.clone(), new.ca_roots.clone()),
             Self::Clients { ca_files, .. } => {
-                // Check old and new against the current CA files: withdrawing a client CA must always take effect.
+                // Verify both the old and the new certificate against the CA files as they are now. Otherwise removing
+                // a client CA could look like a defect of the new certificate, and the reload that removes the CA would
+                // be rejected.
                 let stores = ca_files.iter().filter_map(|file| tls::load_ca_roots(file).ok());
                 let roots = Arc::new(RootCertStore { roots: stores.flat_map(|store| store.roots).collect() });
                 (Some(Arc::clone(&roots)), Some(roots))
@@ -76,7 +79,8 @@ impl Verifier {
     /// because it has a separate warning.
     pub(super) fn certain_defects(&self, current: &Credentials) -> Vec<String> {
         let (mut defects, is_peer) = (self.defects(current), matches!(self, Self::Peers { .. }));
-        // Skip chain verification if it would only repeat a known defect: rustls reports just the first one.
+        // Verify the chain only for a peer certificate that has no defect other than its name. rustls reports only the
+        // first error, which would otherwise repeat a defect that was already found.
         let checks_chain = is_peer && defects.keys().all(|check| matches!(check, Check::Name(_)));
         let chain = self.chain_defect(current, current.ca_roots.clone().filter(|_| checks_chain));
         defects.retain(|check, _| match check {

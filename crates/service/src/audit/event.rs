@@ -21,7 +21,8 @@ pub(crate) struct AuditEvent {
     /// Key ranges, each as its inclusive start and its exclusive end (`None` if unbounded).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) ranges: Vec<(String, Option<String>)>,
-    /// The action's object, if not a key: a lease, a role, a user, a member, a certificate or a denied request.
+    /// What the action applied to, unless that is a key: a lease, a role, a user, a member or a certificate. For a
+    /// denied request, this can be the HTTP method and path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<String>,
     /// How many denials of this user were not logged since the previous line, because of rate limiting.
@@ -29,7 +30,10 @@ pub(crate) struct AuditEvent {
     pub(super) omitted: u64,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde's skip_serializing_if requires a function that takes a reference"
+)]
 const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -51,7 +55,8 @@ impl AuditEvent {
             MemberChange::Promote { member } => Some(format!("promote {member}")),
             MemberChange::Remove { member } => Some(format!("remove {member}")),
             MemberChange::Update { member, .. } => Some(format!("update {member}")),
-            // Only the leader binds a member to its data directory, so this is never a client action.
+            // Not audited: this change records the id of a member's data directory, and only the leader issues it,
+            // never a client.
             MemberChange::Pin { .. } => None,
         });
         Self {

@@ -49,7 +49,7 @@ pub struct AuditLog {
     refusals: Mutex<BTreeMap<Option<String>, Refusals>>,
     /// The delay before omitted denials are reported: [`OMITTED_REPORT_DELAY`], except in tests.
     omitted_report_delay: Duration,
-    /// Rate-limits the errors about reopening the file.
+    /// Suppresses repeated log messages about failures to reopen the audit log file.
     problems: RecentLines,
     /// The ids of the certificates that clients have presented since startup.
     certificates: Mutex<BTreeSet<String>>,
@@ -83,7 +83,7 @@ struct Line<'a> {
     change: &'a AuditEvent,
     /// The change's revision; `None` if the change was not applied or its outcome is unknown.
     revision: Option<Revision>,
-    /// Set on the line written before a change is submitted. A later line has its revision.
+    /// True if this line announces a change that is about to be submitted. A later line records the change's revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     begins: bool,
 }
@@ -128,10 +128,10 @@ impl AuditLog {
         if self.is_required { self.write(from, change, None, true).map_err(blocker) } else { Ok(()) }
     }
 
-    /// Returns the reason why [`Self::announce`] currently fails, or `None` if it does not.
+    /// Returns the reason to reject writes if the audit log is required and cannot be written, or else `None`.
     ///
-    /// After a failure, each call tries to append a line. A node that a load balancer has taken out of service receives
-    /// no writes, and would otherwise never notice that the log has recovered.
+    /// While the audit log is failing, each call tries to append a line, to detect recovery. Client writes cannot be
+    /// relied on for that, because a load balancer sends none to an unhealthy node.
     pub(crate) fn write_blocker(&self) -> Option<WriteBlocker> {
         if !self.is_required || !self.is_failing.load(Ordering::Relaxed) {
             return None;
@@ -202,7 +202,7 @@ impl AuditLog {
         }
     }
 
-    /// Appends a line. A failure is logged and counted as a missing line.
+    /// Appends a line to the audit log. If that fails, logs the error and increments the count of lost lines.
     fn write(
         &self,
         from: Option<IpAddr>,
@@ -283,7 +283,7 @@ impl LogFile {
         (metadata.dev(), metadata.ino())
     }
 
-    /// Appends a line, first terminating the previous one if it was torn.
+    /// Appends a line. If the previous line was only partially written, first ends it with a newline.
     fn write(&mut self, line: &str) -> io::Result<()> {
         let line = format!("{}{line}\n", if self.is_torn { "\n" } else { "" });
         let mut rest = line.as_bytes();

@@ -148,7 +148,7 @@ fn newer_broken_and_missing_meta_files_give_distinct_errors() {
     let lost = Directory::open(temporary.path()).unwrap_err();
     assert!(matches!(lost, DirectoryError::MetaLost { .. }));
     assert!(
-        lost.to_string().contains("restore this one file") && !lost.to_string().contains("away"),
+        lost.to_string().contains("restore only meta.json") && !lost.to_string().contains("away"),
         "{lost}"
     );
 }

@@ -74,7 +74,10 @@ impl<O: Os> Log<O> {
         let recovered = RecoveredLog {
             hard_state: log.state.hard_state,
             log_start: EntryId::new(
-                log.state.start().term.expect("recovery should have set the term"),
+                log.state
+                    .start()
+                    .term
+                    .expect("recovery should have determined the term at the start of the log"),
                 log.state.start().index,
             ),
             entries,

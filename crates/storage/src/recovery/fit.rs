@@ -52,8 +52,11 @@ fn begin_after<F>(found: &mut Scan<F>, known: Option<EntryId>) {
         (None, Some(term)) => EntryId::new(term, start.index),
         // The term before the lowest entry was removed with its segment, so the log starts after that entry.
         (None, None) => {
-            let lowest =
-                found.entries.first().expect("a log with an unknown start term should have an entry").id;
+            let lowest = found
+                .entries
+                .first()
+                .expect("the log should have an entry if the term before its first index is unknown")
+                .id;
             found.entries.remove(0);
             found.index.compact(lowest.index);
             lowest
@@ -63,6 +66,6 @@ fn begin_after<F>(found: &mut Scan<F>, known: Option<EntryId>) {
     assert_eq!(
         found.index.log_start(),
         log_start.index,
-        "the index and the state must agree on the log start"
+        "the entry offset index and the recovered log state disagree on where the log starts"
     );
 }

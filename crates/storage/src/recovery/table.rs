@@ -76,7 +76,8 @@ use Next::{Continues, Elsewhere, Missing, NotStarted};
 use Proof::{Any, Given, NotGiven};
 use Stop::{Broken, Contradiction, SegmentEnd, Zeros};
 
-const LOST: &str = "a record is corrupt, and a later record proves that it was durable";
+const LOST: &str =
+    "a record is corrupt, and a later record proves that it was durable, so this is not a torn write";
 const GONE: &str = "the next segment is missing";
 const APART: &str = "the next segment does not continue this one: records or a file between them are missing";
 const UNSEALED: &str = "the next segment was started, but this one has no end record";
@@ -154,13 +155,13 @@ pub(super) const BEGINS: &[(Begin, bool, Proof, Role)] = &[
 /// What to do where the reading of a started segment ended.
 pub(super) fn decide(stop: Stop, next: Next, proof: bool) -> Decision {
     let row = STOPS.iter().find(|row| row.0 == stop && row.1 == next && row.2.covers(proof));
-    row.expect("the table has a row for every case").3
+    row.expect("the recovery decision table should have a row for every case").3
 }
 
 /// Looks up a segment's role in [`BEGINS`].
 pub(super) fn role(begin: Begin, later_started: bool, proof: bool) -> Role {
     let row = BEGINS.iter().find(|row| row.0 == begin && row.1 == later_started && row.2.covers(proof));
-    row.expect("the table has a row for every case").3
+    row.expect("the recovery decision table should have a row for every case").3
 }
 
 #[cfg(test)]

@@ -113,10 +113,10 @@ fn only_a_prepared_segment_is_left_of_a_log_that_was_begun() {
     for id in [1, 2] {
         remove(&os, id);
     }
-    assert!(refusal(&os).2.contains("all segments with a start record are missing"));
+    assert!(refusal(&os).2.contains("all segments that were in use are missing"));
     // Even without the `log.started` marker, the segment's number proves that there were earlier ones.
     os.remove(&dir().join(STARTED_FILE)).unwrap();
-    assert!(refusal(&os).2.contains("all segments with a start record are missing"));
+    assert!(refusal(&os).2.contains("all segments that were in use are missing"));
 }
 
 #[test]

@@ -300,7 +300,7 @@ impl<F: ReadFile> Frame<'_, F> {
             || !rise
             || blocks.last().is_none_or(|last| *last >= start)
         {
-            return Err(self.corrupt("the trailer does not match the file"));
+            return Err(self.corrupt("the trailer does not match the file's layout"));
         }
         Ok((trailer, start))
     }

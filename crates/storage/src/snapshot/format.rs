@@ -158,7 +158,7 @@ impl SnapshotHeader {
         }
         if self.configuration.index > self.last.index {
             return Err(format!(
-                "the configuration has index {}, after the last entry {}",
+                "the configuration has index {}, after the last entry {} that the snapshot includes",
                 self.configuration.index, self.last
             ));
         }

@@ -66,7 +66,9 @@ impl<O: Os> ReadBack<O> {
                 cached.sync_and_drop_cache().map_err(io("sync"))?;
                 let file = SnapshotFile::open(&self.os, &self.path, None)?;
                 if (file.id(), file.size_bytes()) != (self.id, self.size_bytes) {
-                    return Err(file.corrupt("the snapshot's id or size is not the expected one"));
+                    return Err(file.corrupt(
+                        "the snapshot read back from disk has a different id or size than was written",
+                    ));
                 }
                 self.stage = ReadBackStage::Block { file, next: 0 };
                 Ok(Progress::More { bytes: 0 })
@@ -82,7 +84,9 @@ impl<O: Os> ReadBack<O> {
                 self.stage = ReadBackStage::Block { file, next: next + 1 };
                 Ok(Progress::More { bytes })
             }
-            ReadBackStage::Ended => unreachable!("read-back stepped after it finished or failed"),
+            ReadBackStage::Ended => unreachable!(
+                "step() was called on a snapshot verification that has already finished or failed"
+            ),
         }
     }
 }

@@ -106,7 +106,7 @@ impl<O: Os> SnapshotReceiver<O> {
         }
         let ReceiverStage::Receive(mut output) = std::mem::replace(&mut self.stage, ReceiverStage::Ended)
         else {
-            panic!("chunk passed to a receiver that is complete or has failed");
+            panic!("a chunk was passed to a snapshot receiver that has already completed or failed");
         };
         output.append(bytes).map_err(SnapshotError::io("write", &self.temporary))?;
         self.unsynced_bytes += length;
@@ -128,7 +128,7 @@ impl<O: Os> SnapshotReceiver<O> {
     /// # Panics
     /// Panics if the transfer is incomplete, or if the receiver has already finished or failed.
     pub fn step(&mut self) -> Result<Progress<O>, SnapshotError> {
-        assert!(self.is_complete(), "the transfer must be complete");
+        assert!(self.is_complete(), "step() was called before all chunks of the snapshot were received");
         match std::mem::replace(&mut self.stage, ReceiverStage::Ended) {
             ReceiverStage::Receive(mut output) => {
                 output.sync().map_err(SnapshotError::io("sync", &self.temporary))?;
@@ -146,7 +146,9 @@ impl<O: Os> SnapshotReceiver<O> {
                 }
                 Progress::Done(file) => Ok(Progress::Done(file)),
             },
-            ReceiverStage::Ended => panic!("snapshot receiver stepped after it finished or failed"),
+            ReceiverStage::Ended => {
+                panic!("step() was called on a snapshot receiver that has already finished or failed")
+            }
         }
     }
 
@@ -162,7 +164,7 @@ impl<O: Os> SnapshotReceiver<O> {
         assert_eq!(
             (file.path(), file.id()),
             (&*self.temporary, self.id),
-            "the file must be the one that this receiver read back"
+            "the snapshot file to install is not the file that this receiver wrote and verified"
         );
         let path = snapshot_path(&self.dir, self.id.index);
         self.os.rename(&self.temporary, &path).map_err(SnapshotError::io("rename", &self.temporary))?;

@@ -136,7 +136,10 @@ impl<O: Os> SnapshotWriter<O> {
             WriterStage::Sync(mut output, id) => {
                 output.sync().map_err(io("sync"))?;
                 let size_bytes = self.contents.bytes();
-                let check = self.check.take().expect("a snapshot file must be read back only once");
+                let check = self
+                    .check
+                    .take()
+                    .expect("verification of the written snapshot file should start only once");
                 let read_back = ReadBack::new(self.os.clone(), self.temporary.clone(), id, size_bytes, check);
                 self.stage = WriterStage::ReadBack(read_back);
                 more(0)
@@ -160,7 +163,9 @@ impl<O: Os> SnapshotWriter<O> {
                 self.os.sync_dir(&self.dir).map_err(SnapshotError::io("sync", &self.dir))?;
                 Ok(Progress::Done(file))
             }
-            WriterStage::Ended => panic!("snapshot writer stepped after it finished or failed"),
+            WriterStage::Ended => {
+                panic!("step() was called on a snapshot writer that has already finished or failed")
+            }
         }
     }
 

@@ -47,7 +47,7 @@ fn pitfall_89_an_empty_directory_under_a_members_name_is_refused_whatever_its_fl
     for bootstrap_cluster in [0, CLUSTER.get(), 77] {
         let why = refusal(&membership(), &asks("n2", 99, bootstrap_cluster));
         assert!(
-            why.contains("put that directory back") && why.contains("lograft member replace n2"),
+            why.contains("put the original directory back") && why.contains("lograft member replace n2"),
             "{why}"
         );
         let why = refusal(&membership(), &asks("n4", 99, bootstrap_cluster));

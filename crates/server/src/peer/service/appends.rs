@@ -22,7 +22,7 @@ use lograft_proto::v1;
 /// Starts passing `requests` to the actor, with at most `max_requests` in flight. Returns the response stream.
 ///
 /// A request that only announces a new commit index (a commit notice) gets no response if it succeeds. Each response
-/// reports whether this node has clients waiting for commits.
+/// also reports to the leader whether this follower has clients that are waiting for entries to commit.
 ///
 /// # Errors
 /// Fails with `UNAVAILABLE` if the node has stopped.
@@ -105,7 +105,8 @@ impl AppendReceiver {
                     }
                     Err(refusal) => {
                         let _ = self.actor.refused().await;
-                        // The channel has spare capacity for this refusal.
+                        // Ignore the error. The channel has a spare slot for this refusal, so sending fails only if the
+                        // leader has disconnected.
                         let _ = self.answers.try_send(Err(refusal));
                     }
                 },
@@ -139,7 +140,8 @@ impl AppendReceiver {
     /// Waits for the outstanding responses after the sender has closed its request stream. Returns whether all were
     /// delivered.
     async fn answered(&self) -> bool {
-        // Reading the end of the stream consumed one permit, which is never returned.
+        // Each delivered response returns one permit, so wait for all permits but one. That one was taken for the read
+        // that found the end of the stream, and is never returned.
         let others = u32::try_from(self.max_requests - 1).unwrap_or(u32::MAX);
         tokio::select! {
             _ = self.slots.acquire_many(others) => true,

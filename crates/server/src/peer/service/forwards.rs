@@ -33,7 +33,8 @@ pub(super) async fn receive(
         };
         let message = tokio::select! {
             message = next => message,
-            // The response stream was dropped. It releases the permits, so waiting for one could block forever.
+            // The response stream was dropped. Permits are released only when responses are sent, so waiting for a
+            // permit could now block forever.
             () = answers.closed() => return,
             // The node is shutting down: it has answered every accepted request and accepts no more.
             _ = stopping.wait_for(|stop| *stop) => return,
@@ -55,7 +56,8 @@ pub(super) async fn receive(
             Err(status) => Err(RequestError::Refused(status.message().to_owned())),
         };
         if let Err(error) = taken {
-            // The channel has capacity for one response per request in flight.
+            // Ignore the error. The channel has capacity for one response per request in flight, so sending fails only
+            // if the follower has disconnected.
             let _ = answers.try_send(ForwardResult { id, result: Err(error) });
         }
     }

@@ -72,7 +72,8 @@ fn not_changed(message: String) -> v1::ForwardError {
 }
 
 fn applied_to_wire(id: EntryId, Outcome { revision, effect }: Outcome) -> v1::Applied {
-    let json = serde_json::to_vec(&effect.without_prev_value()).expect("an effect should serialize");
+    let json = serde_json::to_vec(&effect.without_prev_value())
+        .expect("the result of a write should serialize to JSON");
     v1::Applied { term: id.term.get(), index: id.index.get(), revision: revision.get(), outcome: json.into() }
 }
 

@@ -61,7 +61,7 @@ async fn changes_that_no_configuration_could_hold_are_invalid() {
         "is not a valid name: use 1 to 64 letters, digits, '-', '_' and '.', not beginning with '-' or '.'";
     for (changes, message) in [
         (vec![], "no membership change given: add, promote, remove or update a member".to_owned()),
-        (vec![remove("n1"); 65], "65 changes are given, the limit is 64".to_owned()),
+        (vec![remove("n1"); 65], "the request has 65 membership changes, the limit is 64".to_owned()),
         (
             vec![v1::MemberChange { change: None }],
             "unknown membership change: expected add, promote, remove or update".to_owned(),
@@ -74,7 +74,8 @@ async fn changes_that_no_configuration_could_hold_are_invalid() {
         ),
         (
             vec![add("n4", &[])],
-            "n4 has no peer URL: give one at which the other members reach it, http://HOST:PORT".to_owned(),
+            "n4 has no peer URL: give the http://HOST:PORT at which the other members can reach it"
+                .to_owned(),
         ),
         (vec![add("n4", &five)], "n4 has 5 peer URLs, the limit is 4".to_owned()),
         (vec![add("n4", &["http://a:1", "http://A:1/"])], "http://a:1 is given twice for n4".to_owned()),
@@ -85,7 +86,7 @@ async fn changes_that_no_configuration_could_hold_are_invalid() {
         ),
         (
             vec![remove("n1"), update("n3", &["http://a:1"])],
-            "an update cannot be combined with other changes: send it separately".to_owned(),
+            "a member update cannot be combined with other changes: send it separately".to_owned(),
         ),
     ] {
         let request = v1::MemberChangeRequest { changes };

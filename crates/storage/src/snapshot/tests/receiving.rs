@@ -179,7 +179,7 @@ fn a_large_file_goes_to_the_disk_as_it_arrives() {
 }
 
 #[test]
-#[should_panic(expected = "the transfer must be complete")]
+#[should_panic(expected = "before all chunks of the snapshot were received")]
 fn half_a_file_is_not_read_back() {
     let (bytes, id) = sent();
     let _ = begin(&MemOs::new(), &bytes, id).step();

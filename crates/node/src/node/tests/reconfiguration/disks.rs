@@ -52,7 +52,7 @@ fn a_learner_whose_disk_hangs_unnoticed_gets_no_vote_that_a_majority_would_need(
     };
     assert_eq!(pass(&mut bench, Bench::acknowledge_heartbeat), 1);
     let waits_for = bench.node.status().members.pop().and_then(|member| member.waits_for);
-    assert_eq!(waits_for.as_deref(), Some("a flush on n2: if this persists, check the disk"));
+    assert_eq!(waits_for.as_deref(), Some("waiting for a log flush on n2: if this persists, check the disk"));
     assert_eq!(pass(&mut bench, Bench::acknowledge_everything), 2);
 }
 
