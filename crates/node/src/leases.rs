@@ -44,10 +44,11 @@ const MAX_PER_TICK: usize = 1_000;
 /// term needs about 50 checkpoint entries.
 const UNLOGGED_TERM_PARTS: u64 = 4;
 
-/// The longest time that a lease's deadline or the lease clock goes without a checkpoint. This bounds how much a leader
+/// The longest time that the leader goes without writing the remaining TTLs of leases to the log. This bounds how much
+/// a leader
 /// crash can extend a lease.
 ///
-/// Five minutes, as in etcd. Without this bound, a crash could extend a one-day lease by twelve hours.
+/// Five minutes, as in etcd. Without this bound, a crash could extend a long lease by hours.
 const MAX_UNLOGGED_MS: u64 = 300_000;
 
 /// The lease clock and the timers of all leases, on the leader.

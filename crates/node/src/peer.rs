@@ -119,7 +119,7 @@ pub(crate) fn meta(entry: &Entry) -> EntryMeta {
 pub enum Refusal {
     /// The message belongs to another cluster.
     #[error(
-        "refused: this node belongs to cluster {ours}, the message to cluster {theirs}: check --initial-cluster and --initial-cluster-token"
+        "refused: this node belongs to cluster {ours}, but the message is for cluster {theirs}: check --initial-cluster and --initial-cluster-token"
     )]
     OtherCluster {
         /// This node's cluster.

@@ -1,7 +1,7 @@
 //! Validates requests against the limits. A size equal to its limit is allowed.
 //!
-//! Every operation validates its own arguments. A front end calls these functions only so that the error names a field
-//! of its own protocol, or to check a size before the data has arrived.
+//! Every operation validates its own arguments. A front end calls these functions directly in two cases: to get an
+//! error that uses the field names of its wire format, and to check a size before the data has arrived.
 
 use lograft_kv::{CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
 use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits};

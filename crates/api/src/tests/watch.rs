@@ -245,7 +245,7 @@ async fn a_watch_that_contradicts_itself_is_refused() {
         ),
         (
             v1::WatchRequest { initial: true, from_revision: 2, ..key() },
-            "the watch options initial and from_revision are mutually exclusive",
+            "the watch options `initial` and `from_revision` are mutually exclusive",
         ),
         (
             v1::WatchRequest { no_set: true, no_delete: true, ..key() },

@@ -26,7 +26,7 @@ impl Call {
         let start = match (watch.position.as_str(), watch.initial, watch.from_revision) {
             (_, true, 1..) => {
                 return Err(Error::invalid(
-                    "the watch options initial and from_revision are mutually exclusive",
+                    "the watch options `initial` and `from_revision` are mutually exclusive",
                 ));
             }
             ("", true, 0) => WatchStart::Initial,

@@ -55,7 +55,8 @@ struct MemberSurvey {
     /// The member names from those reported configurations that are at least as recent as this node's. If a read
     /// barrier confirmed that this node is up to date, the names from its own configuration.
     names: BTreeSet<String>,
-    /// Whether the member names are conclusive. They are if this node and the members that responded form a majority of
+    /// Whether a name that is missing from the list is certainly not a member. That holds if this node and the members
+    /// that responded form a majority of
     /// the voters, or if a read barrier confirmed that this node's configuration is up to date.
     is_majority: bool,
     /// The index of this node's committed configuration; 0 if it is unknown or not needed.

@@ -658,9 +658,8 @@ impl Raft for JoiningNodeService {
             warn!(
                 caller = caller.name,
                 cluster = %caller.cluster,
-                "ignoring a node that expects a member of its cluster at this address, because that node is not a \
-                 known peer; if this node should join that cluster, list the remote node with its current peer URL \
-                 in --initial-cluster"
+                "ignoring an unknown peer that expects a member of its cluster at this address; to join that cluster, \
+                 list the peer with its current URL in --initial-cluster"
             );
         }
         Err(Self::not_yet())

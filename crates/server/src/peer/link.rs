@@ -539,8 +539,9 @@ impl Link {
                 let corrupt = |index| Event::EntryCorrupt { index, reason: error.to_string() };
                 match &error {
                     ReadError::Corrupt { index, .. } => self.actor.report(corrupt(*index)).await?,
-                    // An I/O error does not identify the unreadable entry, so report the first entry of the range. If
-                    // a later entry is at fault, the next read starts closer to that entry.
+                    // An I/O error does not identify the unreadable entry, so report the first entry of the range. The
+                    // node then compacts the log past that entry. If a later entry is the unreadable one, a later read
+                    // reports it.
                     ReadError::Io { .. } => self.actor.report(corrupt(first)).await?,
                     ReadError::Gone { .. } | ReadError::PastEnd { .. } | ReadError::Replaced { .. } => {
                         debug!(peer = %self.peer.name, %error, "entries to replicate were compacted or overwritten");

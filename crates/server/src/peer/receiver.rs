@@ -415,7 +415,7 @@ async fn over(
     }
 }
 
-/// Advances a fully received snapshot by one step towards installation. Call it repeatedly: the last step but one
+/// Advances a fully received snapshot by one step towards installation. Call it repeatedly: the second-to-last step
 /// verifies the file's contents, and the last step renames the file.
 fn step(
     incoming: &mut IncomingFile,

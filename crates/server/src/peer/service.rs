@@ -73,7 +73,8 @@ impl RaftService {
     /// The service sends `handshake_info` in handshakes, and stores received snapshots in `files`.
     ///
     /// When `stopping` becomes true, each stream of forwarded requests delivers its remaining responses and ends. The
-    /// peer then closes the link. The `AppendEntries` streams stay open until then, because a peer tears down the whole
+    /// peer then closes the link. The `AppendEntries` streams stay open until the peer closes the link, because a peer
+    /// tears down the whole
     /// link when any stream ends, and would lose those responses.
     pub fn new(
         actor: PeerHandle,
@@ -333,7 +334,7 @@ impl Raft for RaftService {
         }
         let membership = match verdict {
             // This node joined after the bootstrap and has not caught up: it has only the member list from its join
-            // response, which is not enough to allow a bootstrap.
+            // response, so it cannot tell whether the requester is an initial member.
             JoinVerdict::MayBootstrap if self.handshake_info.fixed().added_index > LogIndex::ZERO => {
                 return Err(lags());
             }

@@ -305,7 +305,7 @@ pub(super) async fn turn_away(stream: Stream, error: Error) {
         stream,
         Handler { target: Target::Reject(error), usage: Arc::default(), is_closing: Arc::default() },
     );
-    // Ignore the timeout: a client that has sent no request in time is disconnected without a response.
+    // A timeout needs no handling: a client that has sent no request in time is disconnected without a response.
     let _ = timeout(TURN_AWAY, served).await;
 }
 

@@ -104,7 +104,7 @@ impl Encoder {
 
     /// Encodes lines of the state, each with its newline.
     pub(super) fn add_lines(&mut self, lines: &[u8], out: &mut Vec<u8>) {
-        assert!(lines.ends_with(b"\n"), "state lines must end with a newline");
+        assert!(lines.ends_with(b"\n"), "each line of a snapshot must end with a newline");
         // Checksums are several times as fast over many lines as over one.
         let (mut added, mut start) = (0, 0);
         for end in memchr::memchr_iter(b'\n', lines).map(|newline| newline + 1) {
