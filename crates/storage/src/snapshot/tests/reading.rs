@@ -144,7 +144,7 @@ fn inconsistent_files_with_valid_checksums_are_refused() {
     let first = [header_line("", ""), b"{\"key\":\"a\"}\n".to_vec()].concat();
     let blocks = [(first, 1), (b"{\"key\":\"b\"}\n".to_vec(), 1)];
     let frame = |change: fn(&mut End)| refused(&craft(&blocks, change));
-    let described = "/data/0000000000000014.db is corrupt: the trailer does not match the file";
+    let described = "/data/0000000000000014.db is corrupt: the trailer does not match the file's layout";
     assert_eq!(frame(|end| end.bytes += 1), described);
     assert_eq!(frame(|end| end.blocks.clear()), described);
     assert_eq!(frame(|end| end.blocks[0] = 1), described);
