@@ -73,7 +73,8 @@ impl World<'_> {
 
     /// Runs until a leader that is not frozen has applied an entry of its own term, and returns its machine.
     fn wait_for_a_serving_leader(&mut self) -> Result<usize, Violation> {
-        let until_us = self.now_us + SETTLE_TIMEOUTS * ELECTION_US;
+        // A restarted node first replays its log, which takes long if it has no recent snapshot.
+        let until_us = self.now_us + (SETTLE_TIMEOUTS + self.backlog() / 2) * ELECTION_US;
         loop {
             let serves = |at: &usize| {
                 let machine = &self.machines[*at];
