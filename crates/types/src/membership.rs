@@ -365,7 +365,10 @@ mod tests {
             (|it| it.learners.insert(0, id(1)), "a voter is also a learner"),
             (|it| it.learners.truncate(1), "member 4 is neither a voter nor a learner"),
             (|it| it.members.swap(2, 3), "member ids are unsorted or repeated"),
-            (|it| it.members[1].added_index = LogIndex::new(10), "added at log index 10, after this configuration"),
+            (
+                |it| it.members[1].added_index = LogIndex::new(10),
+                "added at log index 10, after this configuration",
+            ),
             (|it| it.members[0].name.clear(), "the name of member 1"),
             (|it| it.members[0].name.push('\n'), "the name of member 1"),
             (|it| it.members[0].peer_urls.push("u".repeat(513)), "a URL of member 1"),
