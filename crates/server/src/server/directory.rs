@@ -234,6 +234,10 @@ fn member_meta(
             members,
             initial_members,
         }) => {
+            // An initial member also joins if the others have bootstrapped first. Then even a default token is known
+            // to be the cluster's.
+            let is_initial = config.bootstrap_identity(0).is_ok_and(|own| own.identity.cluster == cluster);
+            let token = if is_initial { Some(config.cluster_token()) } else { config.given_cluster_token() };
             Meta {
                 cluster_id: cluster,
                 node_id: node,
@@ -243,7 +247,7 @@ fn member_meta(
                 initial_members,
                 // The operator gave the peer URL when adding the member, so the cluster already has it.
                 peer_url: Some(config.peer_url.to_string()),
-                cluster_token: config.given_cluster_token().map(str::to_owned),
+                cluster_token: token.map(str::to_owned),
                 ..new
             }
         }
