@@ -14,9 +14,15 @@ use std::{env, fs};
 use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 
-const PROTOS: [&str; 4] =
-    ["lograft/v1/kv.proto", "lograft/v1/lease.proto", "lograft/v1/cluster.proto", "lograft/v1/auth.proto"];
+const PROTOS: [&str; 5] = [
+    "lograft/v1/kv.proto",
+    "lograft/v1/history.proto",
+    "lograft/v1/lease.proto",
+    "lograft/v1/cluster.proto",
+    "lograft/v1/auth.proto",
+];
 const PEER_PROTO: &str = "lograft/v1/raft.proto";
+const ETCD_PROTOS: [&str; 4] = ["etcd/kv.proto", "etcd/rpc.proto", "etcd/lock.proto", "etcd/election.proto"];
 const PACKAGE: &str = "lograft.v1.";
 
 /// The requests that are accepted as HTTP bodies. Only these and their nested messages get deserializers.
@@ -32,11 +38,16 @@ type Fields = &'static [(&'static str, &'static [&'static str])];
 const OMITTED_IF_DEFAULT: Fields = &[
     ("KeyValue", &["lease"]),
     ("DeleteRangeResponse", &["prev_kvs", "more"]),
-    ("WatchResponse", &["coalesced", "restart"]),
+    ("WatchResponse", &["coalesced", "restart", "fragment"]),
+    ("ChangesResponse", &["next_page_token", "compacted_through"]),
+    ("KeyVersion", &["lease", "value_compacted"]),
     ("TimeToLiveResponse", &["more"]),
     ("LeaseInfo", &["owner", "name", "granted_s"]),
     ("StatusResponse", &["leader_id", "others", "write_blockers"]),
     ("OtherMember", &["error"]),
+    ("NodeSamples", &["error"]),
+    ("TreeEntry", &["keys", "lease"]),
+    ("LockCandidate", &["since_ms", "lease_name", "owner"]),
     ("PortStatus", &["certificate_expires", "ca_expires"]),
     ("MemberListResponse", &["leader_id"]),
     ("MemberChangeResponse", &["leader_id"]),
@@ -45,7 +56,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
 ];
 
 /// Fields that are omitted from a keys-only response.
-const STORED_VALUES: Fields = &[("KeyValue", &["value"])];
+const STORED_VALUES: Fields = &[("KeyValue", &["value"]), ("KeyVersion", &["value"])];
 
 /// Fields that are serialized by a handwritten `write_MESSAGE_FIELD` function in `src/json.rs`.
 const WRITTEN_BY_HAND: Fields =
@@ -94,6 +105,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_build::configure().build_server(false).bytes(".lograft.v1").compile_fds(descriptors)?;
     if env::var_os("CARGO_FEATURE_SERVER").is_some() {
         compile_peer_protocol(&out)?;
+        compile_etcd_protocol(&out)?;
     }
     Ok(())
 }
@@ -104,6 +116,14 @@ fn compile_peer_protocol(out: &Path) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(&peers)?;
     let peer_descriptors = protox::compile([PEER_PROTO], ["proto"])?;
     tonic_build::configure().out_dir(peers).bytes(".lograft.v1").compile_fds(peer_descriptors)?;
+    Ok(())
+}
+
+/// Generates the messages of etcd's API, which only a node needs.
+fn compile_etcd_protocol(out: &Path) -> Result<(), Box<dyn Error>> {
+    let descriptors = protox::compile(ETCD_PROTOS, ["proto"])?;
+    fs::write(out.join("etcd_descriptor.bin"), descriptors.encode_to_vec())?;
+    tonic_build::configure().build_client(false).build_server(false).bytes(".").compile_fds(descriptors)?;
     Ok(())
 }
 
@@ -120,7 +140,30 @@ fn json(pool: &DescriptorPool) -> String {
     let responses = methods.map(|method| method.output()).filter(|output| output.name() != RAW_RESPONSE);
     let writers = with_parts(responses.collect()).map(|message| writer(&message));
     let readers = with_parts(BODIES.map(message).into()).map(|message| reader(&message));
-    writers.chain(readers).collect()
+    writers.chain(readers).chain([field_table(pool)]).collect()
+}
+
+/// Generates `FIELDS`, the table of how each field appears in JSON.
+fn field_table(pool: &DescriptorPool) -> String {
+    let fields = pool.all_messages().flat_map(|message| message.fields().collect::<Vec<_>>());
+    let row = |field: FieldDescriptor| {
+        let is_paired =
+            field.parent_message().fields().filter(|other| stem(other) == stem(&field)).count() > 1;
+        let is_conditional = [OMITTED_IF_DEFAULT, WRITTEN_BY_HAND].iter().any(|list| is_in(list, &field));
+        format!(
+            "Field {{ full_name: {:?}, name: {:?}, is_id: {}, is_always_written: {}, is_required: {}, \
+             is_refused: {}, is_nullable: {} }},\n",
+            field.full_name(),
+            json_name(&field),
+            is_id(&field),
+            !(is_paired || is_conditional || field.supports_presence()),
+            is_in(REQUIRED, &field),
+            is_in(REFUSED, &field),
+            is_in(NULLABLE, &field),
+        )
+    };
+    let rows: String = fields.map(row).collect();
+    format!("/// The JSON form of every field of the client API.\npub static FIELDS: &[Field] = &[{rows}];\n")
 }
 
 /// Returns the given messages and all messages nested in them, without duplicates.
@@ -168,6 +211,11 @@ fn write_field(field: &FieldDescriptor) -> String {
         let write = format!(
             r#"write_text_or_bytes(object, ("{name}", &self.r#{name}), ("{name}64", &self.{name}_bytes))?;"#
         );
+        // A value that was dropped from history must not look like an empty one.
+        let write = match sibling(&format!("{name}_compacted")) {
+            Some(flag) => format!("if !self.{} {{ {write} }}", flag.name()),
+            None => write,
+        };
         let is_stored = is_in(STORED_VALUES, field);
         return if is_stored { format!("if values == Values::Shown {{ {write} }}") } else { write };
     }

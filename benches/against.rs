@@ -1,7 +1,11 @@
 //! Compares this build with another build or with etcd, alternating the same loads on two local three-node clusters.
 //!
 //!     scripts/bench against 7b4b845 [--rounds 3] [--seconds 5] [--clients 1,64,256,1000] [--bare]
-//!     scripts/bench etcd /usr/bin/etcd [the same options]
+//!     scripts/bench etcd /usr/bin/etcd [the same options, except --bare] [--kinds sets,txns,lists,watches]
+//!     scripts/bench state 2GiB
+//!
+//! Lograft and etcd are both driven through etcd's protocol, by the same client. That comparison has three more loads,
+//! which [`kubernetes`] describes. [`state`] measures the memory and start time of this build alone.
 //!
 //! Each row is one load. Rates are medians over the rounds. The ratio is this build's rate divided by the other's:
 //! median, then minimum and maximum. Machine speed varies during a run, but the ratios barely do. If a ratio's range
@@ -13,6 +17,10 @@
 
 #[path = "against/bare.rs"]
 mod bare;
+#[path = "against/kubernetes.rs"]
+mod kubernetes;
+#[path = "against/state.rs"]
+mod state;
 mod support;
 
 use std::path::{Path, PathBuf};
@@ -20,7 +28,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use lograft::bench::{Load, Plan};
-use lograft::client::Client;
+use lograft::client::RawClient;
 
 use bare::BareClient;
 use support::etcd::Etcd;
@@ -33,7 +41,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser, Debug)]
 struct Arguments {
     /// The other lograft binary, or a binary named etcd.
-    other: PathBuf,
+    #[arg(required_unless_present = "state")]
+    other: Option<PathBuf>,
     /// The lograft binary under test; by default, the one built with this benchmark.
     #[arg(long, default_value = PROGRAM)]
     this: PathBuf,
@@ -47,8 +56,14 @@ struct Arguments {
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256, 1000])]
     clients: Vec<usize>,
     /// Run only these loads.
-    #[arg(long, value_delimiter = ',', default_values_t = KINDS.map(|kind| kind.name.to_owned()))]
+    #[arg(long, value_delimiter = ',', value_parser = KINDS.map(|kind| kind.name))]
     kinds: Vec<String>,
+    /// Number of keys. The transactions and lists use a tenth as many.
+    #[arg(long, default_value_t = 100_000)]
+    keys: u64,
+    /// Instead of comparing, fill this build with a state of this size, such as 2GiB, and restart one node.
+    #[arg(long, value_parser = |text: &str| lograft::config::parse_size(text).ok_or("expected a size"))]
+    state: Option<u64>,
     /// Use a minimal client for both builds, which needs less CPU than the client library.
     #[arg(long)]
     bare: bool,
@@ -61,26 +76,50 @@ struct Arguments {
 #[derive(Clone, Copy)]
 struct Kind {
     name: &'static str,
-    reads_percent: u8,
-    serializable: bool,
+    workload: Workload,
+    /// Larger numbers of clients are reduced to this.
+    max_clients: usize,
 }
 
-const KINDS: [Kind; 4] = [
-    Kind { name: "sets", reads_percent: 0, serializable: false },
-    Kind { name: "gets", reads_percent: 100, serializable: false },
-    Kind { name: "serializable", reads_percent: 100, serializable: true },
-    Kind { name: "mix", reads_percent: 50, serializable: false },
+#[derive(Clone, Copy)]
+enum Workload {
+    Keys { reads_percent: u8, serializable: bool },
+    Txns,
+    Lists,
+    Watches,
+}
+
+impl Kind {
+    const fn keys(name: &'static str, reads_percent: u8, serializable: bool) -> Self {
+        Self { name, workload: Workload::Keys { reads_percent, serializable }, max_clients: usize::MAX }
+    }
+
+    const fn needs_etcd_protocol(&self) -> bool {
+        !matches!(self.workload, Workload::Keys { .. })
+    }
+}
+
+const KINDS: [Kind; 7] = [
+    Kind::keys("sets", 0, false),
+    Kind::keys("gets", 100, false),
+    Kind::keys("serializable", 100, true),
+    Kind::keys("mix", 50, false),
+    Kind { name: "txns", workload: Workload::Txns, max_clients: usize::MAX },
+    // A page has almost 3 MiB, so more clients would only measure the machine's memory.
+    Kind { name: "lists", workload: Workload::Lists, max_clients: 16 },
+    // The client is the writer.
+    Kind { name: "watches", workload: Workload::Watches, max_clients: 1 },
 ];
 
 /// The connections of all clients together.
 const CONNECTIONS: usize = 8;
-const KEYS: u64 = 100_000;
 
 /// The measurements of one cluster in one turn.
 struct Turn {
     operations: u64,
     per_second: f64,
     p99_ms: f64,
+    failed: u64,
     /// The leader's index among the nodes.
     leader: usize,
 }
@@ -144,13 +183,19 @@ async fn load<N: Node>(endpoint: &str, plan: Plan) -> std::sync::Arc<Load<N>> {
     load
 }
 
-async fn fill<N: Node>(cluster: &Cluster) {
+/// Writes the keys that the loads need.
+async fn fill<N: Node>(cluster: &Cluster, kinds: &[Kind], keys: u64) {
     ready::<N>(&cluster.endpoints).await;
-    let plan = Plan { clients: 64, fill: KEYS, keys: KEYS, ..Plan::default() };
-    load::<N>(&leader::<N>(&cluster.endpoints).await, plan).await.fill().await;
+    let leader = leader::<N>(&cluster.endpoints).await;
+    if kinds.iter().any(|kind| !kind.needs_etcd_protocol()) {
+        load::<N>(&leader, Plan { clients: 64, fill: keys, keys, ..Plan::default() }).await.fill().await;
+    }
+    if kinds.iter().any(|kind| matches!(kind.workload, Workload::Txns | Workload::Lists)) {
+        kubernetes::fill(&leader, keys / 10, kubernetes::OBJECT_BYTES).await;
+    }
 }
 
-async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, seconds: u64) -> Turn {
+async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, arguments: &Arguments) -> Turn {
     ready::<N>(&cluster.endpoints).await;
     let leader = leader::<N>(&cluster.endpoints).await;
     let at = cluster
@@ -158,20 +203,21 @@ async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, seconds: u
         .iter()
         .position(|endpoint| *endpoint == leader)
         .expect("the leader is among the endpoints");
-    let plan = Plan {
-        clients,
-        keys: KEYS,
-        reads_percent: kind.reads_percent,
-        serializable: kind.serializable,
-        duration: Duration::from_secs(seconds),
-        ..Plan::default()
+    let (keys, duration) = (arguments.keys, Duration::from_secs(arguments.seconds));
+    let (reads_percent, serializable) = match kind.workload {
+        Workload::Keys { reads_percent, serializable } => (reads_percent, serializable),
+        Workload::Txns => return kubernetes::txns(&leader, clients, duration).await.into_turn(at),
+        Workload::Lists => return kubernetes::lists(&leader, clients, duration).await.into_turn(at),
+        Workload::Watches => return kubernetes::watches(&leader, duration).await.into_turn(at),
     };
+    let plan = Plan { clients, keys, reads_percent, serializable, duration, ..Plan::default() };
     let part = load::<N>(&leader, plan).await.run().await;
     let p99_us = [&part.reads, &part.writes].iter().filter_map(|tally| Some(tally.latencies()?.p99)).max();
     Turn {
         per_second: per_second(&part),
         p99_ms: p99_us.unwrap_or_default() as f64 / 1000.0,
         operations: part.reads.succeeded() + part.writes.succeeded(),
+        failed: part.reads.failed() + part.writes.failed(),
         leader: at,
     }
 }
@@ -199,35 +245,59 @@ fn print_row(name: &str, clients: usize, turns: &[Vec<Turn>; 2], costs: &[Costs;
         both(cost(|costs| costs.follower_us), 1),
         both(cost(|costs| costs.written_bytes), 0),
     );
+    let [this, other] = turns.each_ref().map(|turns| turns.iter().map(|turn| turn.failed).sum::<u64>());
+    if this + other > 0 {
+        eprintln!("warning: {name} with {clients} clients: {this} / {other} operations failed");
+    }
 }
 
 #[tokio::main]
 async fn main() {
     let arguments = Arguments::parse();
-    if arguments.other.ends_with("etcd") {
-        assert!(!arguments.bare, "--bare is for two builds of Lograft");
-        compare::<Client, Etcd>(&arguments).await
-    } else if arguments.bare {
-        compare::<BareClient, BareClient>(&arguments).await
+    if let Some(size_bytes) = arguments.state {
+        return state::measure(&arguments.this, size_bytes).await;
+    }
+    let other = arguments.other.as_deref().expect("required without --state");
+    let is_etcd = other.ends_with("etcd");
+    let mut kinds = KINDS.to_vec();
+    if arguments.kinds.is_empty() {
+        kinds.retain(|kind| is_etcd || !kind.needs_etcd_protocol());
     } else {
-        compare::<Client, Client>(&arguments).await
+        kinds.retain(|kind| arguments.kinds.iter().any(|name| name == kind.name));
+    }
+    if is_etcd {
+        assert!(!arguments.bare, "--bare is for two builds of Lograft");
+        compare::<Etcd>(&arguments, other, &kinds).await
+    } else if arguments.bare {
+        compare::<BareClient>(&arguments, other, &kinds).await
+    } else {
+        compare::<RawClient>(&arguments, other, &kinds).await
     }
 }
 
-/// Runs the comparison. `This` is the client for this build, and `Other` the client for the other binary.
-async fn compare<This: Node, Other: Node>(arguments: &Arguments) {
-    let programs: [&Path; 2] = [&arguments.this, &arguments.other];
-    let clusters = [start(programs[0], 24790, url_flags), start(programs[1], 24890, url_flags)];
-    fill::<This>(&clusters[0]).await;
-    fill::<Other>(&clusters[1]).await;
+/// Runs the comparison. `N` is the client for the sets and gets of both clusters.
+async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
+    let other_flags = |data: &Path, name: &str, client: &str, peer: &str| {
+        let mut flags = url_flags(data, name, client, peer);
+        // Nothing compacts etcd's history during a run, so it could reach the default quota of 2 GiB.
+        flags.extend(other.ends_with("etcd").then(|| format!("--quota-backend-bytes={}", 8_u64 << 30)));
+        flags
+    };
+    let clusters = [start(&arguments.this, 24790, url_flags), start(other, 24890, other_flags)];
+    for cluster in &clusters {
+        fill::<N>(cluster, kinds, arguments.keys).await;
+    }
     println!("| load | clients | a second | ratio | p99, ms | leader, µs | follower, µs | bytes written |");
     println!("|---|---|---|---|---|---|---|---|");
-    for kind in KINDS.into_iter().filter(|kind| arguments.kinds.iter().any(|name| name == kind.name)) {
-        for &clients in &arguments.clients {
+    for &kind in kinds {
+        let mut counts: Vec<_> =
+            arguments.clients.iter().map(|clients| kind.max_clients.min(*clients)).collect();
+        counts.dedup();
+        for clients in counts {
             let (mut turns, before) = ([Vec::new(), Vec::new()], clusters.each_ref().map(Usage::sample));
             for _ in 0..arguments.rounds {
-                turns[0].push(turn::<This>(&clusters[0], kind, clients, arguments.seconds).await);
-                turns[1].push(turn::<Other>(&clusters[1], kind, clients, arguments.seconds).await);
+                turns[0].push(turn::<N>(&clusters[0], kind, clients, arguments).await);
+                turns[1].push(turn::<N>(&clusters[1], kind, clients, arguments).await);
             }
             let costs = [0, 1].map(|side| Costs::measure(&clusters[side], &before[side], &turns[side]));
             print_row(kind.name, clients, &turns, &costs);

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use lograft::bench::Target;
-use lograft::client::{Client, Options};
+use lograft::client::{Options, RawClient};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -43,7 +43,7 @@ const CLIENTS_PER_FOLLOWER: usize = 8;
 const WARM_UP: Duration = Duration::from_millis(200);
 
 /// Writes until a write that started after the signal succeeds. Returns the time since the signal.
-async fn write_past(client: Client, signalled: Arc<OnceLock<Instant>>) -> Duration {
+async fn write_past(client: RawClient, signalled: Arc<OnceLock<Instant>>) -> Duration {
     loop {
         let since = signalled.get().copied();
         let written = Target::set(&client, "k".to_owned(), "v".to_owned()).await;
@@ -58,12 +58,12 @@ async fn round(arguments: &Arguments, signal: Signal) -> [Duration; 2] {
     let cluster = start(&arguments.program, 24790, |data, name, client, peer| {
         [url_flags(data, name, client, peer), arguments.flag.clone()].concat()
     });
-    ready::<Client>(&cluster.endpoints).await;
-    let leader = leader::<Client>(&cluster.endpoints).await;
+    ready::<RawClient>(&cluster.endpoints).await;
+    let leader = leader::<RawClient>(&cluster.endpoints).await;
     let (signalled, mut clients) = (Arc::new(OnceLock::new()), JoinSet::new());
     for follower in cluster.endpoints.iter().filter(|endpoint| **endpoint != leader) {
         let options = Options { endpoints: vec![follower.clone()], ..Options::default() };
-        let client = Client::new(&options).expect("an endpoint");
+        let client = RawClient::new(&options).expect("an endpoint");
         for _ in 0..CLIENTS_PER_FOLLOWER {
             clients.spawn(write_past(client.clone(), Arc::clone(&signalled)));
         }

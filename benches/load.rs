@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use lograft::bench::{Load, Part, Plan};
-use lograft::client::Client;
+use lograft::client::RawClient;
 
 use support::etcd::Etcd;
 use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib, start, url_flags};
@@ -86,11 +86,11 @@ async fn main() {
     let arguments = Arguments::parse();
     let lograft = {
         let cluster = start(Path::new(PROGRAM), 24790, url_flags);
-        ready::<Client>(&cluster.endpoints).await;
-        let leader = leader::<Client>(&cluster.endpoints).await;
-        let direct = load::<Client>(&[leader], &arguments).await;
+        ready::<RawClient>(&cluster.endpoints).await;
+        let leader = leader::<RawClient>(&cluster.endpoints).await;
+        let direct = load::<RawClient>(&[leader], &arguments).await;
         row("lograft, at the leader", &direct);
-        let spread = load::<Client>(&cluster.endpoints, &arguments).await;
+        let spread = load::<RawClient>(&cluster.endpoints, &arguments).await;
         row("lograft, through all nodes", &spread);
         memory_and_idle("lograft", &cluster).await;
         direct

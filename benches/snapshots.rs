@@ -184,7 +184,7 @@ impl Cluster {
     /// Runs `lograft bench` and returns its measurements.
     fn load(&self, endpoints: &str, arguments: &[&str]) -> Value {
         let mut all = vec!["bench", "--endpoints", endpoints, "-w", "json", "--key-bytes", "20"];
-        all.extend(["--value-bytes", "256", "--connections", "8"]);
+        all.extend(["--value-bytes", "256", "--connections", "8", "--keep"]);
         if !arguments.contains(&"--clients") {
             all.extend(["--clients", "64"]);
         }

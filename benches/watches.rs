@@ -22,7 +22,7 @@ use bytes::Buf;
 use clap::Parser;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use lograft::client::{Client, Options};
+use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
 use prost::Message;
 use tokio::task::JoinSet;
@@ -109,9 +109,9 @@ impl Drop for Cluster {
     }
 }
 
-fn client(endpoint: &str) -> Arc<Client> {
+fn client(endpoint: &str) -> Arc<RawClient> {
     let options = Options { endpoints: vec![endpoint.to_owned()], ..Options::default() };
-    Arc::new(Client::new(&options).expect("an endpoint"))
+    Arc::new(RawClient::new(&options).expect("an endpoint"))
 }
 
 fn set(key: &str, value: String) -> v1::SetRequest {
@@ -123,7 +123,7 @@ fn mib(bytes: u64) -> f64 {
 }
 
 /// Writes these keys, many at a time, and returns the last revision.
-async fn write(client: &Client, keys: impl Iterator<Item = u64>, letter: &str) -> u64 {
+async fn write(client: &RawClient, keys: impl Iterator<Item = u64>, letter: &str) -> u64 {
     let value = letter.repeat(256);
     let (mut keys, mut in_flight, mut last) = (keys, FuturesUnordered::new(), 0);
     loop {

@@ -119,6 +119,22 @@ fn bad_arguments_are_reported_in_one_line_with_code_128() {
         (&["get", "k", "-w", "xml"], &["xml", "json"]),
         (&["set", "k", "v", "--if-mod-revision", "-1"], &["-1"]),
         (&["set", "answer", "-42"], &["-4"]),
+        (&["get", "k", "--prefix", "p"], &["cannot be used with --prefix PREFIX"]),
+        (&["del", "--prefix"], &["--prefix needs a prefix"]),
+        (&["del", "k", "--dry-run"], &["--prefix"]),
+        (&["del", "k", "--dry-run", "--if-mod-revision", "2"], &["--dry-run"]),
+        (&["set", "k", "v", "--ttl", "1m", "--lease", "7"], &["--ttl", "--lease"]),
+        (&["watch", "k", "--debounce", "1s"], &["COMMAND"]),
+        (&["get", "k", "--revision", "0"], &["--revision", "revisions start at 1"]),
+        (&["history", "k", "--since", "2027-01-21"], &["RFC 3339", "10m"]),
+        (&["history", "k", "--since", "1h", "--from", "3"], &["--since", "--from"]),
+        (&["history", "keep", "0"], &["KiB, MiB or GiB", "default"]),
+        (&["history", "--values", "keep"], &["history -- keep"]),
+        (&["diff", "k"], &["--since", "--from"]),
+        (&["undo", "k"], &["--since", "--from", "--revision"]),
+        (&["undo", "--since", "1h"], &["a key or --prefix"]),
+        (&["undo", "--prefix", "", "--since", "1h"], &["must not be empty"]),
+        (&["undo", "--revision", "3", "--to", "4"], &["--revision", "--to"]),
         (&["cluster", "--nodes", "0"], &["1..=9"]),
         (&["cluster", "--nodes", "10"], &["1..=9"]),
         (&["cluster", "--base-client-port", "65535"], &["--base-client-port", "65530"]),
@@ -179,7 +195,7 @@ fn config_prints_the_merged_result_and_where_each_value_came_from() {
             "max-key-bytes = 70  # flag",
             "request-timeout = \"2s\"  # environment, LOGRAFT_REQUEST_TIMEOUT",
             &from_file,
-            "max-value-bytes = \"1MiB\"  # default",
+            "max-value-bytes = \"1536KiB\"  # default",
         ],
     );
     // The output is a valid configuration file.
@@ -443,7 +459,7 @@ fn a_bench_measures_and_checks_a_running_node() {
     let flags =
         ["--fill", "1000", "--duration", "1s", "--reads", "50", "--clients", "8", "--check", "-w", "json"];
     for extra in [&[][..], &["--rate", "200", "--distribution", "zipf", "--warm-up", "100ms"]] {
-        let output = node.run(&[&["bench"], &flags[..], extra].concat());
+        let output = node.run(&[&["bench", "--keep"], &flags[..], extra].concat());
         assert_eq!(output.status.code(), Some(OK), "{output:?}");
         assert!(output.stderr.is_empty(), "no progress bar in a pipe: {output:?}");
         let document: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -471,10 +487,10 @@ fn a_bench_measures_and_checks_a_running_node() {
     let table = stdout(&node.run(&["bench", "--fill", "10", "-w", "table"]));
     assert_contains(&table, &["NOT APPLIED", "P99.9", "| fill", "| writes"]);
     // Every value is above the node's limit.
-    let refused = node.command(&["bench", "--fill", "3", "--value-bytes", "1048577"]).output().unwrap();
+    let refused = node.command(&["bench", "--fill", "3", "--value-bytes", "1572865"]).output().unwrap();
     assert_eq!(refused.status.code(), Some(ERROR), "{refused:?}");
     assert_contains(&stdout(&refused), &["fill writes: 0 ok", "p50 -", "3 not applied, 0 unknown"]);
-    assert_contains(&String::from_utf8(refused.stderr).unwrap(), &["3 operations failed", "1048577"]);
+    assert_contains(&String::from_utf8(refused.stderr).unwrap(), &["3 operations failed", "1572865"]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use lograft::bench::{Part, Target};
-use lograft::client::{Client, Error, Options};
+use lograft::client::{Error, Options, RawClient};
 use tokio::time::Instant;
 
 /// The program that was built with the benchmark.
@@ -18,7 +18,20 @@ const NODES: u16 = 3;
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Child>,
     pub(crate) endpoints: Vec<String>,
+    commands: Vec<Command>,
     _data: tempfile::TempDir,
+}
+
+impl Cluster {
+    /// Kills a node and starts it again. Returns when the new process was started.
+    #[allow(dead_code, reason = "not every benchmark restarts nodes")]
+    pub(crate) fn restart(&mut self, node: usize) -> Instant {
+        self.nodes[node].kill().expect("the node is killed");
+        self.nodes[node].wait().expect("the node exits");
+        let started = Instant::now();
+        self.nodes[node] = self.commands[node].spawn().expect("the node starts");
+        started
+    }
 }
 
 impl Drop for Cluster {
@@ -40,7 +53,7 @@ pub(crate) fn start(
     let client = |node: u16| format!("http://127.0.0.1:{}", ports + 2 * node);
     let peer = |node: u16| format!("http://127.0.0.1:{}", ports + 2 * node + 1);
     let members: Vec<_> = (0..NODES).map(|node| format!("n{node}={}", peer(node))).collect();
-    let nodes = (0..NODES).map(|node| {
+    let commands = (0..NODES).map(|node| {
         let name = format!("n{node}");
         let mut common = vec![
             format!("--name={name}"),
@@ -50,12 +63,15 @@ pub(crate) fn start(
         ];
         common.extend(flags(data.path(), &name, &client(node), &peer(node)));
         let mut command = Command::new(program);
-        if program.ends_with("lograft") {
+        if !program.ends_with("etcd") {
             command.arg("serve");
         }
-        command.args(common).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the node starts")
+        command.args(common).stdout(Stdio::null()).stderr(Stdio::null());
+        command
     });
-    Cluster { nodes: nodes.collect(), endpoints: (0..NODES).map(client).collect(), _data: data }
+    let mut commands: Vec<_> = commands.collect();
+    let nodes = commands.iter_mut().map(|command| command.spawn().expect("the node starts")).collect();
+    Cluster { nodes, endpoints: (0..NODES).map(client).collect(), commands, _data: data }
 }
 
 pub(crate) fn url_flags(_: &Path, _: &str, client: &str, peer: &str) -> Vec<String> {
@@ -74,7 +90,7 @@ pub(crate) trait Node: Target + Sized {
     async fn leads(&self) -> bool;
 }
 
-impl Node for Client {
+impl Node for RawClient {
     async fn dial(endpoint: &str) -> Result<Self, Error> {
         Self::new(&Options { endpoints: vec![endpoint.to_owned()], request_ids: false, ..Options::default() })
     }

@@ -1,6 +1,7 @@
 //! Arguments shared by several subcommands.
 
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use lograft_config::parse_duration;
 use lograft_types::file;
 
 use super::exit::{Code, Failure};
+use super::output::{quoted, quoted_bytes};
 
 pub const EXIT_CODES: &str = "\
 Exit codes:
@@ -20,8 +22,9 @@ Exit codes:
   3    invalid input (a key too long, a file that cannot be read, not a data directory)
   4    `get --fail`: key not found
   5    interrupted; or an endpoint does not respond (`status`) or is unhealthy (`health`)
-  6    `serve`: the node was removed from its cluster, or its data directory is a stale copy; do not restart it
+  6    `serve`: the node was removed, or its data directory is a stale copy; do not restart it
   7    `lock` or `elect`: still held by another client when --command-timeout expired
+  8    a condition failed: --if-mod-revision, --if-value, --if-lease, a `txn` comparison, an `edit` conflict
   128  bad arguments or configuration";
 
 /// Connection and output flags of the client subcommands.
@@ -79,6 +82,30 @@ impl ClientArgs {
             command_timeout: self.timeout(),
             ..Options::default()
         })
+    }
+
+    /// The flags, quoted for a shell, that make another command in the same environment reach the same cluster as the
+    /// same user.
+    pub fn connection_flags(&self) -> Vec<String> {
+        let mut flags = Vec::new();
+        let implied = Endpoints::parse(&std::env::var("LOGRAFT_ENDPOINTS").unwrap_or_default());
+        if implied.map(|endpoints| endpoints.urls()) != Ok(self.endpoints.urls()) {
+            let endpoints: Vec<_> = self.endpoints.urls().iter().map(HttpUrl::endpoint).collect();
+            flags.push(format!("--endpoints {}", quoted(&endpoints.join(","))));
+        }
+        let files = [
+            ("cacert", self.cacert.as_deref(), std::env::var_os("LOGRAFT_CACERT")),
+            ("cert", self.own_cert.as_deref(), std::env::var_os("LOGRAFT_CERT")),
+            ("key", self.own_key.as_deref(), std::env::var_os("LOGRAFT_KEY")),
+            ("token-file", self.token_file.as_deref().map(Path::as_os_str), None),
+        ];
+        for (flag, path, implied) in files {
+            if let Some(path) = path.filter(|path| Some(*path) != implied.as_deref()) {
+                flags.push(format!("--{flag} {}", quoted_bytes(path.as_bytes())));
+            }
+        }
+        flags.extend(self.insecure_token.then(|| "--insecure-token".to_owned()));
+        flags
     }
 
     /// Reads the token, if any. There is no `--token` flag, because all users of a machine can see command lines.
@@ -140,6 +167,15 @@ impl Endpoints {
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     // The one-day maximum is longer than any useful timeout, and far below where timers overflow.
     parse_duration(text, Duration::from_millis(1)..=Duration::from_secs(86_400))
+}
+
+/// Parses a revision. It rejects 0, which the wire format cannot distinguish from an absent revision.
+pub fn parse_revision(text: &str) -> Result<u64, &'static str> {
+    match text.parse() {
+        Ok(0) => Err("revisions start at 1"),
+        Ok(revision) => Ok(revision),
+        Err(_) => Err("a revision is a positive integer, such as 812"),
+    }
 }
 
 /// The output format.

@@ -13,7 +13,7 @@ use super::args::check_symlinks;
 use super::exit::{Code, Failure, print_stderr};
 use super::output;
 use super::render;
-use super::subcommands::{INTERRUPTED_WRITE, client, run};
+use super::subcommands::{INTERRUPTED_WRITE, raw_client, run};
 use lograft_client::v1;
 use lograft_client::v1::change_auth_request::Change;
 use lograft_config::parse_duration;
@@ -166,7 +166,7 @@ fn parse_lifetime(text: &str) -> Result<Duration, String> {
 pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
     match subcommand {
         AuthCommand::Enable(args) => {
-            let client = client(args)?;
+            let client = raw_client(args)?;
             let shown = async {
                 client.change_auth(Change::Enabled(true)).await?;
                 Ok(client.show_auth().await?)
@@ -277,7 +277,7 @@ pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
 }
 
 fn show(args: &ClientArgs) -> Result<v1::ShowAuthResponse, Failure> {
-    let client = client(args)?;
+    let client = raw_client(args)?;
     run(async { Ok(client.show_auth().await?) }, "interrupted")
 }
 
@@ -288,6 +288,6 @@ fn change(args: &ClientArgs, change: Change) -> Result<(), Failure> {
 }
 
 fn request(args: &ClientArgs, change: Change) -> Result<v1::ChangeAuthResponse, Failure> {
-    let client = client(args)?;
+    let client = raw_client(args)?;
     run(async { Ok(client.change_auth(change).await?) }, INTERRUPTED_WRITE)
 }

@@ -9,16 +9,17 @@ use indicatif::ProgressBar;
 
 use lograft_client::Chunks;
 use lograft_config::ServerConfig;
+use lograft_server::backup::etcd::{EtcdError, EtcdFacts};
 use lograft_server::backup::receiver::{BackupError, IncomingBackup, PartSequence};
-use lograft_server::backup::restore::{RestoreError, restore as restore_into};
+use lograft_server::backup::restore::{EtcdAuth, RestoreError, restore_with};
 use lograft_server::backup::source::STDIN;
-use lograft_server::backup::verify::{FileFacts, VerifyError, verify as verify_path};
+use lograft_server::backup::verify::{FileFacts, VerifyError, verify_with_progress};
 
 use crate::cli::args::{ClientArgs, check_symlinks};
 use crate::cli::command_line::{BackupArgs, RestoreArgs, VerifyArgs};
 
 use super::exit::{Code, Failure};
-use super::subcommands::{client, run};
+use super::subcommands::{raw_client, run};
 use super::{output, serve};
 use lograft_storage::DirectoryError;
 use lograft_storage::snapshot::SnapshotFile;
@@ -42,12 +43,15 @@ impl From<RestoreError> for Failure {
         match error {
             RestoreError::Config(error) => error.into(),
             RestoreError::Unreadable(_)
+            | RestoreError::Etcd(EtcdError::Io(_))
+            | RestoreError::EtcdAuth
             | RestoreError::Inside { .. }
             | RestoreError::Directory(
                 DirectoryError::NotEmpty { .. } | DirectoryError::NotADirectory { .. },
             ) => Self::new(Code::InvalidInput, format!("nothing was restored: {error}")),
             RestoreError::Directory(_)
             | RestoreError::Snapshot(_)
+            | RestoreError::Etcd(EtcdError::Corrupt(_) | EtcdError::TooLarge(_))
             | RestoreError::Members(_)
             | RestoreError::Pipe(_) => Self::new(Code::Error, format!("nothing was restored: {error}")),
         }
@@ -56,7 +60,7 @@ impl From<RestoreError> for Failure {
 
 /// Makes a node write a snapshot.
 pub(super) fn snapshot(args: &ClientArgs) -> Result<(), Failure> {
-    let client = client(args)?;
+    let client = raw_client(args)?;
     let answer =
         run(async { Ok(client.snapshot().await?) }, "interrupted: the node continues writing the snapshot")?;
     output::print(&render::snapshot(args.write_out, answer))
@@ -64,7 +68,7 @@ pub(super) fn snapshot(args: &ClientArgs) -> Result<(), Failure> {
 
 /// Takes a backup.
 pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
+    let client = raw_client(&args.client)?;
     if args.file.as_os_str() == "-" {
         if std::io::stdout().is_terminal() {
             let message = "refusing to write a backup to a terminal: specify a file or redirect stdout";
@@ -123,19 +127,45 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     check_symlinks(&args.file)?;
     check_symlinks(&config.data_dir)?;
     let bar = bar("restore");
-    let restored = restore_into(&args.file, &config, |written, total| {
+    let etcd_auth = if args.drop_etcd_auth { EtcdAuth::Drop } else { EtcdAuth::Refuse };
+    let restored = restore_with(&args.file, &config, etcd_auth, |done, total| {
         bar.set_length(total);
-        bar.set_position(written);
+        bar.set_position(done);
     });
     bar.finish_and_clear();
-    output::print(&render::restored(args.write_out, &config.data_dir, &restored?))
+    let restored = restored.map_err(|error| restore_failure(&args.file, error))?;
+    restored.etcd.iter().for_each(warn_about_import);
+    output::print(&render::restored(args.write_out, &config.data_dir, &restored))
+}
+
+/// Converts the error of a restore, and names the file if the error does not.
+fn restore_failure(file: &Path, error: RestoreError) -> Failure {
+    let RestoreError::Etcd(cause) = &error else { return error.into() };
+    let name = if file.as_os_str() == STDIN { Path::new("stdin") } else { file };
+    Failure { message: format!("nothing was restored: {}: {cause}", name.display()), ..error.into() }
+}
+
+/// Prints to stderr how the state imported from etcd differs from etcd's, or from what the settings allow.
+fn warn_about_import(facts: &EtcdFacts) {
+    let auth = "etcd had authentication enabled, but its users and roles are not imported: any client can use \
+        the restored cluster until you set up authentication";
+    for warning in facts.warnings.iter().map(String::as_str).chain(facts.auth_enabled.then_some(auth)) {
+        // A closed stderr must not fail a restore that has succeeded.
+        drop(writeln!(std::io::stderr(), "lograft: warning: {warning}"));
+    }
 }
 
 /// Verifies a data directory or a backup.
 pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     refuse_terminal(&args.path)?;
     check_symlinks(&args.path)?;
-    let findings = verify_path(&args.path).map_err(|error| {
+    let bar = bar("verify");
+    let findings = verify_with_progress(&args.path, |done, total| {
+        bar.set_length(total);
+        bar.set_position(done);
+    });
+    bar.finish_and_clear();
+    let findings = findings.map_err(|error| {
         let code = match &error {
             VerifyError::Neither { .. } | VerifyError::Io { .. } => Code::InvalidInput,
             VerifyError::Directory(_) | VerifyError::Snapshot(_) | VerifyError::Pipe(_) => Code::Error,
@@ -143,6 +173,10 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
         Failure::new(code, error.to_string())
     })?;
     output::print(&render::findings(args.write_out, &args.path, &findings))?;
+    if let Some(etcd) = &findings.etcd {
+        let failed = |_| Failure::new(Code::Error, format!("{} cannot be restored", etcd.path.display()));
+        return etcd.result.as_ref().map(warn_about_import).map_err(failed);
+    }
     match findings.count() {
         (_, 0) if findings.refusal.is_some() => {
             let message = format!(
@@ -154,7 +188,15 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
         (_, 0) => Ok(()),
         (parts, corrupt) => {
             let newer_parts = findings.files.iter().filter(|file| file.is_newer()).count();
-            Err(Failure::new(Code::Error, corruption_message(&args.path, parts, corrupt, newer_parts)))
+            let mut message = corruption_message(&args.path, parts, corrupt, newer_parts);
+            // For a single file, the message already starts with its name.
+            if findings.meta.is_some() {
+                let snapshots = findings.files.iter().filter_map(|file| file.result.as_ref().err());
+                snapshots.for_each(|error| message += &format!("; {error}"));
+                let log = findings.log.iter().filter(|log| log.is_corrupt()).flat_map(|log| &log.problem);
+                log.for_each(|problem| message += &format!("; {problem}"));
+            }
+            Err(Failure::new(Code::Error, message))
         }
     }
 }

@@ -1,5 +1,6 @@
 //! `lograft bench`: runs a workload against a cluster and prints the measurements.
 
+mod cleanup;
 mod render;
 
 use std::future::Future;
@@ -9,8 +10,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use lograft_bench::{Load, Part, Target};
-use lograft_client::{Client, Options};
+use lograft_bench::{Load, PREFIX, Part, Plan, Target};
+use lograft_client::{Options, RawClient};
 use lograft_config::HttpUrl;
 
 use crate::cli::command_line::BenchArgs;
@@ -18,6 +19,7 @@ use render::Report;
 
 use super::exit::{Code, Failure, cannot_start, print_stderr};
 use super::output;
+use super::subcommands::{client, interruptible};
 
 /// How often the progress bar is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,38 +30,56 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), Failure> {
     let connections = connections(args)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(cannot_start)?;
     let load = Load::new(plan.clone(), connections);
-    let report = runtime.block_on(async {
-        let mut report = Report { seed: plan.seed, ..Report::default() };
+    let client = client(&args.client)?;
+    let result = runtime.block_on(async {
         load.connect().await?;
-        if plan.fill > 0 {
-            report.fill =
-                Some(with_progress_bar(&load, "fill", Length::Operations(plan.fill), load.fill()).await?);
+        let writes = plan.fill > 0 || plan.reads_percent < 100;
+        let start_revision =
+            if writes && !args.keep { Some(cleanup::revision(&client).await?) } else { None };
+        let report = measure(&load, &plan).await?;
+        let printed = output::print(&render::report(args.client.write_out, &report));
+        let result = printed.and_then(|()| verdict(&report));
+        let Some(start_revision) = start_revision else { return result };
+        let deletion = async { Ok(cleanup::delete_keys(&client, &plan, start_revision).await?) };
+        let Err(failure) = interruptible(deletion, "interrupted").await else { return result };
+        if let Err(earlier) = result {
+            print_stderr(&earlier.message);
         }
-        if !plan.duration.is_zero() && !load.is_stopped() {
-            let length = Length::Time(plan.warm_up + plan.duration);
-            report.run = Some(with_progress_bar(&load, "run", length, load.run()).await?);
-        }
-        if plan.check && !load.is_stopped() {
-            let written = plan.fill.max(plan.keys);
-            report.check =
-                with_progress_bar(&load, "check", Length::Operations(written), load.check()).await?;
-        }
-        report.interrupted = load.is_stopped();
-        Ok::<_, Failure>(report)
+        Err(Failure::new(
+            failure.code,
+            format!("some keys with the prefix {PREFIX} were not deleted: {failure}"),
+        ))
     });
     // After a second Ctrl-C, requests are still in flight: do not wait for them.
     runtime.shutdown_background();
-    let report = report?;
-    output::print(&render::report(args.client.write_out, &report))?;
-    verdict(&report)
+    result
+}
+
+/// Runs the phases of the plan.
+async fn measure(load: &Arc<Load<RawClient>>, plan: &Plan) -> Result<Report, Failure> {
+    let mut report = Report { seed: plan.seed, ..Report::default() };
+    if plan.fill > 0 {
+        report.fill =
+            Some(with_progress_bar(load, "fill", Length::Operations(plan.fill), load.fill()).await?);
+    }
+    if !plan.duration.is_zero() && !load.is_stopped() {
+        let length = Length::Time(plan.warm_up + plan.duration);
+        report.run = Some(with_progress_bar(load, "run", length, load.run()).await?);
+    }
+    if plan.check && !load.is_stopped() {
+        let written = plan.fill.max(plan.keys);
+        report.check = with_progress_bar(load, "check", Length::Operations(written), load.check()).await?;
+    }
+    report.interrupted = load.is_stopped();
+    Ok(report)
 }
 
 /// Creates one client per connection. Each client has a single endpoint, so it never fails over.
-fn connections(args: &BenchArgs) -> Result<Vec<Client>, Failure> {
+fn connections(args: &BenchArgs) -> Result<Vec<RawClient>, Failure> {
     let endpoints = args.client.endpoints.urls();
     let connect = |endpoint: &HttpUrl| {
         let options = args.client.options(vec![endpoint.endpoint()])?;
-        Ok(Client::new(&Options { request_ids: args.request_ids, ..options })?)
+        Ok(RawClient::new(&Options { request_ids: args.request_ids, ..options })?)
     };
     endpoints.iter().cycle().take(args.connections()).map(connect).collect()
 }
@@ -90,7 +110,7 @@ async fn with_progress_bar<T: Target, R>(
             Ok(()) = tokio::signal::ctrl_c() => {
                 if load.is_stopped() {
                     bar.finish_and_clear();
-                    return Err(Failure::new(Code::Interrupted, "interrupted twice: exiting with requests in flight"));
+                    return Err(Failure::new(Code::Interrupted, "interrupted twice: exiting with requests in flight; no keys were deleted"));
                 }
                 load.stop();
                 bar.set_prefix("stopping");

@@ -114,7 +114,7 @@ impl Folders {
         let is_client_folder = Pair::at(&folder, name).cert.exists() && !folder.join(CLIENTS_FILE).exists();
         if is_client_folder || [CLIENTS, ADMIN].contains(&name) {
             return Err(format!(
-                "the folder {name} is for clients' certificates: choose another name for the node"
+                "the name {name:?} is used or reserved for client certificates: choose another node name"
             ));
         }
         // Open the CA before creating the folder, so that a failure does not reserve the name.
@@ -131,7 +131,7 @@ impl Folders {
     pub fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
         if name == CLIENTS || self.dir.join(name).join(CLIENTS_FILE).exists() {
             return Err(format!(
-                "the folder {name} belongs to a node or the client CA: choose another client name"
+                "the name {name:?} is already used by a node or the client CA: choose another client name"
             ));
         }
         let folder = self.folder(name, &[])?;
@@ -143,7 +143,7 @@ impl Folders {
     fn folder(&self, name: &str, more: &[(&Path, &str)]) -> Result<PathBuf, String> {
         let folder = self.dir.join(name);
         if CertificateAuthority::files(&folder).key.exists() {
-            return Err(format!("the folder {name} holds another CA: choose another name"));
+            return Err(format!("the name {name:?} is already used by another CA: choose another name"));
         }
         let cannot = |path: &Path, error: io::Error| format!("cannot write {}: {error}", path.display());
         fs::create_dir_all(&folder).map_err(|error| cannot(&folder, error))?;

@@ -204,8 +204,10 @@ fn ready_text(plan: &Plan) -> String {
              lograft set greeting hello\n    \
              lograft status --cluster -w table\n    \
              curl --cacert {cacert} --cert {cert} --key {key} {}/v1/kv/greeting\n\
+             The web console is at {}/ui/ (the browser needs the client certificate)\n\
              Ctrl-C stops all.",
             endpoints.join(","),
+            endpoints[0],
             endpoints[0]
         );
     }
@@ -219,6 +221,7 @@ fn ready_text(plan: &Plan) -> String {
          lograft status --cluster -w table{endpoints}\n    \
          curl http://{first}/v1/kv/greeting\n    \
          kill -9 PID      # kill any one node: the others keep serving\n\
+         The web console is at http://{first}/ui/\n\
          Ctrl-C stops all."
     )
 }

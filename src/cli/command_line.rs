@@ -31,11 +31,16 @@ use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, Sta
 
 use super::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
 use super::cert::{CERT_NOTES, CertCommand};
+use super::export::{EXPORT_NOTES, ExportArgs};
+use super::history::{COMPACT_NOTES, CompactArgs, DIFF_NOTES, DiffArgs, HISTORY_NOTES, HistoryArgs};
+use super::import::{IMPORT_NOTES, ImportArgs};
 use super::keys::KeyCommand;
 use super::lease::{LEASE_NOTES, LeaseCommand};
 use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
+use super::locks::{LOCKS_NOTES, LocksArgs};
 use super::member::{MEMBER_NOTES, MemberCommand};
 use super::txn::{TXN_NOTES, TxnArgs};
+use super::undo::{UNDO_NOTES, UndoArgs};
 use super::watch::{WATCH_NOTES, WatchArgs};
 use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
 
@@ -45,13 +50,25 @@ Examples:
   lograft cluster --tls                    run them with mutual TLS
   lograft set greeting hello               store a value
   lograft get greeting                     print the key, then the value
-  lograft list --prefix gr                 print keys in order
+  lograft set logo --value-file logo.png   store a file
+  lograft set limit 20 --if-value 10       change a value only if it is still as expected
+  lograft edit greeting                    change a value in $EDITOR
+  lograft ls gr                            print the keys with a prefix, in order
   lograft del greeting                     delete a key, print how many were deleted
   lograft txn                              run a transaction read from stdin
+  lograft export --prefix gr > gr.jsonl    save keys to a file
+  lograft import gr.jsonl                  load keys from a file
   lograft watch greeting                   print each change of a key
+  lograft watch gr --prefix --debounce 1s -- ./reload.sh
+                                           run a command when keys have changed
+  lograft history greeting                 print who changed a key, and when
+  lograft diff --prefix gr --since 10m     print what changed in the last ten minutes
+  lograft undo --prefix gr --since 10m     revert those changes
   lograft lock cleanup -- ./cleanup.sh     run a command under a distributed lock
+  lograft locks                            list who holds each lock, and who waits
   lograft elect jobs \"$HOSTNAME\"           campaign in a leader election
   lograft lease grant 1m                   create a lease; attach keys with `set --lease`
+  lograft lease list                       list leases, oldest first, with time left and key count
   lograft status --cluster -w table        print the role, term and indexes of each member
   lograft health                           check the health of each endpoint
   lograft top                              watch the cluster in the terminal
@@ -179,9 +196,27 @@ pub enum CliCommand {
     /// Run a transaction: apply several operations atomically if the comparisons succeed
     #[command(after_help = format!("{TXN_NOTES}\n\n{EXIT_CODES}"))]
     Txn(TxnArgs),
+    /// Write keys and values to stdout as JSON lines, JSON or an env file
+    #[command(after_help = format!("{EXPORT_NOTES}\n\n{EXIT_CODES}"))]
+    Export(ExportArgs),
+    /// Load keys from an export, a JSON or env file, Consul, etcd or a backup
+    #[command(after_help = format!("{IMPORT_NOTES}\n\n{EXIT_CODES}"))]
+    Import(ImportArgs),
     /// Watch keys: print each change, or run a command for it
     #[command(after_help = format!("{WATCH_NOTES}\n\n{EXIT_CODES}"))]
     Watch(WatchArgs),
+    /// List past changes of a key, a prefix or all keys, newest first
+    #[command(after_help = format!("{HISTORY_NOTES}\n\n{EXIT_CODES}"))]
+    History(HistoryArgs),
+    /// Show how a key, a prefix or all keys differ between two revisions
+    #[command(after_help = format!("{DIFF_NOTES}\n\n{EXIT_CODES}"))]
+    Diff(DiffArgs),
+    /// Revert recent changes of a key or a prefix, or the changes of one revision
+    #[command(after_help = format!("{UNDO_NOTES}\n\n{EXIT_CODES}"))]
+    Undo(UndoArgs),
+    /// Discard the history before a revision, including deleted values
+    #[command(after_help = format!("{COMPACT_NOTES}\n\n{EXIT_CODES}"))]
+    Compact(CompactArgs),
     /// Grant, renew, list or revoke leases
     #[command(subcommand, after_help = format!("{LEASE_NOTES}\n\n{EXIT_CODES}"))]
     Lease(LeaseCommand),
@@ -189,11 +224,14 @@ pub enum CliCommand {
     #[command(after_help = format!("{LOCK_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
     Lock(LockArgs),
+    /// List locks and elections, each with its holder, age and waiters
+    #[command(after_help = format!("{LOCKS_NOTES}\n\n{EXIT_CODES}"))]
+    Locks(LocksArgs),
     /// Campaign in a leader election, or observe its leader
     #[command(after_help = format!("{ELECT_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
     Elect(ElectArgs),
-    /// Show the status of every endpoint
+    /// Show a one-line verdict, then the status of every endpoint
     #[command(after_help = EXIT_CODES)]
     Status(StatusArgs),
     /// Show whether every endpoint serves linearizable reads and accepts writes

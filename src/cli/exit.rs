@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 
 use super::output::visible;
 
@@ -28,6 +28,8 @@ pub enum Code {
     PermanentlyRemoved = 6,
     /// `lock` or `elect`: another client still held the lock or leadership when the timeout expired.
     NotAcquired = 7,
+    /// The condition of a write or transaction did not hold.
+    ConditionFailed = 8,
     /// The command line, the environment or the configuration file is wrong.
     BadArguments = 128,
 }
@@ -122,30 +124,64 @@ pub fn bad_arguments(error: &clap::Error) -> ExitCode {
             drop(error.print());
             ExitCode::from(Code::BadArguments as u8)
         }
-        _ => Failure::new(Code::BadArguments, one_line(&error.render().to_string())).report(),
+        _ => {
+            let message = equivalent(error).unwrap_or_else(|| one_line(&error.render().to_string()));
+            Failure::new(Code::BadArguments, message).report()
+        }
     }
+}
+
+/// Names the equivalent of a subcommand or flag that users know from etcdctl, Consul or Redis.
+fn equivalent(error: &clap::Error) -> Option<String> {
+    let unknown =
+        error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg))?.to_string();
+    let instead = match unknown.as_str() {
+        "endpoint" | "ping" => "`lograft status` or `lograft health`",
+        "kv" => "`lograft get`, `set`, `del`, `list`, `import` or `export`",
+        "scan" => "`lograft list PREFIX`",
+        "--recurse" => "--prefix",
+        _ => return None,
+    };
+    Some(format!("there is no '{unknown}': use {instead} (see --help)"))
 }
 
 /// Condenses a clap error to one line, keeping the message and tips but not the usage and the pointer to the help.
 pub fn one_line(rendered: &str) -> String {
-    let mut text = Vec::new();
+    let (mut text, mut separator) = (String::new(), "");
+    // A line that ends with a colon introduces a list, with one item per line up to the end of the paragraph.
+    let mut is_list = false;
     for line in rendered.lines().map(str::trim) {
         if line.starts_with("Usage:") || line.starts_with("For more information") {
             break;
         }
-        let line = line.strip_prefix("error: ").or_else(|| line.strip_prefix("tip: ")).unwrap_or(line);
-        if !line.is_empty() {
-            text.push(line);
+        if line.is_empty() {
+            (is_list, separator) = (false, if text.is_empty() { "" } else { "; " });
+            continue;
         }
+        let line = line.strip_prefix("error: ").or_else(|| line.strip_prefix("tip: ")).unwrap_or(line);
+        // Possible values and subcommands follow their message in brackets.
+        text += if line.starts_with('[') && !text.is_empty() { " " } else { separator };
+        let group = line.strip_prefix('<').and_then(|line| line.strip_suffix('>'));
+        match group.filter(|group| is_list && group.contains('|')) {
+            Some(group) => text += &group.replace('|', " or "),
+            None => text += line,
+        }
+        separator = match line.ends_with(':') {
+            true => " ",
+            false if is_list => ", ",
+            false => "; ",
+        };
+        is_list |= line.ends_with(':');
     }
-    format!("{} (see --help)", text.join("; "))
+    format!("{text} (see --help)")
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::{Arg, Command};
+    use clap::{Arg, ColorChoice, Command};
 
     use super::*;
+    use crate::cli::command_line::parse;
 
     #[test]
     fn claps_paragraphs_become_one_line_that_keeps_the_tip() {
@@ -155,6 +191,37 @@ mod tests {
         let line = one_line(&error.render().to_string());
         assert!(line.contains("--nme") && line.contains("--name"), "{line:?}");
         assert!(!line.contains('\n') && !line.contains("Usage"), "{line:?}");
+    }
+
+    #[test]
+    fn claps_lists_and_groups_become_part_of_the_sentence() {
+        let line = |arguments: &str| {
+            let error = parse(arguments.split(' ').collect::<Vec<_>>(), ColorChoice::Never).unwrap_err();
+            one_line(&error.render().to_string())
+        };
+        for (arguments, expected) in [
+            ("lograft diff k", "not provided: --since <WHEN> or --from <REVISION> (see --help)"),
+            ("lograft member add", "not provided: <NAME>, <"),
+            (
+                "lograft history --revision 3 --from 1 --to 2",
+                "used with: --from <REVISION>, --to <REVISION> (",
+            ),
+            ("lograft get k -w xml", "' [possible values: simple, json, table]"),
+            ("lograft undo --revision 0", "revisions start at 1"),
+            ("lograft history keep 1GB", "KiB, MiB or GiB"),
+        ] {
+            assert!(line(arguments).contains(expected), "{}", line(arguments));
+        }
+    }
+
+    #[test]
+    fn habits_from_other_stores_get_their_equivalent() {
+        let hint = |line: &str| {
+            equivalent(&parse(line.split(' ').collect::<Vec<_>>(), ColorChoice::Never).unwrap_err())
+        };
+        assert!(hint("lograft endpoint health").unwrap().contains("`lograft health`"));
+        assert!(hint("lograft get --recurse a/").unwrap().contains("use --prefix"));
+        assert_eq!(hint("lograft gett a"), None);
     }
 
     #[test]

@@ -3,32 +3,40 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::args::{ClientArgs, EXIT_CODES, Format};
-use super::exit::{Code, Failure, print_stderr};
-use super::subcommands::{INTERRUPTED_WRITE, client, input, run};
-use super::{output, render};
+use super::args::{ClientArgs, EXIT_CODES, Format, parse_revision};
+use super::del::{DEL_NOTES, DelArgs, del};
+use super::edit::{EDIT_NOTES, EditArgs, edit};
+use super::exit::{Code, Failure};
+use super::subcommands::{INTERRUPTED_WRITE, client, input, run, write_failure};
+use super::{lease, output, render};
 use lograft_client::v1::list_request::Sort;
-use lograft_client::{Error, v1};
+use lograft_client::v1::op::Op;
+use lograft_client::v1::op_result::Result as OpResult;
+use lograft_client::{Client, Error, Outcome, v1};
 
 /// The key-value subcommands, flattened into the top level of the command line.
 #[derive(Debug, Subcommand)]
 pub enum KeyCommand {
     /// Read a key: prints the key, then the value; nothing if the key does not exist
-    #[command(after_help = EXIT_CODES)]
+    #[command(after_help = format!("{GET_NOTES}\n\n{EXIT_CODES}"))]
     Get(GetArgs),
     /// Set a key; prints OK once the write is durable on a majority
-    #[command(after_help = SET_NOTES, visible_alias = "put")]
+    #[command(after_help = format!("{SET_NOTES}\n\n{EXIT_CODES}"), visible_alias = "put")]
     Set(SetArgs),
+    /// Edit a value in $EDITOR; saves it only if the key has not changed meanwhile
+    #[command(after_help = format!("{EDIT_NOTES}\n\n{EXIT_CODES}"))]
+    Edit(EditArgs),
     /// Delete a key or all keys with a prefix; prints the number deleted
-    #[command(after_help = EXIT_CODES, visible_alias = "rm")]
+    #[command(after_help = format!("{DEL_NOTES}\n\n{EXIT_CODES}"), visible_aliases = ["rm", "delete"])]
     Del(DelArgs),
     /// List keys, in bytewise order by default
-    #[command(after_help = format!("{LIST_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(after_help = format!("{LIST_NOTES}\n\n{EXIT_CODES}"), visible_alias = "ls")]
     List(ListArgs),
 }
 
@@ -38,6 +46,7 @@ impl KeyCommand {
         match self {
             Self::Get(args) => get(args),
             Self::Set(args) => set(args),
+            Self::Edit(args) => edit(args),
             Self::Del(args) => del(args),
             Self::List(args) => list(args),
         }
@@ -49,11 +58,20 @@ impl KeyCommand {
         match self {
             Self::Get(args) => &args.client,
             Self::Set(args) => &args.client,
+            Self::Edit(args) => &args.client,
             Self::Del(args) => &args.client,
             Self::List(args) => &args.client,
         }
     }
 }
+
+const GET_NOTES: &str = "\
+Examples:
+  lograft get greeting                     print the key, then the value
+  lograft get greeting --revision 812      as it was at revision 812; see `lograft history`
+  lograft get logo --value-file logo.png   write the value to a file
+  lograft get greeting -w table            also print its mod_revision, for `set --if-mod-revision`
+  lograft get --prefix job/                print all keys that begin with job/; or: get job/ --prefix";
 
 const SET_NOTES: &str = "\
 Examples:
@@ -61,6 +79,9 @@ Examples:
   lograft set answer -- -42                      store a value that begins with a dash
   printf hello | lograft set greeting            store the value from stdin, byte for byte
   lograft set logo --value-file logo.png         store a file
+  lograft set banner 'back soon' --ttl 10m       delete the key after ten minutes
+  lograft set limit 20 --if-value 10             store it only if the value is still 10
+  lograft set limit 20 --if-mod-revision 7       store it only if the key was last changed at revision 7
   lograft set lock mine --if-mod-revision 0      store it only if the key does not exist
   lograft set empty ''                           store an empty value; empty stdin is rejected
 
@@ -69,18 +90,33 @@ and stderr says \"outcome unknown\". With --request-id, you can safely rerun the
 
 const LIST_NOTES: &str = "\
 Examples:
-  lograft list --prefix job/ --keys-only                 the keys that begin with job/
+  lograft ls job/                                        the keys that begin with job/, and their values
+  lograft list --prefix job/ --keys-only                 only the keys
   lograft list --start 2026-01 --end 2026-04             the keys in this range
   lograft list --sort mod-revision --reverse --limit 3   the three keys that changed last
   lograft list --min-mod-revision 1000                   the keys that changed at revision 1000 or later
   lograft list --count-only                              how many keys there are
+  lograft list --prefix job/ --revision 812              the keys as they were at revision 812
 
-Unless sorted by key, a list is limited to the keys that fit into one response.";
+All keys are read at one revision. Unless sorted by key, a list is limited to the keys that fit into one response.";
 
 #[derive(Debug, Args)]
 pub struct GetArgs {
     /// Key to read
-    pub key: OsString,
+    #[arg(required_unless_present = "prefix")]
+    pub key: Option<OsString>,
+    /// Read the key as of this revision [default: the current revision]
+    #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
+    pub revision: Option<u64>,
+    /// Read all keys with this prefix, like `list`
+    #[arg(long, conflicts_with = "value_file")]
+    pub prefix: Option<Option<OsString>>,
+    /// With --prefix, print at most this many keys
+    #[arg(long, value_name = "KEYS", requires = "prefix")]
+    pub limit: Option<u64>,
+    /// With --prefix, print only the keys
+    #[arg(long, requires = "prefix", conflicts_with_all = ["print_value_only", "value_file"])]
+    pub keys_only: bool,
     /// Read the endpoint's local state without consulting the leader; may be stale
     #[arg(long)]
     pub serializable: bool,
@@ -109,12 +145,19 @@ pub struct SetArgs {
     /// Write only if the key's mod_revision equals REVISION (0: only if the key does not exist)
     #[arg(long, value_name = "REVISION")]
     pub if_mod_revision: Option<u64>,
+    /// Write only if the key exists and has this value
+    #[arg(long, value_name = "VALUE", conflicts_with = "if_mod_revision")]
+    pub if_value: Option<OsString>,
     /// Write only if this lease exists; fences off a lock holder whose lease has expired
     #[arg(long, value_name = "LEASE")]
     pub if_lease: Option<u64>,
     /// Attach the key to this lease; the key is deleted when the lease expires or is revoked
     #[arg(long, value_name = "LEASE", default_value_t = 0, hide_default_value = true)]
     pub lease: u64,
+    /// Delete the key after this time, such as 10m; each use grants a lease, so prefer --lease for frequent writes
+    #[arg(long, value_name = "DURATION", value_parser = lease::ttl)]
+    #[arg(conflicts_with_all = ["lease", "keep_lease", "request_id"])]
+    pub ttl: Option<Duration>,
     /// Keep the key's current lease
     #[arg(long, conflicts_with = "lease")]
     pub keep_lease: bool,
@@ -132,28 +175,13 @@ pub struct SetArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct DelArgs {
-    /// Key to delete
-    #[arg(required_unless_present = "prefix")]
-    pub key: Option<OsString>,
-    /// Delete all keys with this prefix, in atomic batches of up to 50,000
-    #[arg(long, conflicts_with_all = ["key", "if_mod_revision"])]
-    pub prefix: Option<OsString>,
-    /// Delete only if the key's mod_revision equals REVISION
-    #[arg(long, value_name = "REVISION")]
-    pub if_mod_revision: Option<u64>,
-    /// Also print the previous value
-    #[arg(long)]
-    pub prev_kv: bool,
-    #[command(flatten)]
-    pub client: ClientArgs,
-}
-
-#[derive(Debug, Args)]
 pub struct ListArgs {
     /// List only keys with this prefix
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub prefix: OsString,
+    #[arg(value_name = "PREFIX")]
+    pub argument: Option<OsString>,
+    /// The same as the argument PREFIX
+    #[arg(long)]
+    pub prefix: Option<Option<OsString>>,
     /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY", value_parser = not_empty())]
     pub start: Option<OsString>,
@@ -163,6 +191,9 @@ pub struct ListArgs {
     /// Resume the listing after this key
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     pub start_after: OsString,
+    /// List the keys as of this revision [default: the current revision]
+    #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
+    pub revision: Option<u64>,
     /// Sort field
     #[arg(long, value_name = "WHAT", value_enum, default_value_t = SortBy::Key)]
     pub sort: SortBy,
@@ -217,30 +248,93 @@ impl From<SortBy> for Sort {
     }
 }
 
-/// Keys deleted per request. This is half the server's limit, because other clients may add keys concurrently.
-const DELETE_BATCH_KEYS: u32 = 50_000;
-
 /// A page size that every server allows: its limit is far higher.
-const SMALL_PAGE: u64 = 100;
+pub const SMALL_PAGE: u64 = 100;
 
-/// Reads a key.
-fn get(args: &GetArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
-    let key_bytes = bytes(&args.key);
-    let request = v1::GetRequest { key_bytes, serializable: args.serializable, ..Default::default() };
-    let answer = run(async { Ok(client.get(request).await?) }, "interrupted")?;
-    let is_missing = answer.kv.is_none();
-    if let (Some(file), Some(kv)) = (&args.value_file, &answer.kv) {
-        output::write_file(file, kv.raw_value())?;
-    } else if args.value_file.is_none() {
-        let format = args.client.write_out;
-        output::print_stored(format, &render::get(format, answer, args.print_value_only))?;
+/// The keys that an argument and `--prefix` select together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target<'a> {
+    Key(&'a OsStr),
+    Prefix(&'a OsStr),
+}
+
+impl<'a> Target<'a> {
+    /// Accepts `KEY`, `--prefix PREFIX`, and etcdctl's `PREFIX --prefix`. Neither selects the empty prefix.
+    pub fn parse(key: &'a Option<OsString>, prefix: &'a Option<Option<OsString>>) -> Result<Self, Failure> {
+        let wrong = |why: &str| Err(Failure::new(Code::BadArguments, format!("{why} (see --help)")));
+        match (key, prefix) {
+            (Some(key), None) => Ok(Self::Key(key)),
+            (Some(prefix), Some(None)) | (None, Some(Some(prefix))) => Ok(Self::Prefix(prefix)),
+            (None, None) => Ok(Self::Prefix(OsStr::new(""))),
+            (None, Some(None)) => wrong("--prefix needs a prefix: write --prefix PREFIX, or PREFIX --prefix"),
+            (Some(_), Some(Some(_))) => {
+                wrong("an argument cannot be used with --prefix PREFIX: omit one of them")
+            }
+        }
     }
+}
+
+/// What is printed of each key of a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Columns {
+    Both,
+    Keys,
+    /// Applies only to the simple format.
+    Values,
+}
+
+/// Reads a key, or all with a prefix.
+fn get(args: &GetArgs) -> Result<(), Failure> {
+    let target = Target::parse(&args.key, &args.prefix)?;
+    let client = client(&args.client)?;
+    let is_found = match target {
+        Target::Key(key) => run(get_key(&client, args, key), "interrupted")?,
+        Target::Prefix(prefix) => run(get_prefix(&client, args, prefix), "interrupted")?,
+    };
     // A missing key writes no --value-file, so fail: otherwise a script could continue with a stale file.
-    if is_missing && (args.fail || args.value_file.is_some()) {
+    if !is_found && (args.fail || args.value_file.is_some()) {
         return Err(Failure::new(Code::NoSuchKey, "key not found"));
     }
     Ok(())
+}
+
+/// Prints a key, and returns whether it exists.
+async fn get_key(client: &Client, args: &GetArgs, key: &OsStr) -> Result<bool, Failure> {
+    let (format, revision) = (args.client.write_out, args.revision.unwrap_or(0));
+    // JSON and tables show the whole response.
+    if format != Format::Simple && args.value_file.is_none() {
+        let serializable = args.serializable;
+        let request = v1::GetRequest { key_bytes: bytes(key), revision, serializable, ..Default::default() };
+        let answer = client.raw().get(request).await?;
+        let is_found = answer.kv.is_some();
+        output::print_stored(format, &render::get(format, answer))?;
+        return Ok(is_found);
+    }
+    let get = client.get(key.as_bytes()).at_revision(revision);
+    let get = if args.serializable { get.serializable() } else { get };
+    let Some(entry) = get.await? else { return Ok(false) };
+    match &args.value_file {
+        Some(file) => output::write_file(file, entry.value())?,
+        None if args.print_value_only => output::print_stored(format, &[entry.value(), b"\n"].concat())?,
+        None => output::print_stored(format, &[entry.key(), b"\n", entry.value(), b"\n"].concat())?,
+    }
+    Ok(true)
+}
+
+/// Prints the keys with a prefix, and returns whether there are any.
+async fn get_prefix(client: &Client, args: &GetArgs, prefix: &OsStr) -> Result<bool, Failure> {
+    let request = v1::ListRequest {
+        prefix_bytes: bytes(prefix),
+        revision: args.revision.unwrap_or(0),
+        serializable: args.serializable,
+        ..Default::default()
+    };
+    let columns = match (args.keys_only, args.print_value_only) {
+        (true, _) => Columns::Keys,
+        (false, true) => Columns::Values,
+        (false, false) => Columns::Both,
+    };
+    Ok(print_list(client, request, args.limit.unwrap_or(0), columns, args.client.write_out).await? > 0)
 }
 
 /// Stores a value.
@@ -272,147 +366,141 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
         prev_kv: args.prev_kv,
         ..Default::default()
     };
-    let answer = run(async { Ok(client.set(request).await?) }, INTERRUPTED_WRITE)?;
+    let answer = run(send_set(&client, args, request), INTERRUPTED_WRITE)?;
     output::print_stored(args.client.write_out, &render::set(args.client.write_out, answer))
 }
 
-/// Deletes a key, or all with a prefix.
-fn del(args: &DelArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
-    let Some(key) = &args.key else {
-        let prefix_bytes = args.prefix.as_deref().map(bytes).unwrap_or_default();
-        if prefix_bytes.is_empty() {
-            let why = "an empty prefix would delete every key: use non-empty prefixes, or the HTTP request \
-                       DELETE /v1/kv?start=%00";
-            return Err(Failure::new(Code::InvalidInput, why));
-        }
-        let request = v1::DeleteRangeRequest {
-            prefix_bytes,
-            prev_kv: args.prev_kv,
-            limit: DELETE_BATCH_KEYS,
-            ..Default::default()
+/// Sends a Set with `--ttl` and `--if-value`. Unlike [`Client::set`], it combines them with every field of the request.
+async fn send_set(
+    client: &Client,
+    args: &SetArgs,
+    mut request: v1::SetRequest,
+) -> Result<v1::SetResponse, Failure> {
+    if let Some(ttl) = args.ttl {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let granted =
+            client.raw().grant(v1::GrantRequest { ttl_ms, id: 0, name: "set --ttl".to_owned() }).await;
+        request.lease = match granted {
+            Err(Error::UnknownOutcome(_)) => {
+                return Err(Failure::new(Code::Error, "not applied: no lease for --ttl was granted in time"));
+            }
+            granted => granted?.id,
         };
-        let answer = run(
-            async {
-                let mut whole = v1::DeleteRangeResponse { more: true, ..Default::default() };
-                let mut is_unsure = false;
-                while whole.more {
-                    if whole.deleted > 0 {
-                        print_stderr(&format!("deleted {} keys so far; continuing", whole.deleted));
-                    }
-                    let part = match client.delete_range(request.clone()).await {
-                        // Deleting a prefix is idempotent, so a retry is safe.
-                        Err(Error::UnknownOutcome(why)) if !is_unsure => {
-                            print_stderr(&format!(
-                                "{why}; deleting the remaining keys: the reported count may be too low"
-                            ));
-                            is_unsure = true;
-                            continue;
-                        }
-                        part => part?,
-                    };
-                    is_unsure = false;
-                    whole.deleted += part.deleted;
-                    whole.prev_kvs.extend(part.prev_kvs);
-                    (whole.header, whole.more) = (part.header, part.more);
-                }
-                Ok(whole)
-            },
-            INTERRUPTED_WRITE,
-        )?;
-        return output::print_stored(
-            args.client.write_out,
-            &render::del_range(args.client.write_out, answer),
-        );
+    }
+    let lease = request.lease;
+    let written = match &args.if_value {
+        Some(expected) => set_if_value(client, request, expected).await,
+        None => client.raw().set(request).await,
     };
-    let request = v1::DeleteRequest {
-        key_bytes: bytes(key),
-        if_mod_revision: args.if_mod_revision,
-        prev_kv: args.prev_kv,
-        ..Default::default()
-    };
-    let answer = run(async { Ok(client.delete(request).await?) }, INTERRUPTED_WRITE)?;
-    output::print_stored(args.client.write_out, &render::del(args.client.write_out, answer))
+    let is_rejected = |error: &Error| error.outcome() == Outcome::NotApplied && !error.is_transient();
+    if args.ttl.is_some() && written.as_ref().is_err_and(is_rejected) {
+        // If revoking the unused lease fails, it expires on its own.
+        let _ = client.raw().revoke(lease).await;
+    }
+    written.map_err(|error| write_failure(error, args.if_lease.is_some()))
 }
 
-/// Reads keys in order, page by page.
+/// Executes a Set in a transaction that compares the key's value.
+async fn set_if_value(
+    client: &Client,
+    mut set: v1::SetRequest,
+    expected: &OsStr,
+) -> Result<v1::SetResponse, Error> {
+    let key_bytes = set.key_bytes.clone();
+    let compare = v1::Compare {
+        key_bytes: key_bytes.clone(),
+        operand: Some(v1::compare::Operand::ValueBytes(bytes(expected))),
+        ..Default::default()
+    };
+    let txn = v1::TxnRequest {
+        if_lease: set.if_lease.take(),
+        request_id: std::mem::take(&mut set.request_id),
+        compare: vec![compare],
+        success: vec![v1::Op { op: Some(Op::Set(set)) }],
+        ..Default::default()
+    };
+    let mut answer = client.raw().txn(txn).await?;
+    if let Some(OpResult::Set(set)) = answer.results.pop().and_then(|result| result.result) {
+        return Ok(v1::SetResponse { header: answer.header, ..set });
+    }
+    let key = key_bytes.escape_ascii();
+    let message =
+        format!("not applied: the condition failed: key \"{key}\" has another value, or does not exist");
+    Err(Error::ConditionFailed { found: 0, message })
+}
+
+/// Lists keys.
 fn list(args: &ListArgs) -> Result<(), Failure> {
+    let (Target::Key(prefix) | Target::Prefix(prefix)) = Target::parse(&args.argument, &args.prefix)?;
     let client = client(&args.client)?;
-    run(
-        async {
-            let mut whole = v1::ListResponse::default();
-            let (mut incomplete, mut changed) = (false, false);
-            let mut start_after = bytes(&args.start_after);
-            let mut left = args.limit;
-            loop {
-                // 0 asks for as many keys as the server returns at once. The number left may exceed the server's limit.
-                let limit = if (1..=SMALL_PAGE).contains(&left) { left as u32 } else { 0 };
-                let request = v1::ListRequest { start_after_bytes: start_after, limit, ..first_page(args) };
-                let mut page = client.list(request).await?;
-                let last = page.kvs.last().map(|kv| Bytes::copy_from_slice(kv.raw_key()));
-                if args.limit > 0 {
-                    let remaining = usize::try_from(left).unwrap_or(usize::MAX);
-                    page.more |= page.kvs.len() > remaining;
-                    page.kvs.truncate(remaining);
-                    left -= page.kvs.len() as u64;
-                }
-                // Later pages may miss concurrent changes. A watch from the first page's revision delivers them.
-                let revision = |header: &Option<v1::Header>| header.map(|header| header.revision);
-                changed |= whole.header.is_some() && revision(&whole.header) != revision(&page.header);
-                whole.header = whole.header.or(page.header);
-                whole.more = page.more;
-                whole.count = page.count;
-                match args.client.write_out {
-                    // Print each page immediately, so that a long list is not buffered in memory.
-                    Format::Simple if page.count.is_none() => {
-                        output::print_stored(Format::Simple, &render::list_lines(&page.kvs, args.keys_only))?;
-                    }
-                    Format::Simple | Format::Json | Format::Table => whole.kvs.append(&mut page.kvs),
-                }
-                match last {
-                    Some(last) if page.more && (args.limit == 0 || left > 0) => {
-                        if args.sort != SortBy::Key {
-                            incomplete = true;
-                            break;
-                        }
-                        if output::is_closed() {
-                            return Ok(());
-                        }
-                        start_after = last;
-                    }
-                    _ => break,
-                }
+    let columns = if args.keys_only { Columns::Keys } else { Columns::Both };
+    let printed = print_list(&client, first_page(args, prefix), args.limit, columns, args.client.write_out);
+    run(printed, "interrupted").map(drop)
+}
+
+/// Prints at most `limit` keys (0 for no limit), page by page, all at one revision. Returns how many it printed.
+pub async fn print_list(
+    client: &Client,
+    mut request: v1::ListRequest,
+    limit: u64,
+    columns: Columns,
+    format: Format,
+) -> Result<usize, Failure> {
+    request.keys_only = columns == Columns::Keys;
+    let mut whole = v1::ListResponse::default();
+    let (mut left, mut count) = (limit, 0);
+    let incomplete = loop {
+        // 0 asks for as many keys as the server returns at once. The number left may exceed the server's limit.
+        request.limit = if (1..=SMALL_PAGE).contains(&left) { left as u32 } else { 0 };
+        let mut page = client.raw().list_page(&mut request).await?;
+        let can_continue = page.more && !page.kvs.is_empty();
+        if limit > 0 {
+            let remaining = usize::try_from(left).unwrap_or(usize::MAX);
+            page.more |= page.kvs.len() > remaining;
+            page.kvs.truncate(remaining);
+            left -= page.kvs.len() as u64;
+        }
+        count += page.kvs.len();
+        whole.header = whole.header.or(page.header);
+        whole.more = page.more;
+        whole.count = page.count;
+        match format {
+            // Print each page immediately, so that a long list is not buffered in memory.
+            Format::Simple if columns == Columns::Values => {
+                output::print_stored(format, &render::value_lines(&page.kvs))?;
             }
-            let whole_revision = whole.header;
-            output::print_stored(
-                args.client.write_out,
-                &render::list(args.client.write_out, whole, args.keys_only),
-            )?;
-            if changed {
-                let revision = whole_revision.map_or(0, |header| header.revision);
-                print_stderr(&format!(
-                    "keys changed during the listing: the output is complete as of revision {revision}, and may \
-                     include later changes"
-                ));
+            Format::Simple => {
+                output::print_stored(format, &render::list_lines(&page.kvs, request.keys_only))?
             }
-            if incomplete {
-                let message = "too many keys to sort in one response: narrow the range with a longer \
-                               --prefix, --start and --end, or --min-mod-revision";
-                return Err(Failure::new(Code::Error, message));
-            }
-            Ok(())
-        },
-        "interrupted",
-    )
+            Format::Json | Format::Table => whole.kvs.append(&mut page.kvs),
+        }
+        if !can_continue || limit > 0 && left == 0 {
+            break false;
+        }
+        if request.sort() != Sort::Key {
+            break true;
+        }
+        if output::is_closed() {
+            return Ok(count);
+        }
+    };
+    output::print_stored(format, &render::list(format, whole, request.keys_only))?;
+    if incomplete {
+        let message = "too many keys to sort in one response: narrow the range with a longer --prefix, --start \
+                       and --end, or --min-mod-revision";
+        return Err(Failure::new(Code::Error, message));
+    }
+    Ok(count)
 }
 
 /// The request for the first page of a list.
-fn first_page(args: &ListArgs) -> v1::ListRequest {
+fn first_page(args: &ListArgs, prefix: &OsStr) -> v1::ListRequest {
     v1::ListRequest {
-        prefix_bytes: bytes(&args.prefix),
+        prefix_bytes: bytes(prefix),
         start_bytes: args.start.as_deref().map(bytes).unwrap_or_default(),
         end_bytes: args.end.as_deref().map(bytes).unwrap_or_default(),
-        keys_only: args.keys_only,
+        start_after_bytes: bytes(&args.start_after),
+        revision: args.revision.unwrap_or(0),
         count_only: args.count_only,
         serializable: args.serializable,
         reverse: args.reverse,
@@ -428,7 +516,7 @@ fn first_page(args: &ListArgs) -> v1::ListRequest {
 /// A parser that rejects an empty argument, which the wire format cannot distinguish from an absent one.
 pub fn not_empty() -> impl TypedValueParser<Value = OsString> {
     let check = |text: OsString| {
-        if text.is_empty() { Err("must not be empty; omit the flag instead") } else { Ok(text) }
+        if text.is_empty() { Err("must not be empty; omit it instead") } else { Ok(text) }
     };
     OsStringValueParser::new().try_map(check)
 }

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Subcommand;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
 use super::args::{ClientArgs, Format};
 use super::exit::{Code, Failure, print_stderr};
+use super::render::lease::LeaseStatus;
 use super::subcommands::{INTERRUPTED_WRITE, client, run, sleep_or_pend};
 use super::{output, render};
-use lograft_client::Client;
-use lograft_client::v1;
+use lograft_client::{Client, Error, RawClient, v1};
 use lograft_config::parse_duration;
 
 pub const LEASE_NOTES: &str = "\
@@ -21,11 +22,15 @@ Examples:
   lograft lease keep-alive \"$id\"            keep it alive until Ctrl-C
   lograft lease ttl \"$id\" --keys            print its remaining TTL and its keys
   lograft lease revoke \"$id\"                revoke it and delete its keys
+  lograft lease list                        find a leaked lease: list all, oldest first
 
 Leases survive leader changes. `keep-alive` fails as soon as the lease may have expired.";
 
 /// The delay before retrying a failed keep-alive.
 const RETRY: Duration = Duration::from_millis(100);
+
+/// How many requests are in flight while every lease or lock is inspected.
+const CONCURRENT_REQUESTS: usize = 16;
 
 #[derive(Debug, Subcommand)]
 pub enum LeaseCommand {
@@ -70,7 +75,8 @@ pub enum LeaseCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// List leases with their ID, owner, name and grant time
+    /// List leases, oldest first, with their time left, key count, owner, name and grant time
+    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         client: ClientArgs,
@@ -101,14 +107,14 @@ pub fn run_subcommand(subcommand: &LeaseCommand) -> Result<(), Failure> {
         LeaseCommand::Grant { ttl, id, name, .. } => {
             let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             let grant = v1::GrantRequest { ttl_ms, id: *id, name: name.clone() };
-            let granted = run(async { Ok(client.grant(grant).await?) }, INTERRUPTED_WRITE)?;
+            let granted = run(async { Ok(client.raw().grant(grant).await?) }, INTERRUPTED_WRITE)?;
             output::print(&render::lease::granted(args.write_out, granted))
         }
         LeaseCommand::Revoke { id, .. } => {
-            let revoked = run(async { Ok(client.revoke(*id).await?) }, INTERRUPTED_WRITE)?;
+            let revoked = run(async { Ok(client.raw().revoke(*id).await?) }, INTERRUPTED_WRITE)?;
             output::print(&render::lease::revoked(args.write_out, revoked))
         }
-        LeaseCommand::KeepAlive { id, once, .. } => keep_alive(&client, *id, *once, args.write_out),
+        LeaseCommand::KeepAlive { id, once, .. } => keep_alive(client.raw(), *id, *once, args.write_out),
         LeaseCommand::Ttl { id, keys, .. } => {
             let time = run(time_to_live(&client, *id, *keys), "interrupted")?;
             output::print_stored(args.write_out, &render::lease::time_to_live(args.write_out, time))
@@ -119,17 +125,17 @@ pub fn run_subcommand(subcommand: &LeaseCommand) -> Result<(), Failure> {
 
 /// Fetches a lease's remaining TTL and, if `keys` is set, all pages of its attached keys.
 async fn time_to_live(client: &Client, id: u64, keys: bool) -> Result<v1::TimeToLiveResponse, Failure> {
-    let page = |start_after| client.time_to_live(v1::TimeToLiveRequest { id, keys, start_after });
+    let page = |start_after| client.raw().time_to_live(v1::TimeToLiveRequest { id, keys, start_after });
     let mut whole = page(Bytes::new()).await?;
     while let Some(last) = whole.kvs.last().filter(|_| whole.more) {
-        let next = page(Bytes::copy_from_slice(last.raw_key())).await?;
-        whole.kvs.extend(next.kvs);
-        whole.more = next.more;
+        let mut next = page(Bytes::copy_from_slice(last.raw_key())).await?;
+        whole.kvs.append(&mut next.kvs);
+        whole = v1::TimeToLiveResponse { kvs: whole.kvs, ..next };
     }
     Ok(whole)
 }
 
-fn keep_alive(client: &Client, id: u64, once: bool, format: Format) -> Result<(), Failure> {
+fn keep_alive(client: &RawClient, id: u64, once: bool, format: Format) -> Result<(), Failure> {
     run(
         async {
             let mut until: Option<Instant> = None;
@@ -179,16 +185,41 @@ fn keep_alive(client: &Client, id: u64, once: bool, format: Format) -> Result<()
     )
 }
 
+/// Fetches all pages of the lease list, ordered by ID.
+async fn all_leases(client: &Client) -> Result<v1::LeaseListResponse, Error> {
+    let mut whole = client.raw().leases(v1::LeaseListRequest::default()).await?;
+    while whole.more {
+        let start_after = whole.leases.last().map_or(0, |last| last.id);
+        let next = client.raw().leases(v1::LeaseListRequest { start_after, limit: 0 }).await?;
+        whole.leases.extend(next.leases);
+        (whole.header, whole.more) = (next.header, next.more);
+    }
+    Ok(whole)
+}
+
+/// Returns a stream of leases that shows its progress on a terminal if there are many.
+fn with_progress<T>(leases: Vec<T>) -> impl Stream<Item = T> {
+    let template = "{prefix} [{bar:40}] {pos}/{len}";
+    let bar = (leases.len() > 1000).then(|| output::progress_bar("leases", leases.len() as u64, template));
+    stream::iter(leases).inspect(move |_| bar.iter().for_each(|bar| bar.inc(1)))
+}
+
 fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let all = async {
-        let mut whole = client.leases(v1::LeaseListRequest::default()).await?;
-        while whole.more {
-            let start_after = whole.leases.last().map_or(0, |last| last.id);
-            let next = client.leases(v1::LeaseListRequest { start_after, limit: 0 }).await?;
-            whole.leases.extend(next.leases);
-            (whole.header, whole.more) = (next.header, next.more);
-        }
-        Ok(whole)
+        let v1::LeaseListResponse { header, mut leases, .. } = all_leases(client).await?;
+        leases.sort_by_key(|lease| lease.granted_s);
+        let statuses =
+            with_progress(leases).map(|lease| inspect(client, lease)).buffered(CONCURRENT_REQUESTS);
+        let statuses: Vec<_> = statuses.try_collect().await?;
+        Ok(render::lease::list(format, header, statuses.into_iter().flatten().collect()))
     };
-    output::print(&render::lease::list(format, run(all, "interrupted")?))
+    output::print(&run(all, "interrupted")?)
+}
+
+/// Adds the time left to a listed lease; `None` if it has ended meanwhile.
+async fn inspect(client: &Client, info: v1::LeaseInfo) -> Result<Option<LeaseStatus>, Error> {
+    match client.raw().time_to_live(v1::TimeToLiveRequest { id: info.id, ..Default::default() }).await {
+        Err(Error::LeaseExpired(_)) => Ok(None),
+        time => Ok(Some(LeaseStatus { info, left_ms: time?.left_ms })),
+    }
 }

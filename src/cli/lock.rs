@@ -2,12 +2,12 @@
 
 use std::ffi::OsString;
 use std::future::Future;
+use std::mem::ManuallyDrop;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use lograft_client::{Client, Error, Lock};
@@ -39,8 +39,9 @@ The group also gets SIGTERM if `lograft lock` or the command is killed.
 
 A command may keep running briefly after losing the lock. To fence its writes, use
 `lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"`, which fails once the lease has expired or been revoked.
-To break a lock, use `lograft lease revoke`: deleting only the key leaves the lease valid until the holder
-notices. Each waiting client also has a key, and gives up with an error if that key is deleted.
+`lograft locks` lists the lease of each holder. To break a lock, use `lograft lease revoke`: deleting only the
+key leaves the lease valid until the holder notices. Each waiting client also has a key, and gives up with an
+error if that key is deleted.
 
 The exit code is that of the command, or 128 plus the signal number.";
 
@@ -104,7 +105,7 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let ended = run_to_completion(async {
         let mut stop = signals()?;
-        let queue = || client.queue(&args.name, Bytes::new(), args.ttl);
+        let queue = || client.lock(&args.name).ttl(args.ttl).join();
         let lock = take(queue, args.client.command_timeout, &mut stop).await?;
         let Some((program, arguments)) = args.command.split_first() else {
             output::print(&format!("{}\n", lock.key()))?;
@@ -125,17 +126,22 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
             command.process_group(0);
         }
         let mut sentinel = is_alone.then(Sentinel::start).flatten();
-        let ended = match command.spawn() {
-            Ok(child) => {
-                if let (Some(sentinel), Some(group)) = (&mut sentinel, child.id()) {
-                    sentinel.guard(group).await;
-                }
-                run_locked(child, is_alone, &lock, &mut stop).await
+        let child = match command.spawn() {
+            Ok(child) => child,
+            Err(error) => {
+                release(lock).await;
+                return Err(Failure::new(Code::InvalidInput, format!("{}: {error}", program.display())));
             }
-            Err(error) => Err(Failure::new(Code::InvalidInput, format!("{}: {error}", program.display()))),
         };
-        release(lock).await;
-        ended.map(Some)
+        // Dropping the lock would release it. After an error or a panic the command may still run, so the lease is then
+        // left to expire.
+        let lock = ManuallyDrop::new(lock);
+        if let (Some(sentinel), Some(group)) = (&mut sentinel, child.id()) {
+            sentinel.guard(group).await;
+        }
+        let ended = run_locked(child, is_alone, &lock, &mut stop).await?;
+        release(ManuallyDrop::into_inner(lock)).await;
+        Ok(Some(ended))
     })?;
     match ended.and_then(|status: ExitStatus| status.code().or(status.signal().map(|signal| 128 + signal))) {
         None | Some(0) => Ok(()),
@@ -322,10 +328,10 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
     let Some(value) = &args.value else { return observe(&client, args) };
     run_to_completion(async {
         let mut stop = signals()?;
-        let queue = || client.queue(&args.name, bytes(value), args.ttl);
+        let queue = || client.campaign(&args.name, bytes(value)).ttl(args.ttl).join();
         let lock = take(queue, args.client.command_timeout, &mut stop).await?;
         let own = v1::GetRequest { key: lock.key().to_owned(), ..Default::default() };
-        let printed = match client.get(own).await {
+        let printed = match client.raw().get(own).await {
             Ok(own) => print_leader(args.client.write_out, own),
             Err(error) => Err(error.into()),
         };
@@ -343,8 +349,9 @@ fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
         async {
             let max_wait = args.client.command_timeout;
             let mut timed_out = pin!(sleep_or_pend(max_wait));
-            let mut watch =
-                client.watch(v1::WatchRequest { prefix: format!("{}/", args.name), ..Default::default() });
+            let mut watch = client
+                .raw()
+                .watch(v1::WatchRequest { prefix: format!("{}/", args.name), ..Default::default() });
             let mut printed = None;
             loop {
                 let next = tokio::select! {
@@ -357,7 +364,7 @@ fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
                     }
                 };
                 let leader = match next {
-                    Ok(_) => client.leader(&args.name).await,
+                    Ok(_) => client.raw().leader(&args.name).await,
                     Err(error) => Err(error),
                 };
                 let leader = match leader {
@@ -383,5 +390,5 @@ fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
 }
 
 fn print_leader(format: Format, leader: v1::GetResponse) -> Result<(), Failure> {
-    output::print_stored(format, &render::get(format, leader, false))
+    output::print_stored(format, &render::get(format, leader))
 }

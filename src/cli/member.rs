@@ -5,15 +5,15 @@
 
 use clap::{Args, Subcommand};
 
-use lograft_client::Client;
 use lograft_client::HttpUrl;
+use lograft_client::RawClient;
 use lograft_client::v1;
 use lograft_client::v1::member_change::Change;
 
 use super::args::{ClientArgs, EXIT_CODES};
 use super::exit::{Code, Failure, print_stderr};
 use super::output::quoted;
-use super::subcommands::{client, client_endpoint, connect_to, run};
+use super::subcommands::{client_endpoint, connect_to, raw_client, run};
 use super::{output, render};
 
 pub const MEMBER_NOTES: &str = "\
@@ -146,7 +146,7 @@ pub fn member(subcommand: &MemberCommand) -> Result<(), Failure> {
     match subcommand {
         MemberCommand::List(args) => list(args),
         MemberCommand::Add(args) => {
-            let client = client(&args.client)?;
+            let client = raw_client(&args.client)?;
             let urls = vec![args.url.clone()];
             let changes = vec![add(args.name.clone(), urls, args.no_auto_promote)];
             let changed = run(async { Ok(client.member_change(changes).await?) }, INTERRUPTED)?;
@@ -176,14 +176,14 @@ fn add(name: String, peer_urls: Vec<String>, no_auto_promote: bool) -> v1::Membe
 }
 
 fn change(args: &ClientArgs, change: Change) -> Result<(), Failure> {
-    let client = client(args)?;
+    let client = raw_client(args)?;
     let changes = vec![v1::MemberChange { change: Some(change) }];
     let changed = run(async { Ok(client.member_change(changes).await?) }, INTERRUPTED)?;
     output::print(&render::members_changed(args.write_out, changed, None))
 }
 
 fn list(args: &ListArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
+    let client = raw_client(&args.client)?;
     let list = run(
         async {
             let mut list = client.member_list(args.serializable).await?;
@@ -220,7 +220,7 @@ async fn add_leader_progress(list: &mut v1::MemberListResponse, args: &ClientArg
 }
 
 fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
+    let client = raw_client(&args.client)?;
     let replaced = async {
         let old = find(&client, &args.member).await?;
         let urls = args.url.clone().map_or(old.peer_urls, |url| vec![url]);
@@ -236,7 +236,7 @@ fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
 }
 
 /// The member with this name or id.
-async fn find(client: &Client, named: &str) -> Result<v1::Member, Failure> {
+async fn find(client: &RawClient, named: &str) -> Result<v1::Member, Failure> {
     let members = client.member_list(false).await?.members;
     let stays = || members.iter().filter(|member| !member.leaving);
     let found = stays().find(|member| member.name == named);
@@ -255,14 +255,26 @@ fn print_with_command(
     kind: AddKind,
 ) -> Result<(), Failure> {
     let words = start_command(&changed.members, name, kind)?;
-    if words.iter().any(|word| word.starts_with("https://")) {
-        print_stderr(
-            "the new member also needs its TLS flags: add --peer-cert-file, --peer-key-file and \
-             --peer-trusted-ca-file to the printed command",
-        );
+    if let Some(hint) = tls_hint(&words) {
+        print_stderr(&hint);
     }
     let command: Vec<String> = words.iter().map(|word| quoted(word)).collect();
     output::print(&render::members_changed(args.write_out, changed, Some(command.join(" "))))
+}
+
+/// Names the TLS flags that the start command `words` lacks, if it listens on an `https` URL.
+fn tls_hint(words: &[String]) -> Option<String> {
+    let uses_tls =
+        |flag: &str| words.windows(2).any(|pair| pair[0] == flag && pair[1].starts_with("https://"));
+    let flags = match (uses_tls("--listen-client-urls"), uses_tls("--listen-peer-urls")) {
+        (false, false) => return None,
+        (true, false) => "--cert-file and --key-file",
+        (false, true) => "--peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+        (true, true) => {
+            "--cert-file, --key-file, --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+        }
+    };
+    Some(format!("the new member also needs its TLS flags: add {flags} to the printed command"))
 }
 
 /// Whether a member is new or a replacement, which determines the suggested data directory.
@@ -327,4 +339,30 @@ fn client_url(members: &[v1::Member], peer: &HttpUrl) -> HttpUrl {
     let free = candidates.into_iter().find(|url| !used.contains(url));
     // Only if the peer port is the highest one, and the port before it is in use.
     free.unwrap_or_else(|| peer.with_port(2379))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tls_hint_names_the_flags_of_each_port_that_uses_tls() {
+        for (peers, clients) in [("http", "http"), ("https", "http"), ("http", "https"), ("https", "https")] {
+            let member = |name: &str| v1::Member {
+                name: name.to_owned(),
+                peer_urls: vec![format!("{peers}://{name}:2380")],
+                ..Default::default()
+            };
+            let first = v1::Member { client_urls: vec![format!("{clients}://n1:2379")], ..member("n1") };
+            let hint = tls_hint(&start_command(&[first, member("n2")], "n2", AddKind::New).unwrap());
+            assert_eq!(hint.is_some(), peers == "https" || clients == "https");
+            let hint = hint.unwrap_or_default();
+            for flag in ["--peer-cert-file", "--peer-key-file", "--peer-trusted-ca-file"] {
+                assert_eq!(hint.contains(flag), peers == "https", "{flag}: {hint}");
+            }
+            for flag in ["--cert-file", "--key-file"] {
+                assert_eq!(hint.contains(flag), clients == "https", "{flag}: {hint}");
+            }
+        }
+    }
 }

@@ -8,7 +8,8 @@
 //! reports that the outcome is unknown and leaves the decision to the user.
 //!
 //! # Caveats
-//! - A List of many keys is read page by page: each page is a linearizable read of its own; the whole is not a snapshot.
+//! - A List of many keys is read page by page, all at the revision of the first page. It fails if history drops that
+//!   revision meanwhile.
 //! - The flags of `serve` come from the table in [`lograft_config`], not from a derived struct, so that flags,
 //!   environment and file cannot drift apart.
 
@@ -23,15 +24,22 @@ pub mod cert;
 mod cluster;
 pub mod color;
 pub mod command_line;
+mod confirm;
+pub mod del;
 pub mod docs;
 mod doctor;
+pub mod edit;
 pub mod events;
 pub mod exit;
+pub mod export;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+pub mod history;
+pub mod import;
 pub mod keys;
 pub mod lease;
 pub mod lock;
+pub mod locks;
 mod log;
 pub mod logging;
 pub mod member;
@@ -44,6 +52,7 @@ mod signals;
 pub mod subcommands;
 pub mod top;
 pub mod txn;
+pub mod undo;
 pub mod watch;
 
 use std::process::ExitCode;
@@ -72,9 +81,16 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Cluster(args) => cluster::run(&args),
         CliCommand::Key(subcommand) => subcommand.run(),
         CliCommand::Txn(args) => txn::run(&args),
+        CliCommand::Export(args) => export::export(&args),
+        CliCommand::Import(args) => import::import(&args),
         CliCommand::Watch(args) => watch::watch(&args),
+        CliCommand::History(args) => history::history(&args),
+        CliCommand::Diff(args) => history::diff(&args),
+        CliCommand::Undo(args) => undo::undo(&args),
+        CliCommand::Compact(args) => history::compact(&args),
         CliCommand::Lease(subcommand) => lease::run_subcommand(&subcommand),
         CliCommand::Lock(args) => lock::lock(&args),
+        CliCommand::Locks(args) => locks::locks(&args),
         CliCommand::Elect(args) => lock::elect(&args),
         CliCommand::Status(args) => subcommands::status(&args),
         CliCommand::Health(args) => subcommands::health(&args),

@@ -99,6 +99,18 @@ pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Quotes any bytes for a shell. Control characters and invalid UTF-8 need the `$'…'` form.
+pub fn quoted_bytes(word: &[u8]) -> String {
+    if let Some(text) = str::from_utf8(word).ok().filter(|text| !text.contains(char::is_control)) {
+        return quoted(text);
+    }
+    let escape = |byte: &u8| match byte {
+        b' '..=b'~' if !b"'\\".contains(byte) => char::from(*byte).to_string(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    format!("$'{}'", word.iter().map(escape).collect::<String>())
+}
+
 /// Waits until the reader of stdout closes the pipe. Never completes if stdout is a file.
 pub async fn reader_gone() {
     // Use the unchecked constructor: nothing is written through this handle, so stdout can stay blocking. Making it

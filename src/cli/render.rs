@@ -7,24 +7,24 @@ use serde_json::{Value, json};
 
 use lograft_client::v1;
 use lograft_client::{Error, HttpUrl};
-use lograft_diagnosis::{Finding, Grade};
+use lograft_diagnosis::{self as diagnosis, Finding, Grade, Health, Inquiry};
 use lograft_proto::json::{self, id_text};
 
 use super::args::Format;
 use super::output::visible;
 
 pub mod auth;
+pub mod history;
 pub mod lease;
+pub mod locks;
 #[cfg(test)]
 mod tests;
+pub mod undo;
 
 /// Renders a Get response.
-pub fn get(format: Format, answer: v1::GetResponse, value_only: bool) -> Vec<u8> {
+pub fn get(format: Format, answer: v1::GetResponse) -> Vec<u8> {
     match format {
-        Format::Simple => match answer.kv {
-            Some(kv) if value_only => [kv.raw_value(), b"\n"].concat(),
-            kv => pair(kv.as_ref()),
-        },
+        Format::Simple => pair(answer.kv.as_ref()),
         Format::Json => line(&answer).into(),
         Format::Table => kv_table(answer.kv.as_slice(), false).into(),
     }
@@ -75,7 +75,7 @@ pub fn txn(format: Format, answer: v1::TxnResponse) -> Vec<u8> {
             Result::Set(answer) => set(format, answer),
             Result::Delete(answer) => del(format, answer),
             Result::DeleteRange(answer) => del_range(format, answer),
-            Result::Get(answer) => get(format, answer, false),
+            Result::Get(answer) => get(format, answer),
             Result::List(answer) => list(format, answer, false),
             Result::Txn(answer) => txn(format, answer),
         });
@@ -105,7 +105,7 @@ pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
         Format::Table => {
             let rows = response.events.iter().map(|event| {
                 let (kind, kv) = (event.r#type().as_str_name(), kv(event));
-                [kind.to_owned(), cell(kv.raw_key()), cell(kv.raw_value()), kv.mod_revision.to_string()]
+                [kind.to_owned(), cell(kv.raw_key()), value_cell(kv.raw_value()), kv.mod_revision.to_string()]
             });
             table(&["EVENT", "KEY", "VALUE", "REVISION"], rows).into()
         }
@@ -241,6 +241,11 @@ pub fn list_lines(kvs: &[v1::KeyValue], keys_only: bool) -> Vec<u8> {
     lines
 }
 
+/// Renders the values of keys as plain lines.
+pub fn value_lines(kvs: &[v1::KeyValue]) -> Vec<u8> {
+    kvs.iter().flat_map(|kv| [kv.raw_value(), b"\n"].concat()).collect()
+}
+
 /// Renders a List response.
 pub fn list(format: Format, answer: v1::ListResponse, keys_only: bool) -> Vec<u8> {
     match (format, answer.count) {
@@ -251,6 +256,33 @@ pub fn list(format: Format, answer: v1::ListResponse, keys_only: bool) -> Vec<u8
         (Format::Table, Some(count)) => number_table("KEYS", count).into(),
         (Format::Table, None) => kv_table(&answer.kvs, keys_only).into(),
     }
+}
+
+/// Summarizes the statuses and their findings in one line.
+pub fn verdict(asked: &[Inquiry<'_>], findings: &[Finding]) -> String {
+    let statuses: Vec<_> = asked.iter().filter_map(|asked| asked.answer.as_ref().ok()).collect();
+    if statuses.is_empty() {
+        return "unknown: no endpoint returned its status\n".to_owned();
+    }
+    let count = |grade| findings.iter().filter(|finding| finding.grade == grade).count();
+    let (errors, warnings) = (count(Grade::Error), count(Grade::Warning));
+    let state = Health::new(asked, findings).as_str();
+    let members = statuses.iter().map(|status| status.members.len()).max().unwrap_or(0);
+    let plural = |count: usize, noun: &str| {
+        (count > 0).then(|| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }))
+    };
+    let facts = [
+        Some(
+            diagnosis::leader(asked)
+                .map_or_else(|| "no leader".to_owned(), |(name, _)| format!("{name} leads")),
+        ),
+        Some(format!("{} of {} endpoints responding", statuses.len(), asked.len())),
+        plural(errors, "error"),
+        plural(warnings, "warning"),
+        plural(members.saturating_sub(asked.len()), "member")
+            .map(|rest| format!("{rest} not queried (use --cluster)")),
+    ];
+    format!("{state}: {}\n", facts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }
 
 /// Renders Status responses. The simple format omits endpoints that failed.
@@ -452,7 +484,7 @@ fn kv_table(kvs: &[v1::KeyValue], keys_only: bool) -> String {
             kv.version.to_string(),
         ];
         if !keys_only {
-            row.insert(1, cell(kv.raw_value()));
+            row.insert(1, value_cell(kv.raw_value()));
         }
         row
     });
@@ -462,6 +494,16 @@ fn kv_table(kvs: &[v1::KeyValue], keys_only: bool) -> String {
 /// Formats stored bytes for a table cell, escaping control characters.
 fn cell(bytes: &[u8]) -> String {
     visible(&String::from_utf8_lossy(bytes), "")
+}
+
+/// Formats a value for a table cell. A long one is shortened, because it would widen every line of the table.
+fn value_cell(value: &[u8]) -> String {
+    const MAX_BYTES: usize = 200;
+    if value.len() <= MAX_BYTES {
+        cell(value)
+    } else {
+        format!("{}… ({} bytes)", cell(&value[..MAX_BYTES]), value.len())
+    }
 }
 
 /// A table, which ends with a line break.

@@ -11,7 +11,7 @@ use lograft_types::LARGEST_VALUE_BYTES;
 
 use lograft_client::HttpUrl;
 use lograft_client::v1;
-use lograft_client::{Answers, Client, Error};
+use lograft_client::{Answers, Client, Error, RawClient};
 use lograft_diagnosis::{Grade, Inquiry, diagnose};
 use lograft_types::file::check_symlinks;
 
@@ -23,13 +23,24 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let code = match &error {
             Error::BadConnection(_) => Code::BadConnection,
-            Error::Invalid(_) => Code::InvalidInput,
-            Error::ConditionFailed { .. }
+            Error::Invalid(_) | Error::Compacted(_) | Error::Decode(_) => Code::InvalidInput,
+            Error::LockHeld(_) => Code::NotAcquired,
+            Error::ConditionFailed { .. } => Code::ConditionFailed,
+            Error::LeaseExpired(_)
+            | Error::Rejected(_)
             | Error::Denied(_)
             | Error::Failed(_)
             | Error::UnknownOutcome(_) => Code::Error,
         };
         Self::new(code, error.to_string())
+    }
+}
+
+/// Converts the error of a write. If the write `is_fenced` by `if_lease`, a missing lease is a failed condition.
+pub fn write_failure(error: Error, is_fenced: bool) -> Failure {
+    match error {
+        Error::LeaseExpired(why) if is_fenced => Failure::new(Code::ConditionFailed, why.message),
+        error => error.into(),
     }
 }
 
@@ -43,7 +54,7 @@ pub async fn sleep_or_pend(max_wait: Option<Duration>) {
 
 /// Transfers leadership to another member.
 pub fn move_leader(args: &MoveLeaderArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
+    let client = raw_client(&args.client)?;
     let moved = run(
         async { Ok(client.transfer_leadership(args.to.clone()).await?) },
         "interrupted: leadership may still move to the target member",
@@ -54,10 +65,15 @@ pub fn move_leader(args: &MoveLeaderArgs) -> Result<(), Failure> {
 /// Shows the status of every endpoint.
 pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     let answers = query_each(args, async |client| client.statuses().await)?;
+    let diagnosed = for_diagnosis(&answers);
+    let asked = Inquiry::named(&diagnosed);
+    let findings = diagnose(&asked);
+    if args.client.write_out != Format::Json {
+        output::print(&render::verdict(&asked, &findings))?;
+    }
     output::print(&render::status(args.client.write_out, &answers))?;
     // The JSON output already contains the warnings.
     let min_grade = if args.client.write_out == Format::Json { Grade::Error } else { Grade::Warning };
-    let findings = diagnose(&Inquiry::named(&for_diagnosis(&answers)));
     findings
         .iter()
         .filter(|finding| finding.grade >= min_grade)
@@ -84,9 +100,7 @@ pub fn for_diagnosis<A: Clone>(answers: &Answers<A>) -> Vec<(String, Result<A, l
     let convert = |error| match error {
         Error::BadConnection(why) => lograft_diagnosis::Error::BadConnection(why),
         Error::Denied(why) => lograft_diagnosis::Error::Denied(why.message),
-        Error::Invalid(_) | Error::ConditionFailed { .. } | Error::Failed(_) | Error::UnknownOutcome(_) => {
-            lograft_diagnosis::Error::Failed(error.to_string())
-        }
+        error => lograft_diagnosis::Error::Failed(error.to_string()),
     };
     answers.iter().cloned().map(|(at, answer)| (at, answer.map_err(convert))).collect()
 }
@@ -107,9 +121,9 @@ fn check_same_cluster<A>(answers: &Answers<A>, cluster: impl Fn(&A) -> u64) -> R
 /// Queries each given endpoint or, with `--cluster`, each member of their cluster.
 pub fn query_each<A>(
     args: &StatusArgs,
-    ask: impl AsyncFn(&Client) -> Answers<A>,
+    ask: impl AsyncFn(&RawClient) -> Answers<A>,
 ) -> Result<Answers<A>, Failure> {
-    let given = client(&args.client)?;
+    let given = raw_client(&args.client)?;
     run(
         async {
             if !args.cluster {
@@ -147,12 +161,18 @@ fn verdict<A>(answers: &[(String, Result<A, Error>)]) -> Result<(), Code> {
 pub const INTERRUPTED_WRITE: &str =
     "interrupted: outcome unknown: the write may have been applied, or may still be applied later";
 
+/// Creates a client for the endpoints in `args`.
 pub fn client(args: &ClientArgs) -> Result<Client, Failure> {
+    raw_client(args).map(Client::from)
+}
+
+/// Creates a client for the subcommands that need only RPCs which [`Client`] does not wrap.
+pub fn raw_client(args: &ClientArgs) -> Result<RawClient, Failure> {
     connect_to(args.endpoints.urls().iter().map(HttpUrl::endpoint).collect(), args)
 }
 
-pub fn connect_to(endpoints: Vec<String>, args: &ClientArgs) -> Result<Client, Failure> {
-    Ok(Client::new(&args.options(endpoints)?)?.with_retry_logger(print_stderr))
+pub fn connect_to(endpoints: Vec<String>, args: &ClientArgs) -> Result<RawClient, Failure> {
+    Ok(RawClient::new(&args.options(endpoints)?)?.with_retry_logger(print_stderr))
 }
 
 /// Runs a subcommand until it completes or the user presses Ctrl-C.
@@ -160,12 +180,18 @@ pub fn run<T>(
     work: impl Future<Output = Result<T, Failure>>,
     interrupted: &'static str,
 ) -> Result<T, Failure> {
-    run_to_completion(async {
-        tokio::select! {
-            result = work => result,
-            Ok(()) = tokio::signal::ctrl_c() => Err(Failure::new(Code::Interrupted, interrupted)),
-        }
-    })
+    run_to_completion(interruptible(work, interrupted))
+}
+
+/// Runs one step of a subcommand until it completes or the user presses Ctrl-C.
+pub async fn interruptible<T>(
+    work: impl Future<Output = Result<T, Failure>>,
+    interrupted: &'static str,
+) -> Result<T, Failure> {
+    tokio::select! {
+        result = work => result,
+        Ok(()) = tokio::signal::ctrl_c() => Err(Failure::new(Code::Interrupted, interrupted)),
+    }
 }
 
 /// Runs a command that handles Ctrl-C itself.

@@ -5,10 +5,10 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
-use ratatui::layout::{Constraint, Layout};
+use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::Line;
-use ratatui::widgets::{Block, List, Row, Sparkline, Table};
+use ratatui::widgets::{Block, Paragraph, Row, Sparkline, Table, Wrap};
 use ratatui::{DefaultTerminal, Frame};
 use tokio::sync::mpsc;
 use tokio::time::{self, Instant, MissedTickBehavior};
@@ -17,9 +17,9 @@ use super::args::ClientArgs;
 use super::events::EventReporter;
 use super::exit::{Code, Failure};
 use super::render::term;
-use super::subcommands::{client, client_endpoint, connect_to, run_to_completion};
+use super::subcommands::{client_endpoint, connect_to, raw_client, run_to_completion};
 use lograft_client::v1;
-use lograft_client::{Client, Error};
+use lograft_client::{Error, RawClient};
 use lograft_diagnosis::{self as diagnosis, Finding, Grade, Inquiry};
 
 /// How often the members are polled.
@@ -27,6 +27,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of chart samples and events kept. At one bar per second, this exceeds any terminal's width.
 const MAX_HISTORY: usize = 1000;
+
+/// The width of a chart's scale, in columns.
+const SCALE_WIDTH: u16 = 13;
 
 /// Shows the dashboard until the user presses q.
 pub fn run(args: &ClientArgs) -> Result<(), Failure> {
@@ -95,15 +98,15 @@ type Answer = (String, Result<v1::StatusResponse, Error>);
 /// Polls the status of every cluster member.
 struct Members {
     args: ClientArgs,
-    given: Client,
+    given: RawClient,
     /// The member endpoints that the client `each` was created for.
     endpoints: Vec<String>,
-    each: Client,
+    each: RawClient,
 }
 
 impl Members {
     fn new(args: &ClientArgs) -> Result<Self, Failure> {
-        let given = client(args)?;
+        let given = raw_client(args)?;
         Ok(Self { args: args.clone(), each: given.clone(), endpoints: Vec::new(), given })
     }
 
@@ -199,12 +202,13 @@ impl View {
         let [changes, majority] = Layout::horizontal([Constraint::Fill(1); 2]).areas(charts);
         let latest = |chart: &VecDeque<u64>| chart.front().copied().unwrap_or_default();
         let title = format!(" changes per second: {} ", latest(&self.changes));
-        frame.render_widget(chart(title, &self.changes), changes);
-        let title = format!(" quorum latency p99: {} ms ", latest(&self.majority_us) as f64 / 1000.0);
-        frame.render_widget(chart(title, &self.majority_us), majority);
+        draw_chart(frame, changes, title, &self.changes, |count| count.to_string());
+        let title = format!(" quorum latency p99: {} ", milliseconds(latest(&self.majority_us)));
+        draw_chart(frame, majority, title, &self.majority_us, milliseconds);
         let happened = self.events.iter().map(|line| Line::from(line.as_str()));
-        let lines = self.findings().into_iter().chain(happened);
-        frame.render_widget(List::new(lines).block(Block::bordered().title(" events ")), events);
+        let lines: Vec<_> = self.findings().into_iter().chain(happened).collect();
+        let lines = Paragraph::new(lines).wrap(Wrap { trim: true });
+        frame.render_widget(lines.block(Block::bordered().title(" events ")), events);
         frame.render_widget(Line::from("q: quit").dim(), foot);
     }
 
@@ -234,7 +238,7 @@ impl View {
                     status.keys.to_string(),
                     format!("{} KiB", status.log_size_bytes >> 10),
                     status.pending_requests.to_string(),
-                    format!("{} ms", p99_us(status, "flush") as f64 / 1000.0),
+                    milliseconds(p99_us(status, "flush")),
                     disk.to_owned(),
                 ])
             }
@@ -248,8 +252,33 @@ impl View {
     }
 }
 
-fn chart(title: String, values: &VecDeque<u64>) -> Sparkline<'_> {
-    Sparkline::default().data(values).block(Block::bordered().title(title))
+/// Draws the newest values that fit, from left to right, with a scale from 0 to the largest of them.
+fn draw_chart(
+    frame: &mut Frame<'_>,
+    area: Rect,
+    title: String,
+    values: &VecDeque<u64>,
+    label: fn(u64) -> String,
+) {
+    let block = Block::bordered().title(title);
+    let [scale, bars] =
+        Layout::horizontal([Constraint::Length(SCALE_WIDTH), Constraint::Fill(1)]).areas(block.inner(area));
+    let span_s = (REFRESH_INTERVAL * u32::from(bars.width)).as_secs();
+    let time_axis = Line::from(format!(" now → {span_s} s ago ")).right_aligned();
+    frame.render_widget(block.title_bottom(time_axis), area);
+    let shown = || values.iter().take(bars.width.into());
+    let max = shown().copied().max().unwrap_or(0).max(1);
+    let ticks = (1..=scale.height).map(|row| match row {
+        1 => Line::from(format!("{} ┤", label(max))),
+        _ if row == scale.height => Line::from(format!("{} ┤", label(0))),
+        _ => Line::from("│"),
+    });
+    frame.render_widget(Paragraph::new(ticks.collect::<Vec<_>>()).right_aligned().dim(), scale);
+    frame.render_widget(Sparkline::default().data(shown()).max(max), bars);
+}
+
+fn milliseconds(time_us: u64) -> String {
+    format!("{} ms", time_us as f64 / 1000.0)
 }
 
 fn revision(status: &v1::StatusResponse) -> u64 {
@@ -309,6 +338,23 @@ mod tests {
         let shown = screen(&view);
         for expected in ["1 of 2 members responding", "not responding", "n2 is down", "changes per second: 0"]
         {
+            assert!(shown.contains(expected), "{expected:?} is missing:\n{shown}");
+        }
+    }
+
+    #[test]
+    fn charts_have_a_scale_and_findings_are_wrapped() {
+        let mut view = View::default();
+        view.take(vec![status("n1", "leader", 100)], Duration::ZERO);
+        view.take(vec![status("n1", "leader", 877)], REFRESH_INTERVAL);
+        let (name, answer) = status("n1", "leader", 877);
+        let warnings = vec!["a long explanation ".repeat(10) + "remedy"];
+        view.take(
+            vec![(name, answer.map(|status| v1::StatusResponse { warnings, ..status }))],
+            REFRESH_INTERVAL,
+        );
+        let shown = screen(&view);
+        for expected in ["777 ┤", " 0 ┤", "0 ms ┤", "s ago", "remedy"] {
             assert!(shown.contains(expected), "{expected:?} is missing:\n{shown}");
         }
     }

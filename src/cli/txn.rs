@@ -18,7 +18,7 @@ use clap::Args;
 
 use super::args::ClientArgs;
 use super::exit::{Code, Failure, print_stderr};
-use super::subcommands::{self, INTERRUPTED_WRITE};
+use super::subcommands::{self, INTERRUPTED_WRITE, write_failure};
 use super::{output, render};
 use lograft_client::v1;
 use lograft_proto::json::parse_txn;
@@ -40,7 +40,8 @@ Examples:
 The input has three sections, separated by an empty line: the comparisons, the operations to run if all
 comparisons succeed, and the operations to run otherwise.
 Comparisons: value, version, create, mod or lease of a key, then =, !=, < or >. Operations: put KEY VALUE, get KEY and del KEY;
-get and del take --prefix.";
+get and del take --prefix.
+If a comparison fails, the output begins with FAILURE and the exit code is 8.";
 
 #[derive(Debug, Args)]
 pub struct TxnArgs {
@@ -64,11 +65,19 @@ pub fn run(args: &TxnArgs) -> Result<(), Failure> {
             "the transaction is empty: check the file or the command that feeds stdin".to_owned(),
         ));
     }
-    let answer = subcommands::run(async { Ok(client.txn(txn).await?) }, INTERRUPTED_WRITE)?;
+    let is_fenced = txn.if_lease.is_some();
+    let sent = async { client.raw().txn(txn).await.map_err(|error| write_failure(error, is_fenced)) };
+    let answer = subcommands::run(sent, INTERRUPTED_WRITE)?;
     if is_cut(&answer.results) {
         print_stderr("a list in the response was truncated: use `lograft list` to get all keys");
     }
-    output::print_stored(args.client.write_out, &render::txn(args.client.write_out, answer))
+    let failure = (!answer.succeeded).then(|| {
+        let ran =
+            if answer.results.is_empty() { "nothing was changed" } else { "the failure operations ran" };
+        Failure::new(Code::ConditionFailed, format!("a comparison failed: {ran}"))
+    });
+    output::print_stored(args.client.write_out, &render::txn(args.client.write_out, answer))?;
+    failure.map_or(Ok(()), Err)
 }
 
 /// Whether some range has more keys than were returned.

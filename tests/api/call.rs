@@ -4,13 +4,21 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use lograft::proto::DESCRIPTOR_SET;
+use lograft::proto::{DESCRIPTOR_SET, etcd};
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, ReflectMessage, Value};
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR_SET).expect("valid descriptors"));
 
-/// The methods of the client port.
+static ETCD_POOL: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(etcd::DESCRIPTOR_SET).expect("valid descriptors"));
+
+/// The methods of etcd's API.
+pub(crate) fn etcd_methods() -> Vec<MethodDescriptor> {
+    ETCD_POOL.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
+}
+
+/// The methods of Lograft's own API on the client port.
 pub(crate) fn methods() -> Vec<MethodDescriptor> {
     let services = POOL.services().filter(|s| s.package_name() == "lograft.v1" && s.name() != "Raft");
     services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
@@ -24,7 +32,7 @@ pub(crate) enum Protocol {
 
 #[derive(Clone, PartialEq)]
 pub(crate) struct Call {
-    /// The service and method, such as `Kv/Set`.
+    /// The service and method, such as `Kv/Set`, or `etcd.KV/Put` for etcd's API.
     pub(crate) name: &'static str,
     pub(crate) method: MethodDescriptor,
     pub(crate) message: DynamicMessage,
@@ -37,8 +45,11 @@ pub(crate) struct Call {
 /// Parses a request in protobuf's text format.
 pub(crate) fn call(name: &'static str, text: &str) -> Call {
     let (service, method) = name.split_once('/').expect("SERVICE/METHOD");
-    let service = POOL.get_service_by_name(&format!("lograft.v1.{service}")).expect(name);
-    let method = service.methods().find(|known| known.name() == method).expect(name);
+    let service = match service.strip_prefix("etcd.") {
+        Some(service) => ETCD_POOL.services().find(|known| known.name() == service),
+        None => POOL.get_service_by_name(&format!("lograft.v1.{service}")),
+    };
+    let method = service.expect(name).methods().find(|known| known.name() == method).expect(name);
     let message = DynamicMessage::parse_text_format(method.input(), text)
         .unwrap_or_else(|error| panic!("{name} {text}: {error}"));
     Call { name, method, message, route: None, header: None }
@@ -65,8 +76,15 @@ impl Call {
         self
     }
 
+    pub(crate) fn is_etcd(&self) -> bool {
+        self.name.starts_with("etcd.")
+    }
+
     pub(crate) fn supports(&self, protocol: Protocol) -> bool {
-        protocol == Protocol::Http || self.route.is_none() && self.header.is_none()
+        match protocol {
+            Protocol::Grpc => self.route.is_none() && self.header.is_none(),
+            Protocol::Http => !self.is_etcd() || crate::gateway::path(self).is_some(),
+        }
     }
 
     /// All distinct encodings of the request.

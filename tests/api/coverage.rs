@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, Value};
+use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value};
 
-use crate::call::{Call, methods};
+use crate::call::{Call, etcd_methods, methods};
 use crate::{permissions, watches, writes};
 
 /// Collects the fields that a message can contain, and the enum values other than the default.
@@ -36,13 +36,13 @@ fn used(message: &DynamicMessage, names: &mut BTreeSet<String>) {
 
 /// Asserts that the calls use everything but `irrelevant`. An entry that ends with a dot matches as a prefix.
 #[track_caller]
-fn assert_covers(calls: impl IntoIterator<Item = Call>, irrelevant: &[&str]) {
+fn assert_covers(methods: Vec<MethodDescriptor>, calls: impl IntoIterator<Item = Call>, irrelevant: &[&str]) {
     let matches = |entry: &str, name: &str| {
-        let name = name.trim_start_matches("lograft.v1.");
+        let name = name.trim_start_matches("lograft.v1.").trim_start_matches("etcdserverpb.");
         name == entry || entry.ends_with('.') && name.starts_with(entry)
     };
     let (mut all, mut covered) = (BTreeSet::new(), BTreeSet::new());
-    for method in methods() {
+    for method in methods {
         all.insert(method.full_name().to_owned());
         if !irrelevant.iter().any(|entry| matches(entry, method.full_name())) {
             declared(&method.input(), &mut all);
@@ -63,21 +63,54 @@ fn assert_covers(calls: impl IntoIterator<Item = Call>, irrelevant: &[&str]) {
 #[test]
 fn the_permission_table_covers_the_api() {
     let only_in_responses = ["Role.used", "User.tokens", "Token.created_s", "Token.expires_s"];
-    assert_covers(permissions::cases("position").into_iter().map(|case| case.call), &only_in_responses);
+    assert_covers(
+        methods(),
+        permissions::cases("position").into_iter().map(|case| case.call),
+        &only_in_responses,
+    );
+}
+
+#[test]
+fn the_permission_table_covers_the_api_of_etcd() {
+    // These act on watches that were authorized when they were created.
+    let follow_ups = ["WatchRequest.cancel_request", "WatchRequest.progress_request", "WatchCancelRequest."];
+    assert_covers(
+        etcd_methods(),
+        permissions::cases("position").into_iter().map(|case| case.call),
+        &follow_ups,
+    );
+}
+
+#[test]
+fn the_write_table_covers_all_writes_of_keys_in_the_api_of_etcd() {
+    let mut methods = etcd_methods();
+    methods.retain(|method| method.parent_service().name() == "KV");
+    let others = ["KV.Range", "KV.RangeStream", "KV.Compact", "RangeRequest."];
+    assert_covers(methods, writes::etcd::cases().into_iter().map(|(call, ..)| call), &others);
 }
 
 #[test]
 fn the_write_table_covers_all_writes_of_keys() {
-    let reads = ["Kv.Get", "Kv.List", "Kv.Watch", "GetRequest.serializable", "ListRequest."];
-    let other_services = ["Lease.", "Cluster.", "Auth."];
+    let reads = [
+        "Kv.Get",
+        "Kv.List",
+        "Kv.Watch",
+        "Kv.Tree",
+        "Kv.Search",
+        "GetRequest.serializable",
+        "GetRequest.revision",
+        "ListRequest.",
+    ];
+    let other_services = ["History.", "Lease.", "Cluster.", "Auth."];
     let calls = writes::cases().into_iter().map(|case| case.call(1, Some("id")));
-    assert_covers(calls, &[&reads[..], &other_services].concat());
+    assert_covers(methods(), calls, &[&reads[..], &other_services].concat());
 }
 
 #[test]
 fn the_watch_table_covers_all_options() {
-    let other_methods = ["Kv.Get", "Kv.Set", "Kv.Delete", "Kv.List", "Kv.DeleteRange", "Kv.Txn"];
-    let other_services = ["Lease.", "Cluster.", "Auth."];
+    let other_methods =
+        ["Kv.Get", "Kv.Set", "Kv.Delete", "Kv.List", "Kv.DeleteRange", "Kv.Txn", "Kv.Tree", "Kv.Search"];
+    let other_services = ["History.", "Lease.", "Cluster.", "Auth."];
     let calls = watches::cases().into_iter().map(|(call, _)| watches::resumed(&call, "position"));
-    assert_covers(calls, &[&other_methods[..], &other_services].concat());
+    assert_covers(methods(), calls, &[&other_methods[..], &other_services].concat());
 }

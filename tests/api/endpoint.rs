@@ -12,10 +12,11 @@ use tokio::time::timeout;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
+use tonic_types::StatusExt;
 
 use crate::call::{Call, Protocol};
 use crate::cluster::TIMEOUT;
-use crate::http;
+use crate::{gateway, http};
 
 /// The flow control window of a response. It is small, so that a slow reader causes backpressure.
 const WINDOW_BYTES: u32 = 64 << 10;
@@ -26,6 +27,9 @@ pub(crate) type Reply = Result<DynamicMessage, Failure>;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Failure {
     pub(crate) code: Code,
+    /// `None` for the response to a HEAD request, which has no body.
+    pub(crate) reason: Option<String>,
+    pub(crate) oldest_revision: Option<u64>,
     /// Metadata or headers, without the date.
     pub(crate) headers: BTreeMap<String, String>,
     body: String,
@@ -36,12 +40,20 @@ impl Failure {
         self.headers.get(OUTCOME).map(String::as_str)
     }
 
+    pub(crate) fn says(&self, text: &str) -> bool {
+        self.body.contains(text)
+    }
+
     fn from_grpc(status: Status) -> Self {
         let headers = status.metadata().clone().into_headers();
         let headers = headers.iter().filter(|(name, _)| *name != "date");
         let headers = headers.map(|(name, value)| (name.to_string(), value.to_str().expect("ASCII").into()));
         let body = format!("{} {}", status.message(), String::from_utf8_lossy(status.details()));
-        Self { code: status.code(), headers: headers.collect(), body }
+        let info = status.get_details_error_info();
+        let oldest_revision =
+            info.as_ref().and_then(|info| info.metadata.get("oldest_revision")?.parse().ok());
+        let reason = info.map(|info| info.reason);
+        Self { code: status.code(), reason, oldest_revision, headers: headers.collect(), body }
     }
 
     fn from_http(status: &str, headers: BTreeMap<String, String>, body: String) -> Self {
@@ -53,14 +65,31 @@ impl Failure {
             "412" => Code::FailedPrecondition,
             _ => Code::Unknown,
         };
-        Self { code: code_in(&body).unwrap_or(code), headers, body }
+        let document: Json = serde_json::from_str(&body).unwrap_or_default();
+        let reason = document["reason"].as_str().map(str::to_owned);
+        let oldest_revision = document["oldest_revision"].as_u64();
+        Self { code: code_in(&document).unwrap_or(code), reason, oldest_revision, headers, body }
     }
 }
 
-/// Parses the status code from a JSON error document.
-fn code_in(document: &str) -> Option<Code> {
-    let name = serde_json::from_str::<Json>(document).ok()?["code"].as_str()?.replace('_', "");
-    (1..=16).map(Code::from_i32).find(|code| format!("{code:?}").eq_ignore_ascii_case(&name))
+/// Parses the status code from a JSON error document. etcd's gateway sends a number.
+fn code_in(document: &Json) -> Option<Code> {
+    let numbered = || Some(Code::from_i32(document["code"].as_i64()?.try_into().ok()?));
+    numbered().or_else(|| code_named(&document["code"].as_str()?.replace('_', "")))
+}
+
+fn code_named(name: &str) -> Option<Code> {
+    (1..=16).map(Code::from_i32).find(|code| format!("{code:?}").eq_ignore_ascii_case(name))
+}
+
+/// Converts the response with which etcd's API refuses a watch into a failure.
+fn unless_canceled(response: DynamicMessage) -> Reply {
+    let reason =
+        response.get_field_by_name("cancel_reason").and_then(|text| text.as_str().map(str::to_owned));
+    let Some(body) = reason.filter(|reason| !reason.is_empty()) else { return Ok(response) };
+    let name = body.strip_prefix("rpc error: code = ").and_then(|rest| rest.split(' ').next());
+    let code = name.and_then(code_named).unwrap_or(Code::Unknown);
+    Err(Failure { code, reason: None, oldest_revision: None, headers: BTreeMap::new(), body })
 }
 
 pub(crate) fn code(reply: &Reply) -> Code {
@@ -114,7 +143,8 @@ impl Endpoint {
         }
         let mut client = tonic::client::Grpc::new(self.channel.clone());
         client.ready().await.expect("the channel is open");
-        let path = format!("/lograft.v1.{}", call.name).parse().expect("a path");
+        let path = format!("/{}/{}", call.method.parent_service().full_name(), call.method.name());
+        let path = path.parse().expect("a path");
         // On the wire, a unary call is a stream with one message.
         let response = client.server_streaming(request, path, DynamicCodec(call.method.output())).await;
         Ok(Responses::Grpc(Box::new(response.map_err(Failure::from_grpc)?.into_inner())))
@@ -124,7 +154,8 @@ impl Endpoint {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.set_recv_buffer_size(WINDOW_BYTES).expect("a socket option");
         let mut stream = socket.connect(([127, 0, 0, 1], self.port).into()).await.expect("the node listens");
-        stream.write_all(&http::request(call, self.token.as_deref())).await.expect("the request is sent");
+        let encode = if call.is_etcd() { gateway::request } else { http::request };
+        stream.write_all(&encode(call, self.token.as_deref())).await.expect("the request is sent");
         let mut stream = BufReader::new(stream);
         let status = read_line(&mut stream).await.split(' ').nth(1).expect("a status line").to_owned();
         let mut headers = read_fields(&mut stream).await;
@@ -132,6 +163,9 @@ impl Endpoint {
         let content_type = headers.get("content-type").cloned().unwrap_or_default();
         if content_type == "text/event-stream" {
             return Ok(Responses::Events(stream, call.method.output()));
+        }
+        if call.is_etcd() && status == "200" {
+            return Ok(Responses::Lines(stream, call.method.output()));
         }
         let mut body = Vec::new();
         stream.read_to_end(&mut body).await.expect("a body");
@@ -150,17 +184,41 @@ pub(crate) enum Responses {
     Document(DynamicMessage),
     /// Server-Sent Events.
     Events(BufReader<TcpStream>, MessageDescriptor),
+    /// The documents of etcd's gateway.
+    Lines(BufReader<TcpStream>, MessageDescriptor),
 }
 
 impl Responses {
     pub(crate) async fn next(&mut self) -> Reply {
-        timeout(TIMEOUT, self.read()).await.expect("a response arrives")
+        timeout(TIMEOUT, self.read()).await.expect("a response arrives").and_then(unless_canceled)
+    }
+
+    /// Asserts that a stream ends without a further response or an error.
+    pub(crate) async fn expect_end(self) {
+        let has_ended = async {
+            match self {
+                Self::Grpc(mut stream) => matches!(stream.message().await, Ok(None)),
+                Self::Document(_) => true,
+                Self::Events(mut stream, _) | Self::Lines(mut stream, _) => {
+                    stream.fill_buf().await.is_ok_and(<[u8]>::is_empty)
+                }
+            }
+        };
+        assert!(timeout(TIMEOUT, has_ended).await.expect("the stream ends"));
     }
 
     async fn read(&mut self) -> Reply {
         match self {
             Self::Grpc(stream) => Ok(stream.message().await.map_err(Failure::from_grpc)?.expect("a message")),
             Self::Document(message) => Ok(message.clone()),
+            Self::Lines(stream, descriptor) => {
+                let document: Json = serde_json::from_str(&read_line(stream).await).expect("JSON");
+                if let Some(error) = document.get("error") {
+                    return Err(Failure::from_http("200", BTreeMap::new(), error.to_string()));
+                }
+                let message = document.get("result").unwrap_or(&document);
+                Ok(DynamicMessage::deserialize(descriptor.clone(), message).expect("a message"))
+            }
             Self::Events(stream, descriptor) => {
                 let mut fields = read_fields(stream).await;
                 let data = fields.remove("data").unwrap_or_else(|| "{}".to_owned());
@@ -168,7 +226,9 @@ impl Responses {
                     return Err(Failure::from_http("200", BTreeMap::new(), data));
                 }
                 let mut message = http::from_json(descriptor, &serde_json::from_str(&data).expect("JSON"));
-                message.set_field_by_name("position", Value::String(fields.remove("id").unwrap_or_default()));
+                if let Some(id) = fields.remove("id") {
+                    message.set_field_by_name("position", Value::String(id));
+                }
                 Ok(message)
             }
         }

@@ -1,7 +1,7 @@
 //! A sequential model of the key-value store. It shares no code with the server.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lograft::proto::v1;
@@ -24,6 +24,8 @@ pub(crate) type Rejection = (Code, Option<u64>);
 pub(crate) struct Model {
     pub(crate) revision: u64,
     pub(crate) keys: BTreeMap<Bytes, v1::KeyValue>,
+    /// The keys that the last write changed, in the order of its operations.
+    changed: Vec<Bytes>,
 }
 
 /// Joins the two fields of a key or a value, of which at most one is set.
@@ -43,7 +45,7 @@ pub(crate) fn in_range(key: &[u8], prefix: &[u8], start: &[u8], end: &[u8]) -> b
 
 impl Model {
     pub(crate) fn new() -> Self {
-        Self { revision: 1, keys: BTreeMap::new() }
+        Self { revision: 1, keys: BTreeMap::new(), changed: Vec::new() }
     }
 
     /// Applies a write, and returns its response without a header.
@@ -69,7 +71,7 @@ impl Model {
                 return Err((Code::FailedPrecondition, Some(found)));
             }
         }
-        let mut next = self.clone();
+        let mut next = Self { changed: Vec::new(), ..self.clone() };
         let response = match call.name {
             "Kv/Set" => next.set(&request.transcode_to().expect("a Set"))?.encode_to_vec(),
             "Kv/Delete" => next.delete(&request.transcode_to().expect("a Delete")).encode_to_vec(),
@@ -78,14 +80,17 @@ impl Model {
             name => panic!("the model does not implement {name}"),
         };
         self.revision += u64::from(next.keys != self.keys);
-        self.keys = next.keys;
+        (self.keys, self.changed) = (next.keys, next.changed);
         Ok(DynamicMessage::decode(call.method.output(), &*response).expect("the method's response"))
     }
 
-    /// The events of the one revision between an earlier state and this one.
+    /// The events with which a watch reports the whole state.
+    pub(crate) fn initial_events(&self) -> Vec<v1::Event> {
+        Self { changed: self.keys.keys().cloned().collect(), ..self.clone() }.events_since(&Self::new())
+    }
+
+    /// The events of the last write, given the state before it.
     pub(crate) fn events_since(&self, earlier: &Self) -> Vec<v1::Event> {
-        let keys: BTreeSet<_> = self.keys.keys().chain(earlier.keys.keys()).collect();
-        let changed = keys.into_iter().filter(|key| self.keys.get(*key) != earlier.keys.get(*key));
         let event = |key: &Bytes| {
             let (r#type, kv) = match (self.keys.get(key), split(key)) {
                 (Some(kv), _) => (v1::event::Type::Set, kv.clone()),
@@ -96,7 +101,7 @@ impl Model {
             };
             v1::Event { r#type: r#type.into(), kv: Some(kv), prev_kv: earlier.keys.get(key).cloned() }
         };
-        changed.map(event).collect()
+        self.changed.iter().map(event).collect()
     }
 
     fn set(&mut self, set: &v1::SetRequest) -> Result<v1::SetResponse, Rejection> {
@@ -119,12 +124,17 @@ impl Model {
         if !set.keep_lease {
             kv.lease = set.lease;
         }
+        self.changed.push(key.clone());
         self.keys.insert(key, kv);
         Ok(v1::SetResponse { header: None, prev_kv: prev.filter(|_| set.prev_kv) })
     }
 
+    fn remove(&mut self, key: &Bytes) -> Option<v1::KeyValue> {
+        self.keys.remove(key).inspect(|_| self.changed.push(key.clone()))
+    }
+
     fn delete(&mut self, delete: &v1::DeleteRequest) -> v1::DeleteResponse {
-        let prev = self.keys.remove(&joined(&delete.key, &delete.key_bytes));
+        let prev = self.remove(&joined(&delete.key, &delete.key_bytes));
         let deleted = prev.is_some().into();
         v1::DeleteResponse { header: None, deleted, prev_kv: prev.filter(|_| delete.prev_kv) }
     }
@@ -136,7 +146,7 @@ impl Model {
         let keys: Vec<_> =
             self.keys.keys().filter(|key| in_range(key, &prefix, &start, &end)).cloned().collect();
         let limit = if delete.limit == 0 { usize::MAX } else { delete.limit as usize };
-        let prev: Vec<_> = keys.iter().take(limit).filter_map(|key| self.keys.remove(key)).collect();
+        let prev: Vec<_> = keys.iter().take(limit).filter_map(|key| self.remove(key)).collect();
         let deleted = prev.len() as u64;
         let prev_kvs = if delete.prev_kv { prev } else { Vec::new() };
         v1::DeleteRangeResponse { header: None, deleted, prev_kvs, more: keys.len() > limit }

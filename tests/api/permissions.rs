@@ -2,6 +2,8 @@
 //!
 //! The protected keys begin with `k`. All data that a denied caller must not learn contains the word `secret`.
 
+mod etcd;
+
 use std::collections::BTreeMap;
 
 use lograft::client::token;
@@ -78,11 +80,15 @@ impl Case {
         Self { call: self.call.with_route(route).with_header(header), ..self }
     }
 
+    fn is_public(&self) -> bool {
+        self.call.name == "Cluster/Health" || self.call.name.starts_with("etcd.Auth/")
+    }
+
     /// The callers who must be denied. For each need, one user has every other permission.
     fn denied_callers(&self) -> Vec<Caller> {
         let needs = self.needs.iter().filter(|any| **any != OTHER_KEYS);
         let mut callers: Vec<_> = needs.map(|any| Caller::User(ALL & !any)).collect();
-        if self.is_top_level && self.call.name != "Cluster/Health" {
+        if self.is_top_level && !self.is_public() {
             callers.extend([Caller::Anonymous, Caller::UnknownToken]);
         }
         callers
@@ -103,7 +109,7 @@ impl Case {
             let bits = (0..7).map(|bit| 1 << bit).filter(|bit| any & bit != 0);
             bits.flat_map(|bit| sets.iter().map(move |set| set | bit)).collect()
         });
-        let is_public = self.call.name == "Cluster/Health";
+        let is_public = self.is_public();
         minimal.into_iter().map(|set| if is_public { Caller::Anonymous } else { Caller::User(set) }).collect()
     }
 }
@@ -124,7 +130,12 @@ pub(crate) fn cases(position: &str) -> Vec<Case> {
     let options = ["prev_kv:true", "no_set:true", "no_delete:true", "progress:true", "no_coalesce:true"];
     let watches = [product(&[&ranges, &starts]), product(&[&ranges[..1], &options])].concat();
     cases.extend(watches.iter().map(|watch| case("Kv/Watch", watch, READS)));
+    let pages = ["", "start:'k/a' limit:1", "start_after:'k/x' reverse:true"];
+    cases.extend(product(&[&ranges[..1], &pages]).iter().map(|page| case("Kv/Tree", page, READS)));
+    cases.push(case("Kv/Search", "prefix:'k/' text:'e' start_after:'k/a' limit:1", READS));
+    cases.extend(history_cases());
     cases.extend(lease_cases());
+    cases.extend(etcd::cases());
     cases.extend(admin_cases());
     cases
 }
@@ -227,6 +238,42 @@ fn key_cases() -> Vec<Case> {
     cases
 }
 
+/// An undo also needs to write the keys of its plan, which only a reader can see. These plans are empty; the tests in
+/// [`crate::history`] cover the others, and a compaction by a user who may write all keys.
+fn history_cases() -> Vec<Case> {
+    let ranges = [&RANGES[..2], &["key:'k/key'"]].concat();
+    let periods =
+        ["from_revision:1 to_revision:1", "since_ms:1 to_revision:1", "since_time_ms:1 to_revision:1"];
+    let changes = ["", "values:true", "limit:1", "page_token:'0-2.1'", "serializable:true"];
+    let diffs = ["keys_only:true", "limit:1", "start_after:'k/b'", "serializable:true"];
+    let mut cases = Vec::new();
+    let mut add = |method, parts: &[&[&str]]| {
+        cases.extend(product(parts).iter().map(|request| case(method, request, READS)));
+    };
+    // The first `SEED` is revision 3.
+    let revisions = ["revision:3", "revision:3 serializable:true"];
+    add("Kv/Get", &[&["key:'k/key'"], &revisions]);
+    add("Kv/List", &[&RANGES, &["revision:3"], &["", "count_only:true"]]);
+    for method in ["History/Changes", "History/Diff", "History/Undo"] {
+        add(method, &[&ranges, &periods]);
+    }
+    add("History/Changes", &[&ranges[..1], &changes]);
+    add("History/Diff", &[&ranges[..1], &["from_revision:1"], &diffs]);
+    add("History/Undo", &[&ranges[..1], &["revision:1"], &["", "dry_run:true"]]);
+    // The error for a future revision contains the current one, so the denial must come first.
+    let future =
+        |method, request, needs| Case { permitted: Code::OutOfRange, ..case(method, request, needs) };
+    cases.extend([
+        future("Kv/Get", "key:'k/key' revision:1000000", READS),
+        future("History/Diff", "prefix:'k/' from_revision:1000000", READS),
+        future("History/Undo", "prefix:'k/' revision:1000000", READS),
+        future("History/Compact", "revision:1000000", &[OPERATE]),
+        case("History/SetLimit", "limit_bytes:67108864", &[OPERATE]),
+        case("History/Status", "", ANY_USER),
+    ]);
+    cases
+}
+
 /// Leases without an owner: 7 has no keys, and 8 has a protected one.
 const UNOWNED_LEASES: [(&str, &str); 5] = [
     ("Auth/Change", "enabled:false"),
@@ -243,6 +290,7 @@ fn lease_cases() -> Vec<Case> {
         case("Lease/Grant", "ttl_ms:3600000 id:9 name:'n'", grants).after(&[("Lease/Revoke", "id:9")]),
         case("Lease/List", "", ANY_USER),
         case("Lease/List", "start_after:7 limit:1", ANY_USER),
+        case("Lease/Locks", "prefix:'k' start_after:'k'", ANY_USER),
         case("Lease/KeepAlive", "id:7", ANY_USER),
         case("Lease/KeepAlive", "id:8", WRITES),
         case("Lease/TimeToLive", "id:8", ANY_USER),
@@ -268,6 +316,8 @@ fn admin_cases() -> Vec<Case> {
         observer("Cluster/Status", "others:true"),
         observer("Cluster/Status", "").over_http("GET /metrics", ""),
         observer("Cluster/Status", "").over_http("GET /readyz?verbose", ""),
+        observer("Cluster/Samples", "since_time_ms:1"),
+        case("Auth/WhoAmI", "", ANY_USER),
         observer("Cluster/MemberList", ""),
         observer("Cluster/MemberList", "serializable:true"),
         case("Cluster/Backup", "stamped:true", &[BACKUP | OPERATE]),
@@ -300,7 +350,7 @@ struct Fixture {
 
 impl Fixture {
     /// Starts the cluster and selects its cases. A single node gets all but the `Cluster` methods; a larger cluster
-    /// gets all but the `Kv` methods, and a sample of the `Kv` cases.
+    /// gets a sample of the `Kv` and `History` cases, and all others.
     async fn start(size: usize, callers: fn(&Case) -> Vec<Caller>) -> Self {
         let mut cluster = Cluster::start(size, |_| {}).await;
         cluster.enable_auth().await;
@@ -310,7 +360,10 @@ impl Fixture {
         let watch: v1::WatchResponse = cluster.nodes[0].expect(&call("Kv/Watch", "")).await;
         let is_selected = |(index, case): &(usize, Case)| match size {
             1 => !case.call.name.starts_with("Cluster/"),
-            _ => !case.call.name.starts_with("Kv/") || index % SAMPLE == 0,
+            _ => {
+                let sampled = ["Kv/", "History/", "etcd.KV/"];
+                !sampled.iter().any(|service| case.call.name.starts_with(service)) || index % SAMPLE == 0
+            }
         };
         let selected = cases(&watch.position).into_iter().enumerate().filter(is_selected);
         let cases: Vec<_> = selected.map(|(_, case)| case).collect();
@@ -339,7 +392,8 @@ impl Fixture {
         let leases: v1::LeaseListResponse = root.expect(&call("Lease/List", "")).await;
         let auth: v1::ShowAuthResponse = root.expect(&call("Auth/Show", "")).await;
         let status: v1::StatusResponse = root.expect(&call("Cluster/Status", "")).await;
-        (keys, leases, auth, status.configuration_index, status.snapshot_index)
+        let history: v1::HistoryStatusResponse = root.expect(&call("History/Status", "")).await;
+        (keys, leases, auth, history, status.configuration_index, status.snapshot_index)
     }
 
     /// Sends every case as each caller who must be denied, and returns the replies.
@@ -352,12 +406,22 @@ impl Fixture {
                     let reply = self.endpoint(replies.len(), caller).send(protocol, &call).await;
                     let Err(failure) = reply else { panic!("{context}: not denied") };
                     let is_user = matches!(caller, Caller::User(_));
-                    let code = if is_user { Code::PermissionDenied } else { Code::Unauthenticated };
+                    let code = match caller {
+                        Caller::User(_) => Code::PermissionDenied,
+                        Caller::Anonymous if call.is_etcd() => Code::InvalidArgument,
+                        Caller::Anonymous | Caller::UnknownToken => Code::Unauthenticated,
+                    };
                     assert_eq!(failure.code, code, "{context}: {failure:?}");
                     assert!(!format!("{failure:?}").contains("secret"), "{context}: {failure:?}");
                     // A request with an id is reported as not applied only to an authenticated caller.
                     let is_certain = is_user || !call.message.has_field_by_name("request_id");
-                    if call.name.starts_with("Kv/") && case.needs.contains(&WRITE) && is_certain {
+                    let is_write = (call.name.starts_with("Kv/") || call.name.starts_with("etcd.KV/"))
+                        && case.needs.contains(&WRITE)
+                        || matches!(
+                            call.name,
+                            "History/Undo" | "History/SetLimit" | "History/Compact" | "etcd.KV/Compact"
+                        );
+                    if is_write && is_certain {
                         assert_eq!(failure.outcome(), Some("not-applied"), "{context}");
                     }
                     replies.push((context, failure));
@@ -434,6 +498,12 @@ async fn the_lease_of_another_user_looks_like_a_missing_lease() {
         call("Lease/TimeToLive", "id:9"),
         call("Lease/TimeToLive", "id:9 keys:true"),
         call("Lease/Revoke", "id:9"),
+        call("etcd.Lease/LeaseLeases", ""),
+        call("etcd.Lease/LeaseKeepAlive", "ID:9"),
+        call("etcd.Lease/LeaseTimeToLive", "ID:9 keys:true"),
+        call("etcd.Lease/LeaseRevoke", "ID:9"),
+        call("etcd.KV/Put", "key:'k' value:'v' lease:9"),
+        call("etcd.Lock/Lock", "name:'k' lease:9"),
         call("Kv/Set", "key:'k' value:'v' lease:9"),
         call("Kv/Set", "key:'k' value:'v' if_lease:9"),
         call("Kv/Set", "key:'k' value:'v' if_lease:9").with_header("If-Match: *"),

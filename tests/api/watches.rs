@@ -101,7 +101,7 @@ fn expected_events(call: &Call, history: &[Model]) -> Vec<v1::Event> {
     let from = if watch.from_revision == 0 { START + 1 } else { watch.from_revision };
     let mut events = Vec::new();
     if watch.initial {
-        events = history[START as usize - 1].events_since(&Model::new());
+        events = history[START as usize - 1].initial_events();
     }
     events.extend(history[from as usize - 2..].windows(2).flat_map(|pair| pair[1].events_since(&pair[0])));
     let (only, prefix) = (joined(&watch.key, &watch.key_bytes), joined(&watch.prefix, &watch.prefix_bytes));
@@ -214,7 +214,7 @@ async fn every_watch_receives_exactly_the_events_of_the_model() {
 
 #[tokio::test]
 async fn a_watch_whose_events_were_compacted_receives_a_diff_or_fails() {
-    let cluster = Cluster::start(1, |config| config.limits.watch_window_bytes = 2 * LARGE_BYTES).await;
+    let cluster = Cluster::start(1, |_| {}).await;
     let (node, mut script) = (&cluster.nodes[0], script());
     cluster.run("Lease/Grant", &format!("id:{LEASE} ttl_ms:3600000")).await;
     // End with a large value, and without a key that existed at the start.
@@ -224,6 +224,7 @@ async fn a_watch_whose_events_were_compacted_receives_a_diff_or_fails() {
     }
     let history = history(&script);
     let last = history.last().expect("a state");
+    cluster.run("History/Compact", &format!("revision:{}", last.revision - 1)).await;
     for protocol in [Protocol::Grpc, Protocol::Http] {
         let request = format!("from_revision:{}", START + 1);
         let strict = node.send(protocol, &call("Kv/Watch", &format!("{request} no_coalesce:true"))).await;

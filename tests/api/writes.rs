@@ -1,5 +1,7 @@
 //! Every write with each condition and fence, compared with the [`Model`].
 
+pub(crate) mod etcd;
+
 use lograft::proto::{FOUND_MOD_REVISION, v1};
 use prost_reflect::{DynamicMessage, Value};
 use tonic::Code;

@@ -1,6 +1,6 @@
 //! Runs the client library's example, unmodified.
 
-use lograft::client::{Client, Options};
+use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
 
 use super::nodes::Nodes;
@@ -13,8 +13,8 @@ mod coordination;
 async fn the_example_runs_as_documented() {
     let cluster = Nodes::three().await;
     let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
-    let client = Client::new(&Options { endpoints, ..Options::default() }).expect("valid endpoints");
-    coordination::coordinate(&client).await.expect("the example succeeds");
+    let client = RawClient::new(&Options { endpoints, ..Options::default() }).expect("valid endpoints");
+    coordination::coordinate(&client.clone().into()).await.expect("the example succeeds");
     let list = client.list(v1::ListRequest::default()).await.expect("list");
     let kvs: Vec<_> = list.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect();
     let expected =

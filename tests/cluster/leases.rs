@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use lograft::client::{Client, Options};
+use lograft::client::{Client, Options, RawClient};
 use lograft::proto::v1;
 use tokio::time::Instant;
 
 use super::nodes::{Node, Nodes, TIMEOUT, pause};
 use super::snapshots::{fill, small_files};
 
-fn client(cluster: &Nodes) -> Client {
+fn client(cluster: &Nodes) -> RawClient {
     let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
     let options = Options { endpoints, command_timeout: TIMEOUT, ..Options::default() };
-    Client::new(&options).expect("valid endpoints")
+    RawClient::new(&options).expect("valid endpoints")
 }
 
 /// Waits until a node no longer has a key.
@@ -30,7 +30,7 @@ async fn a_renewed_lease_survives_leader_changes() {
     let client = client(&cluster);
     // The TTL is much longer than an election, and much shorter than the test.
     let ttl = Duration::from_secs(4);
-    let lease = client.lease(ttl).await.expect("a lease");
+    let lease = Client::from(client.clone()).lease(ttl).await.expect("a lease");
     let set = v1::SetRequest { key: "worker".to_owned(), lease: lease.id(), ..Default::default() };
     client.set(set).await.expect("set");
     let begun = Instant::now();
@@ -48,7 +48,7 @@ async fn a_renewed_lease_survives_leader_changes() {
     let time = client.time_to_live(ask).await.expect("the lease exists");
     assert_eq!((time.ttl_ms, time.kvs[0].key.as_str()), (4000, "worker"));
     // Simulate a crash of the lease holder: keep-alives stop.
-    drop(lease);
+    lease.abandon();
     let last_kept = Instant::now();
     until_gone(&cluster.nodes[0], "worker").await;
     assert!(last_kept.elapsed() > ttl / 2, "the lease expired too soon after its last keep-alive");
@@ -94,7 +94,7 @@ async fn pitfall_123_a_lease_survives_beside_a_thousand_unread_watches() {
     let cluster = Nodes::three().await;
     let client = client(&cluster);
     let ttl = Duration::from_secs(2);
-    let lease = client.lease(ttl).await.expect("a lease");
+    let lease = Client::from(client.clone()).lease(ttl).await.expect("a lease");
     let mut watches = Vec::new();
     for _ in 0..1000 {
         let mut watch = client.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });

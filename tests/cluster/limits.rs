@@ -14,7 +14,7 @@ async fn reads_back(cluster: &Nodes, key: &str, value: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pitfall_92_a_value_larger_than_the_first_segments_is_stored_and_holds_up_no_other() {
-    let flags = [("max-value-bytes", "8MiB"), ("max-request-bytes", "9MiB")];
+    let flags = [("max-value-bytes", "8MiB"), ("max-request-bytes", "9MiB"), ("request-timeout", "60s")];
     let cluster = Nodes::with(3, 3, &flags).await;
     let large = "x".repeat(8 * MIB);
     let small = async {

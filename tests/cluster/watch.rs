@@ -1,6 +1,7 @@
 //! Watches deliver each change exactly once and in order, through every node.
 
 use lograft::proto::v1;
+use lograft::proto::v1::history_client::HistoryClient;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
@@ -98,7 +99,17 @@ async fn every_node_sends_every_change_once_and_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_56_a_watch_receives_a_diff_when_its_node_installs_a_snapshot() {
+async fn a_watch_receives_every_change_when_its_node_installs_a_snapshot() {
+    assert_eq!(watch_through_an_install(false).await.diffs, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pitfall_56_a_watch_receives_a_diff_when_its_node_installs_a_compacted_snapshot() {
+    assert!(watch_through_an_install(true).await.diffs > 0, "expected a coalesced response");
+}
+
+/// Watches changes that a node receives only through a snapshot. Returns the watcher's copy, which must be complete.
+async fn watch_through_an_install(is_compacted: bool) -> Copy {
     let mut cluster = Nodes::adjusted(3, 3, &[], small_files).await;
     let begin = change(&cluster.nodes.iter().collect::<Vec<_>>(), "early").await;
     let mut copy = Copy { keys: contents(&cluster.nodes[0]).await, complete: begin, ..Copy::default() };
@@ -107,7 +118,12 @@ async fn pitfall_56_a_watch_receives_a_diff_when_its_node_installs_a_snapshot() 
     cluster.nodes[away].begin_stop();
     cluster.nodes[away].ended().await;
     let node = &cluster.nodes[leader];
-    change(&[node], "late").await;
+    let revision = change(&[node], "late").await;
+    if is_compacted {
+        let url = format!("http://127.0.0.1:{}", node.client_port);
+        let mut history = HistoryClient::connect(url).await.expect("a connection");
+        history.compact(v1::CompactRequest { revision }).await.expect("a compaction");
+    }
     fill(node).await;
     let last = node.set("w/last", "").await.expect("set").header.expect("a header").revision;
     cluster.start_again(away).await;
@@ -119,6 +135,6 @@ async fn pitfall_56_a_watch_receives_a_diff_when_its_node_installs_a_snapshot() 
             timeout(TIMEOUT, watch.message()).await.expect("a response").expect("the watch continues");
         copy.apply(response.expect("the watch continues"));
     }
-    assert!(copy.diffs > 0, "expected a coalesced response after the snapshot");
     assert_eq!(copy.keys, contents(&cluster.nodes[away]).await);
+    copy
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lograft::client::{Client, Options};
+use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use lograft::proto::v1::member_change::Change;
@@ -231,7 +231,7 @@ async fn replace(bench: &mut Bench, gone: usize, chance: &mut Chance) -> String 
     let others = bench.cluster.nodes.iter().filter(|node| node.name != name);
     let endpoints = others.map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
     let options = Options { endpoints, command_timeout: TIMEOUT, ..Options::default() };
-    let client = Client::new(&options).expect("valid endpoints");
+    let client = RawClient::new(&options).expect("valid endpoints");
     let old = until_listed(&client, &name, |member| member.pinned).await;
 
     let remove = Change::Remove(v1::RemoveMember { member: old.id.to_string() });
@@ -255,7 +255,7 @@ async fn replace(bench: &mut Bench, gone: usize, chance: &mut Chance) -> String 
 }
 
 /// Waits until the member with this name satisfies `wanted`.
-async fn until_listed(client: &Client, name: &str, wanted: impl Fn(&v1::Member) -> bool) -> v1::Member {
+async fn until_listed(client: &RawClient, name: &str, wanted: impl Fn(&v1::Member) -> bool) -> v1::Member {
     let begun = Instant::now();
     loop {
         if let Ok(list) = client.member_list(false).await

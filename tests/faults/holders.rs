@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use lograft::client::{Client, Error, Lock, Options};
+use lograft::client::{Client, Error, Lock, Options, RawClient};
 use lograft::proto::v1;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -22,7 +22,7 @@ const TTL: Duration = Duration::from_millis(1500);
 
 /// Clients that repeatedly acquire the lock until they are stopped.
 pub(crate) struct Holders {
-    client: Client,
+    client: RawClient,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<usize>>,
 }
@@ -34,7 +34,7 @@ impl Holders {
     pub(crate) fn start(cluster: &Cluster, round: &str) -> Self {
         let endpoints: Vec<_> =
             cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
-        let client = Client::new(&Options { endpoints, ..Options::default() }).expect("valid endpoints");
+        let client = RawClient::new(&Options { endpoints, ..Options::default() }).expect("valid endpoints");
         let (stop, stopped) = watch::channel(false);
         let last = Last::default();
         let tasks = (0..COUNT).map(|_| {
@@ -66,11 +66,16 @@ impl Holders {
     }
 }
 
-async fn take_turns(client: Client, name: String, last: Last, mut stopped: watch::Receiver<bool>) -> usize {
+async fn take_turns(
+    client: RawClient,
+    name: String,
+    last: Last,
+    mut stopped: watch::Receiver<bool>,
+) -> usize {
     let mut taken = 0;
     while !*stopped.borrow() {
         let lock = tokio::select! {
-            lock = client.lock(&name, TTL) => lock,
+            lock = Client::from(client.clone()).lock(&name).ttl(TTL) => lock,
             _ = stopped.wait_for(|stop| *stop) => break,
         };
         // Acquiring fails if the cluster was unavailable for a while, or if the lease expired during the wait.
@@ -100,7 +105,7 @@ async fn take_turns(client: Client, name: String, last: Last, mut stopped: watch
 
 /// Writes the lock's revision to the protected key, for a while or until the lock is lost. Lock revisions increase from
 /// holder to holder, so the overwritten value must never exceed the writer's revision.
-async fn write_under(client: &Client, name: &str, lock: &Lock) {
+async fn write_under(client: &RawClient, name: &str, lock: &Lock) {
     let begun = Instant::now();
     while lock.lease().is_held() && begun.elapsed() < TTL / 3 {
         let set = v1::SetRequest {
@@ -116,7 +121,12 @@ async fn write_under(client: &Client, name: &str, lock: &Lock) {
                 assert!(before <= lock.revision(), "a late write was applied");
             }
             // The lease has expired, or the cluster is unavailable.
-            Err(Error::Failed(_) | Error::UnknownOutcome(_) | Error::BadConnection(_)) => {}
+            Err(
+                Error::LeaseExpired(_)
+                | Error::Failed(_)
+                | Error::UnknownOutcome(_)
+                | Error::BadConnection(_),
+            ) => {}
             Err(error) => panic!("{error}"),
         }
         sleep(Duration::from_millis(20)).await;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lograft::client::{Client, Options};
+use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ pub(crate) async fn sweep(
     asked_for: &BTreeSet<&str>,
     clock: Clock,
 ) -> Vec<Operation> {
-    let client = Client::new(&Options {
+    let client = RawClient::new(&Options {
         endpoints: vec![format!("127.0.0.1:{}", cluster.nodes[node].client_port)],
         dial_timeout: DEADLINE,
         command_timeout: DEADLINE,

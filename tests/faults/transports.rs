@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use lograft::client::{Client, Error, Options};
+use lograft::client::{Error, Options, RawClient};
 use lograft::proto::v1;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,9 +15,9 @@ use crate::history::{Found, KeyRequest, Reply};
 
 /// A client of one node. It reuses its connection until that fails.
 pub(crate) enum Transport {
-    Grpc(Client),
+    Grpc(RawClient),
     /// Over gRPC, with each request as a transaction.
-    Txn(Client),
+    Txn(RawClient),
     Http(Http),
 }
 
@@ -55,18 +55,18 @@ impl Transport {
     }
 }
 
-fn client(client_port: u16, deadline: Duration) -> Client {
+fn client(client_port: u16, deadline: Duration) -> RawClient {
     let options = Options {
         endpoints: vec![format!("127.0.0.1:{client_port}")],
         dial_timeout: deadline,
         command_timeout: deadline,
         ..Options::default()
     };
-    Client::new(&options).expect("a valid address")
+    RawClient::new(&options).expect("a valid address")
 }
 
 /// Sends a request as a transaction. If its condition does not hold, the transaction reads the key instead.
-async fn ask_txn(client: &Client, key: &str, ask: &KeyRequest) -> Reply {
+async fn ask_txn(client: &RawClient, key: &str, ask: &KeyRequest) -> Reply {
     use v1::op::Op;
     use v1::op_result::Result as Done;
     let key = key.to_owned();
@@ -111,7 +111,7 @@ async fn ask_txn(client: &Client, key: &str, ask: &KeyRequest) -> Reply {
     }
 }
 
-async fn ask_grpc(client: &Client, key: &str, ask: &KeyRequest) -> Reply {
+async fn ask_grpc(client: &RawClient, key: &str, ask: &KeyRequest) -> Reply {
     let key = key.to_owned();
     let answered = match ask.clone() {
         KeyRequest::Get { serializable } => {
@@ -143,9 +143,9 @@ async fn ask_grpc(client: &Client, key: &str, ask: &KeyRequest) -> Reply {
     answered.unwrap_or_else(|error| match error {
         Error::ConditionFailed { found, .. } => Reply::Mismatch { found },
         Error::BadConnection(why) => Reply::Refused { why },
-        Error::Failed(why) | Error::Denied(why) => Reply::Refused { why: why.message },
+        Error::Failed(why) | Error::Rejected(why) | Error::Denied(why) => Reply::Refused { why: why.message },
         Error::UnknownOutcome(why) => Reply::Unknown { why: why.message },
-        Error::Invalid(why) => panic!("the test sent an invalid request: {why}"),
+        error => panic!("the test sent an invalid request: {error}"),
     })
 }
 

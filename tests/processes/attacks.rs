@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lograft::proto::v1;
 use lograft_client::tls::provider;
-use lograft_client::{Client, Options};
+use lograft_client::{Options, RawClient};
 use lograft_os::process::raise_descriptor_limit;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -418,7 +418,7 @@ fn a_node_with_tls_withstands_handshake_floods() {
                 request_ids: false,
                 ..Options::default()
             };
-            Client::new(&options).expect("the TLS files exist")
+            RawClient::new(&options).expect("the TLS files exist")
         };
         let client = connect();
         let set = async |request| drop(client.set(request).await.expect("a normal client is served"));

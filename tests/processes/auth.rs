@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lograft_client::{Client, Error, Options, TlsFiles, v1};
+use lograft_client::{Client, Error, Options, RawClient, TlsFiles, v1};
 use tokio::time::Instant;
 
 use crate::supervisor::{Supervisor, six_ports};
@@ -37,15 +37,15 @@ impl Bench {
     }
 
     /// Returns a client of one node that authenticates with this token.
-    fn client(&self, node: u16, token: &str) -> Client {
+    fn client(&self, node: u16, token: &str) -> RawClient {
         let endpoints = vec![self.endpoint(node)];
         let token = Some(token.to_owned());
-        Client::new(&Options { endpoints, tls: self.tls(), token, ..Options::default() })
+        RawClient::new(&Options { endpoints, tls: self.tls(), token, ..Options::default() })
             .expect("valid client options")
     }
 }
 
-async fn write(client: &Client, key: &str) -> Result<u64, Error> {
+async fn write(client: &RawClient, key: &str) -> Result<u64, Error> {
     let set = v1::SetRequest { key: key.to_owned(), value: VALUE.to_owned(), ..Default::default() };
     client.set(set).await.map(|answer| answer.header.expect("a header").revision)
 }
@@ -63,7 +63,7 @@ async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
     let token = bench.admin(&["token", "new", "ann"]).trim().to_owned();
     bench.admin(&["auth", "enable"]);
 
-    let clients: Vec<Client> = (0..3).map(|node| bench.client(node, &token)).collect();
+    let clients: Vec<RawClient> = (0..3).map(|node| bench.client(node, &token)).collect();
     for client in &clients {
         write(client, "app/a").await.expect("ann may write app/");
         let refused = write(client, "other").await.expect_err("ann may write only app/");
@@ -72,7 +72,8 @@ async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
     }
     let mut watch = clients[1].watch(v1::WatchRequest { prefix: "app/".to_owned(), ..Default::default() });
     watch.next().await.expect("ann may watch");
-    let lock = clients[2].lock("app/lock", 100 * TIMEOUT).await.expect("the lock is free");
+    let lock =
+        Client::from(clients[2].clone()).lock("app/lock").ttl(100 * TIMEOUT).await.expect("the lock is free");
 
     let load = clients.iter().cloned().map(|client| {
         tokio::spawn(async move {

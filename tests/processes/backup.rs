@@ -40,7 +40,7 @@ fn backup(node: &Node, file: &Path) {
 }
 
 /// Restores a node's directory with the same flags that start the node.
-fn restore(node: &Node, file: &Path) -> (i32, String, String) {
+pub(super) fn restore(node: &Node, file: &Path) -> (i32, String, String) {
     let file = file.display().to_string();
     let flags = node.arguments();
     let wanted = ["--name=", "--data-dir=", "--initial-cluster="];
@@ -213,9 +213,61 @@ async fn a_backup_of_an_earlier_version_is_restored_with_keys_leases_users_and_r
         assert!(expected_ms.contains(&left_ms.parse::<u64>().expect("a number")), "{out}");
         assert_eq!(keys, key);
     }
+    // The backup has no history, so the history starts at the restore.
+    assert_eq!(admin(&["get", "plain", "--revision=2"]).0, 3);
+    output(&["del", "plain"]);
+    let history: serde_json::Value =
+        serde_json::from_str(&output(&["history", "plain", "-w", "json"])).expect("JSON");
+    output(&["undo", "--yes", &format!("--revision={}", history["changes"][0]["revision"])]);
+    assert_eq!(output(&["get", "plain"]), "plain\nc\n");
     // The backup's feature level does not carry over.
     let status: serde_json::Value = serde_json::from_str(&output(&["status", "-w", "json"])).expect("JSON");
     assert_eq!(status[0]["status"]["feature_level"], lograft_types::level::CURRENT, "{status}");
+}
+
+const ETCD_SNAPSHOTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/etcd-3.5.30");
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_etcd_snapshot_is_restored_on_three_nodes_with_its_revisions_and_leases() {
+    let file = Path::new(ETCD_SNAPSHOTS).join("keys.db");
+    let mut cluster = Cluster::new(3);
+    for node in &mut cluster.nodes {
+        let (code, out, errors) = restore(node, &file);
+        assert_eq!((code, errors.as_str()), (0, ""));
+        assert!(out.contains("revision 217, keys 158, leases 2, from etcd"), "{out}");
+        node.start();
+    }
+    cluster.ready().await;
+    for node in &cluster.nodes {
+        let (revision, kvs) = contents(node).await;
+        assert!(revision > 1 << 36 && kvs.len() == 158, "revision {revision}, {} keys", kvs.len());
+        let greeting = kvs.iter().find(|kv| kv.key == "greeting").expect("an imported key");
+        assert_eq!((greeting.create_revision, greeting.mod_revision, greeting.version), (2, 206, 3));
+    }
+    let endpoints = format!("--endpoints=127.0.0.1:{}", cluster.nodes[0].client_port);
+    assert_eq!(run(&["get", "leased", &endpoints]).1, "leased\nheld\n");
+    assert_eq!(run(&["lease", "revoke", "7", &endpoints]).0, 0);
+    assert_eq!(contents(&cluster.nodes[1]).await.1.len(), 157, "the lease's key is deleted with it");
+    cluster.converge().await;
+}
+
+#[test]
+fn a_piped_etcd_snapshot_with_auth_is_restored_only_with_confirmation() {
+    let file = Path::new(ETCD_SNAPSHOTS).join("auth.db");
+    let (code, reported) = run_with_stdin(&file, &["verify", "-"]);
+    assert_eq!(code, Some(0), "{reported}");
+    assert!(reported.starts_with("stdin: etcd snapshot, intact: revision 221, keys 1,"), "{reported}");
+    let dir = tempfile::tempdir().expect("a directory");
+    let data_dir = format!("--data-dir={}", dir.path().join("n1").display());
+    let (code, reported) = run_with_stdin(&file, &["restore", "-", &data_dir]);
+    assert!(code == Some(3) && reported.contains("--drop-etcd-auth"), "{reported}");
+    let (code, reported) = run_with_stdin(&file, &["restore", "-", &data_dir, "--drop-etcd-auth"]);
+    assert!(code == Some(0) && reported.contains("warning: etcd had authentication"), "{reported}");
+
+    let truncated = dir.path().join("truncated.db");
+    fs::write(&truncated, &fs::read(&file).expect("readable")[..8192]).expect("writable");
+    let (code, reported) = run_with_stdin(&truncated, &["verify", "-"]);
+    assert!(code == Some(1) && reported.contains("etcd snapshot, CORRUPT"), "{reported}");
 }
 
 /// Runs the program with this file as its stdin.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lograft::client::{Client, Error, Options, v1};
+use lograft::client::{Error, Options, RawClient, v1};
 
 use crate::support::{Cluster, Node, free_ports, run};
 
@@ -183,7 +183,7 @@ async fn a_watch_starts_over_in_another_cluster_that_has_passed_its_revision() {
     let node = &mut cluster.nodes[0];
     node.eventually_sets("k", "old").await;
     let endpoints = vec![format!("127.0.0.1:{}", node.client_port)];
-    let client = Client::new(&Options { endpoints, ..Options::default() }).unwrap();
+    let client = RawClient::new(&Options { endpoints, ..Options::default() }).unwrap();
     let mut watch =
         client.watch(v1::WatchRequest { key: "k".to_owned(), initial: true, ..Default::default() });
     while watch.next().await.unwrap().complete_revision == 0 {}

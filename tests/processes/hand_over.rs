@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lograft::client::{Client, Options};
+use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -114,7 +114,7 @@ impl Load {
 
 async fn write_until(client: usize, endpoints: Vec<String>, stop: Arc<AtomicBool>) -> Written {
     let options = Options { endpoints, ..Options::default() };
-    let library = Client::new(&options).expect("valid endpoints");
+    let library = RawClient::new(&options).expect("valid endpoints");
     let mut written = Written { keys: BTreeMap::new(), longest: Duration::ZERO };
     for index in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
@@ -257,8 +257,8 @@ async fn a_leader_with_a_full_disk_hands_over_to_one_with_space() {
         let (code, _, errors) = run(&["--endpoints", &endpoint, "move-leader", &cluster.nodes[0].name]);
         assert_eq!(code, 0, "{errors}");
     }
-    let library =
-        Client::new(&Options { endpoints: vec![endpoint], ..Options::default() }).expect("valid endpoints");
+    let library = RawClient::new(&Options { endpoints: vec![endpoint], ..Options::default() })
+        .expect("valid endpoints");
     let value = "v".repeat(64 << 10);
     // Write more than the leader's disk holds. The leadership transfer must be invisible to the client.
     for index in 0..200 {

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use lograft::client::{Client, Options};
+use lograft::client::{Client, Options, RawClient};
 use lograft::proto::v1;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -120,7 +120,7 @@ async fn stop_holders(endpoint: String, name: String, count: usize) -> usize {
 /// Checks that no holder wrote after a later one. Returns the number of writes.
 async fn check_history(endpoint: String, key: String) -> usize {
     let options = Options { endpoints: vec![endpoint], command_timeout: TIMEOUT, ..Options::default() };
-    let client = Client::new(&options).expect("a valid address");
+    let client = RawClient::new(&options).expect("a valid address");
     let last =
         client.get(v1::GetRequest { key: key.clone(), ..Default::default() }).await.expect("a node serves");
     let last = last.kv.expect("a holder has written").mod_revision;
@@ -172,8 +172,8 @@ fn lock(cluster: &Cluster, arguments: &[&str]) -> Command {
 async fn a_lock_that_times_out_runs_no_command() {
     let cluster = Cluster::start(1).await;
     let endpoints = vec![format!("127.0.0.1:{}", cluster.nodes[0].client_port)];
-    let client = Client::new(&Options { endpoints, ..Options::default() }).expect("a valid address");
-    let held = client.lock("job", TIMEOUT).await.expect("the lock is free");
+    let client = RawClient::new(&Options { endpoints, ..Options::default() }).expect("a valid address");
+    let held = Client::from(client.clone()).lock("job").ttl(TIMEOUT).await.expect("the lock is free");
     let given_up = lock(&cluster, &["job", "--command-timeout", "300ms", "--", "echo", "it ran"]).output();
     let given_up = given_up.expect("the process starts");
     assert_eq!((given_up.status.code(), &*given_up.stdout), (Some(7), &b""[..]), "{given_up:?}");
@@ -240,9 +240,9 @@ async fn keep_alive_reports_lease_expiry_although_the_node_hangs() {
 async fn all_keys_of_a_lease_are_shown() {
     let cluster = Cluster::start(1).await;
     let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
-    let client = Client::new(&Options { endpoints: vec![endpoint.clone()], ..Options::default() })
+    let client = RawClient::new(&Options { endpoints: vec![endpoint.clone()], ..Options::default() })
         .expect("a valid address");
-    let lease = client.lease(TIMEOUT).await.expect("granted");
+    let lease = Client::from(client.clone()).lease(TIMEOUT).await.expect("granted");
     for hundred in 0..21 {
         let set = |at| v1::SetRequest {
             key: format!("key/{hundred}/{at}"),

@@ -2,6 +2,8 @@
 //! corrupt or full disks, refused startup, supervision, freezes and flush tracing. They also cover clients that are
 //! malicious, numerous, idle or slow, and lock holders that are paused.
 
+#[path = "../support/balancer.rs"]
+mod balancer;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -10,7 +12,9 @@ mod auth;
 mod backup;
 mod bootstrap;
 mod by_hand;
+mod client;
 mod cluster_life;
+mod commands;
 mod corruption;
 mod deploy;
 mod disk_full;
@@ -18,6 +22,8 @@ mod fd_limit;
 mod frozen;
 mod hand_over;
 mod health;
+mod history;
+mod import_export;
 mod incidents;
 mod kill;
 mod lock;

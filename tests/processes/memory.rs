@@ -209,3 +209,23 @@ async fn keep_alives_that_wait_take_little_memory() {
     }
     watch(node, requests).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_that_wait_for_a_leader_take_little_memory() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[0].set("k", "v").await.expect("a first write confirms that auth is disabled");
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    let node = &cluster.nodes[0];
+    let set = v1::SetRequest { key: "k".to_owned(), value: "x".repeat(MIB), ..Default::default() };
+    let message = Bytes::from([prefix(set.encoded_len()), set.encode_to_vec()].concat());
+    let mut requests = JoinSet::new();
+    for _ in 0..CONNECTIONS {
+        let channel = node.channel().await.expect("a connection");
+        for _ in 0..REQUESTS_EACH {
+            let request = request(node, "Kv/Set", Body::new(axum::body::Body::from(message.clone())));
+            let channel = channel.clone();
+            requests.spawn(async move { drop(call(channel, request).await.expect("a response")) });
+        }
+    }
+    watch(node, requests).await;
+}

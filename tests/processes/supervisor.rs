@@ -106,6 +106,7 @@ async fn pitfall_34_a_member_never_starts_with_an_empty_directory_in_place_of_it
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start(&data.path().join("data"), six_ports());
     cluster.wait_for_log("the cluster is ready", 0).await;
+    cluster.wait_for_log(&format!("The web console is at http://127.0.0.1:{}/ui/", cluster.base), 0).await;
     assert_eq!(cluster.set(1, "a").0, 0);
 
     let moved = data.path().join("moved");

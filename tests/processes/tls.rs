@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use lograft_client::{Client, Error, Options, TlsFiles, v1};
+use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
 use tokio::time::Instant;
 
 use crate::members::peer_url_of;
@@ -22,7 +22,7 @@ pub(super) fn files(trusted: &Path, own: &Path, name: &str) -> TlsFiles {
 /// Writes on a new connection.
 async fn write(port: u16, tls: TlsFiles) -> Result<(), Error> {
     let endpoints = vec![format!("https://127.0.0.1:{port}")];
-    let client = Client::new(&Options { endpoints, tls, ..Options::default() })?;
+    let client = RawClient::new(&Options { endpoints, tls, ..Options::default() })?;
     let set = v1::SetRequest { key: "k".to_owned(), value: "v".to_owned(), ..Default::default() };
     client.set(set).await.map(drop)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use lograft::client::{Client, Options};
+use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -84,7 +84,7 @@ impl Watcher {
 }
 
 async fn listen(options: Options, prefix: &str, copy: Arc<Mutex<Copy>>) {
-    let client = Client::new(&options).expect("valid endpoints");
+    let client = RawClient::new(&options).expect("valid endpoints");
     let request = v1::WatchRequest { prefix: prefix.to_owned(), initial: true, ..Default::default() };
     let mut watch = client.watch(request);
     loop {

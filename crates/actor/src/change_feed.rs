@@ -1,8 +1,8 @@
-//! The change feed: recent changes to the store, and the watches waiting for more.
+//! The change feed: the store that watches read, and the watches waiting for changes.
 //!
-//! The actor publishes the changes that it applies. Each watch reads at its own pace from a window of recent changes; a
-//! watch that falls behind the window asks the actor for a view of the store instead. A slow watch has no queue and
-//! blocks nothing.
+//! Each watch reads the store's history at its own pace, so a slow watch has no queue and blocks nothing. While any
+//! watch has changes to read, the actor publishes a clone of the store after each turn. Otherwise it does not, because
+//! a live clone makes writes copy the nodes that they change.
 //!
 //! A caught-up watch sleeps until a key in its range changes. So even with thousands of watches, a change costs only
 //! the lookup of those it affects.
@@ -13,13 +13,15 @@ mod interval_tree;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 pub use delivery_queue::DeliveryQueue;
 use interval_tree::IntervalTree;
-use lograft_kv::{Access, Change, Watcher, Window, WindowRead};
-use lograft_node::{Header, Limits};
+use lograft_kv::{Access, HistoryRead, HistoryStatus, Store, Watcher};
+use lograft_node::Header;
 use lograft_types::Revision;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::tenants::{Pool, PoolPermit, Tenant};
@@ -29,6 +31,14 @@ use crate::tenants::{Pool, PoolPermit, Tenant};
 /// 10,000 watches and their connections use about 90 MiB of memory.
 pub const MAX_WATCHES: usize = 10_000;
 
+/// If one turn applies more revisions than this, as when it installs a snapshot, all watches are woken instead of
+/// looking up those that each change affects.
+const MAX_MATCHED_REVISIONS: u64 = 20_000;
+
+/// How long watches that were about to read may still use the history that a compaction has just removed. Without this,
+/// a compaction at the current revision would end the watches that are waiting for their next batch.
+const COMPACTION_GRACE: Duration = Duration::from_secs(1);
+
 /// The feed of applied changes, shared by the actor and all watches.
 #[derive(Debug)]
 pub struct ChangeFeed {
@@ -37,6 +47,8 @@ pub struct ChangeFeed {
     is_auth_enabled: AtomicBool,
     /// Notifies streams when the auth state changes.
     auth_changes: watch::Sender<()>,
+    /// Whether the node has had no leader for a long time.
+    is_leader_lost: watch::Sender<bool>,
     slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
     closing: CancellationToken,
@@ -47,9 +59,16 @@ struct State {
     /// The node's term and revision when changes were last published to the feed.
     present: Header,
     auth_state: Option<Arc<Access>>,
-    window: Window,
+    /// The store at the revision of `present`; `None` if no watch was awake when it was published.
+    store: Option<Store>,
+    /// The store before the last compaction, the last watch id at that time, and the end of [`COMPACTION_GRACE`].
+    before_compaction: Option<(Store, u64, Instant)>,
+    /// The extent of the history when it was last published.
+    history: HistoryStatus,
     /// The number of open watches.
     watches: usize,
+    /// The number of watches in `asleep`.
+    sleeping: usize,
     /// Caught-up watches, to be woken by the next change in their range. A watch is removed when woken, so a change of
     /// many keys wakes it only once.
     asleep: IntervalTree<Sleepers>,
@@ -67,9 +86,44 @@ type Sleepers = BTreeMap<u64, Arc<Alarm>>;
 #[derive(Debug, Default)]
 struct Alarm {
     wake: Notify,
+    /// The group to wake instead, and the watch's id.
+    group: Option<(Arc<WakeGroup>, u64)>,
     /// Set when the watch is woken: no key in the watch's range changed between the start of the wait and this
     /// revision, so the watch can skip ahead to it.
     quiet_until: AtomicU64,
+}
+
+impl Alarm {
+    fn ring(&self) {
+        let Some((group, id)) = &self.group else { return self.wake.notify_one() };
+        group.ids().push(*id);
+        group.wake.notify_one();
+    }
+}
+
+/// Collects the wakeups of several watches that one task serves.
+#[derive(Debug, Default)]
+pub struct WakeGroup {
+    ids: Mutex<Vec<u64>>,
+    wake: Notify,
+}
+
+impl WakeGroup {
+    fn ids(&self) -> MutexGuard<'_, Vec<u64>> {
+        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until [`Self::take`] has something to return. Cancel safe.
+    pub async fn woken(&self) {
+        while self.ids().is_empty() {
+            self.wake.notified().await;
+        }
+    }
+
+    /// Removes and returns the [ids](Subscription::id) of the watches that were woken.
+    pub fn take(&self) -> Vec<u64> {
+        std::mem::take(&mut self.ids())
+    }
 }
 
 /// Why a watch was rejected or terminated.
@@ -96,12 +150,15 @@ pub struct Subscription {
 
 impl ChangeFeed {
     /// Creates an empty feed that starts at the revision in `present`.
-    pub fn new(present: Header, limits: &Limits) -> Self {
+    pub fn new(present: Header) -> Self {
         let state = State {
             present,
             auth_state: None,
-            window: Window::new(limits.watch_window_bytes, present.revision),
+            store: None,
+            before_compaction: None,
+            history: Store::new().history_status(),
             watches: 0,
+            sleeping: 0,
             asleep: IntervalTree::default(),
             early: BTreeMap::new(),
             queues: BTreeMap::new(),
@@ -111,6 +168,7 @@ impl ChangeFeed {
             state: Mutex::new(state),
             is_auth_enabled: AtomicBool::new(false),
             auth_changes: watch::Sender::default(),
+            is_leader_lost: watch::Sender::default(),
             slots: Pool::new(MAX_WATCHES),
             closing: CancellationToken::new(),
         }
@@ -121,46 +179,67 @@ impl ChangeFeed {
     }
 
     /// Makes newly applied changes available to watches, and updates the feed's copy of the response header and the
-    /// auth state. If a snapshot replaced the store before these changes were applied, `replaced` is that snapshot's
-    /// revision.
+    /// auth state. `store` is `None` while a snapshot is being loaded.
+    ///
+    /// Returns a store that the feed no longer needs, and that may be slow to drop.
     pub fn publish(
         &self,
         present: Header,
         auth_state: Option<&Arc<Access>>,
-        replaced: Option<Revision>,
-        changes: Vec<Change>,
-    ) {
+        store: Option<&Store>,
+    ) -> Option<Store> {
         let mut state = self.state();
-        state.present = present;
+        let known = std::mem::replace(&mut state.present, present).revision;
         if state.auth_state.as_ref().map(Arc::as_ptr) != auth_state.map(Arc::as_ptr) {
             state.auth_state = auth_state.cloned();
             self.is_auth_enabled.store(auth_state.is_some(), Ordering::Release);
             self.auth_changes.send_replace(());
         }
-        if let Some(present) = replaced {
-            let known = state.window.present();
-            state.window.restart(present);
-            state.asleep.take_all(&mut |sleepers| wake(sleepers, known));
+        if present.revision > known && state.sleeping > 0 {
+            state.wake_affected(known, store);
         }
-        for change in &changes {
-            let before = Revision::new(change.revision.get() - 1);
-            state.asleep.take_key(&change.key, &mut |sleepers| wake(sleepers, before));
+        let history = store.map(Store::history_status);
+        // The revision does not change when the history is compacted, but a compacted value must not stay readable.
+        let is_current = present.revision == known && history == Some(state.history) && state.store.is_some();
+        let is_compacted = history.is_some_and(|new| new.compacted > state.history.compacted);
+        let mut expired =
+            state.before_compaction.take_if(|(.., until)| store.is_none() || *until <= Instant::now());
+        if is_compacted && let Some(before) = state.store.take() {
+            let before = (before, state.next_id, Instant::now() + COMPACTION_GRACE);
+            expired = expired.or(state.before_compaction.replace(before));
         }
-        state.window.extend(changes);
+        state.history = history.unwrap_or(state.history);
+        if state.watches == state.sleeping {
+            state.store = None;
+        } else if !is_current {
+            state.store = store.cloned();
+        }
         while let Some(first) = state.early.first_entry()
             && first.key().0 <= present.revision
         {
-            first.remove().wake.notify_one();
+            first.remove().ring();
         }
+        expired.map(|(store, ..)| store)
     }
 
     /// Terminates all watches and rejects new ones, because the node is shutting down.
     pub fn close(&self) {
         self.closing.cancel();
         let mut state = self.state();
-        let known = state.window.present();
-        state.asleep.take_all(&mut |sleepers| wake(sleepers, known));
-        state.early.values().for_each(|alarm| alarm.wake.notify_one());
+        let known = state.present.revision;
+        state.wake_affected(known, None);
+        state.early.values().for_each(|alarm| alarm.ring());
+    }
+
+    /// Records whether the node has had no leader for so long that its watches should move to another node.
+    pub fn set_leader_lost(&self, is_lost: bool) {
+        self.is_leader_lost.send_if_modified(|known| std::mem::replace(known, is_lost) != is_lost);
+    }
+
+    /// Waits until the node has had no leader for a long time; see [`Self::set_leader_lost`].
+    pub async fn leader_lost(&self) {
+        // The feed owns the sender, so the wait cannot fail.
+        drop(self.is_leader_lost.subscribe().wait_for(|is_lost| *is_lost).await);
     }
 
     /// Waits until the node is about to stop.
@@ -188,9 +267,9 @@ impl ChangeFeed {
         self.state().watches
     }
 
-    /// Returns the revision at which the feed's buffer starts. All changes with a higher revision are still buffered.
-    pub fn start(&self) -> Revision {
-        self.state().window.start()
+    /// Returns the size and extent of the history, as last published.
+    pub fn history(&self) -> HistoryStatus {
+        self.state().history
     }
 
     /// Returns the number of watches that `tenant` (a user or client address) has open on this node.
@@ -198,11 +277,16 @@ impl ChangeFeed {
         self.slots.taken_by(tenant)
     }
 
-    /// Registers a new watch.
+    /// Registers a new watch. With a `group`, it wakes that group instead of [`Subscription::woken`].
     ///
     /// # Errors
     /// [`FeedError::Full`] at the watch limit, or [`FeedError::Closed`] if the node is shutting down.
-    pub fn subscribe(self: &Arc<Self>, watcher: Watcher, tenant: Tenant) -> Result<Subscription, FeedError> {
+    pub fn subscribe(
+        self: &Arc<Self>,
+        watcher: Watcher,
+        tenant: Tenant,
+        group: Option<&Arc<WakeGroup>>,
+    ) -> Result<Subscription, FeedError> {
         let slot = self.slots.take(tenant, 1).ok_or(FeedError::Full)?;
         let mut state = self.state();
         if self.closing.is_cancelled() {
@@ -217,47 +301,85 @@ impl ChangeFeed {
             state.queues.insert(tenant, Arc::downgrade(&queue));
             queue
         });
-        Ok(Subscription { feed, id, alarm: Arc::default(), watcher, queue, slot })
+        let alarm = Arc::new(Alarm { group: group.map(|group| (Arc::clone(group), id)), ..Alarm::default() });
+        Ok(Subscription { feed, id, alarm, watcher, queue, slot })
     }
 }
 
-/// Wakes the given watches, and tells them that no key in their range changed up to revision `quiet_until`.
-fn wake(sleepers: Sleepers, quiet_until: Revision) {
-    for alarm in sleepers.into_values() {
-        // Relaxed ordering is enough, because this atomic is written and read only while the feed's mutex is held.
-        alarm.quiet_until.store(quiet_until.get(), Ordering::Relaxed);
-        alarm.wake.notify_one();
+impl State {
+    /// Wakes the watches whose range has changed in `store` after revision `known`, or all watches if the changes are
+    /// unknown.
+    fn wake_affected(&mut self, known: Revision, store: Option<&Store>) {
+        let Self { asleep, sleeping, .. } = self;
+        // `quiet_until` is the revision up to which no key in the watches' range has changed.
+        let mut wake = |sleepers: Sleepers, quiet_until: u64| {
+            *sleeping -= sleepers.len();
+            for alarm in sleepers.into_values() {
+                // Relaxed ordering is enough, because this atomic is accessed only while the feed's mutex is held.
+                alarm.quiet_until.store(quiet_until, Ordering::Relaxed);
+                alarm.ring();
+            }
+        };
+        let store = store.filter(|store| store.revision().get() - known.get() <= MAX_MATCHED_REVISIONS);
+        let Some(changes) = store.and_then(|store| store.changed_keys(known)) else {
+            return asleep.take_all(&mut |sleepers| wake(sleepers, known.get()));
+        };
+        for (revision, key) in changes {
+            asleep.take_key(key, &mut |sleepers| wake(sleepers, revision.get() - 1));
+        }
     }
 }
 
 impl Subscription {
-    /// Reads about `max_bytes` of the feed's buffered changes. If there are none, wait with [`Self::woken`].
+    /// Reads about `max_bytes` of changes. If there are none, wait with [`Self::woken`]. If the result is
+    /// [`HistoryRead::Behind`], read from a view of the store instead; a new watch may find the feed without one.
     ///
     /// # Errors
     /// [`FeedError::Closed`] if the node is shutting down.
-    pub fn read(&mut self, max_bytes: usize) -> Result<WindowRead, FeedError> {
+    pub fn read(&mut self, max_bytes: usize) -> Result<HistoryRead, FeedError> {
         let mut state = self.feed.state();
-        let State { window, asleep, early, .. } = &mut *state;
+        let State { present, store, before_compaction, sleeping, asleep, early, .. } = &mut *state;
         if self.feed.closing.is_cancelled() {
             return Err(FeedError::Closed);
         }
         let sleepers = asleep.get_mut(self.watcher.range());
         let quiet_until = match sleepers.and_then(|sleepers| sleepers.remove(&self.id)) {
-            Some(_) => window.present(),
+            Some(_) => {
+                *sleeping -= 1;
+                present.revision
+            }
             None => Revision::new(self.alarm.quiet_until.load(Ordering::Relaxed)),
         };
         self.watcher.advance_to(quiet_until);
-        let reading = self.watcher.read(window, max_bytes);
+        let known = self.watcher.position().complete;
+        let uncompacted = before_compaction
+            .as_ref()
+            .filter(|(old, last_id, _)| self.id <= *last_id && known < old.revision());
+        if let Some(reading @ (HistoryRead::ChangeBatch(_) | HistoryRead::Unfinished)) =
+            uncompacted.map(|(old, ..)| self.watcher.read(old, max_bytes))
+        {
+            return Ok(reading);
+        }
+        let reading = match store {
+            Some(store) => self.watcher.read(store, max_bytes),
+            None => self.watcher.idle_at(present.revision).unwrap_or(HistoryRead::Behind),
+        };
         match reading {
-            WindowRead::Nothing => {
+            HistoryRead::Nothing => {
                 asleep.entry(self.watcher.range()).insert(self.id, Arc::clone(&self.alarm));
+                *sleeping += 1;
             }
-            WindowRead::Early(revision) => {
+            HistoryRead::Early(revision) => {
                 early.insert((revision, self.id), Arc::clone(&self.alarm));
             }
-            WindowRead::ChangeBatch(_) | WindowRead::Unfinished | WindowRead::Behind => {}
+            HistoryRead::ChangeBatch(_) | HistoryRead::Unfinished | HistoryRead::Behind => {}
         }
         Ok(reading)
+    }
+
+    /// Returns a number that identifies the watch among all that the feed has had.
+    pub const fn id(&self) -> u64 {
+        self.id
     }
 
     /// Returns the user or client address whose quota the watch counts against.
@@ -278,10 +400,11 @@ impl Drop for Subscription {
         state.watches -= 1;
         state.early.remove(&(newest, self.id));
         if let Some(sleepers) = state.asleep.get_mut(range) {
-            sleepers.remove(&self.id);
+            let was_asleep = sleepers.remove(&self.id).is_some();
             if sleepers.is_empty() {
                 state.asleep.remove(range);
             }
+            state.sleeping -= usize::from(was_asleep);
         }
     }
 }

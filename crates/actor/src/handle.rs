@@ -245,6 +245,10 @@ impl NodeHandle {
     ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
         let RequestOptions { tenant, timeout, trace } = options;
         let (timeout_ms, is_write) = (self.timeout_ms(timeout), matches!(request, ClientRequest::Write(_)));
+        let is_read = matches!(
+            request,
+            ClientRequest::Get { .. } | ClientRequest::List { .. } | ClientRequest::View { .. }
+        );
         let method = slow_requests::method_name(&request);
         // This function returns an `async` block, because the future of an `async fn` would store the large `request`
         // argument twice. See `docs/decisions/write-path.md`.
@@ -252,7 +256,12 @@ impl NodeHandle {
             let sent_at = Instant::now();
             let response = self.submit(request, tenant, timeout_ms, sent_at, trace.clone())?;
             match response.await {
-                Ok(answer) => self.measured(answer, method, sent_at, is_write, trace),
+                Ok(answer) => {
+                    if is_read && answer.result.is_ok() {
+                        self.metrics.reads.fetch_add(1, Ordering::Relaxed);
+                    }
+                    self.measured(answer, method, sent_at, is_write, trace)
+                }
                 // The actor answers every request before it exits, so a missing response means that it panicked.
                 Err(_) if is_write => {
                     Err(RequestError::UnknownOutcome { reason: "the node stopped".to_owned() })
@@ -289,7 +298,7 @@ impl NodeHandle {
     fn measured(
         &self,
         answer: Answer,
-        method: &str,
+        method: &'static str,
         sent_at: Instant,
         is_write: bool,
         trace: Option<Trace>,
@@ -298,10 +307,13 @@ impl NodeHandle {
         let now = Instant::now();
         let waited = now.saturating_duration_since(answered_at);
         self.metrics.observe_stage(Stage::Answer, waited);
+        if is_write && result.is_ok() {
+            self.metrics.write_latencies.record(now - sent_at);
+        }
         // Log the request here only if passing the response from the actor to this handler was slow. The actor itself
         // logs requests that were slow before that.
         self.metrics.if_slow(waited, is_write, |others| {
-            slow_requests::log(method, now - sent_at, (Stage::Answer.as_str(), waited, None), others);
+            self.metrics.log_slow(method, now - sent_at, (Stage::Answer.as_str(), waited, None), others);
         });
         if let Some(trace) = trace {
             if let Some(batch) = batch {

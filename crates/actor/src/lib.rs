@@ -6,7 +6,7 @@
 //! limits. The other queues are bounded by construction. They are separate, so that a backlog of client requests cannot
 //! delay the acknowledgements that those requests are waiting for.
 //!
-//! Background jobs, such as log reads and snapshot writes, run on other threads.
+//! Background jobs, such as log reads and snapshot writes, run on other threads (see `jobs`).
 //!
 //! The actor never waits for a disk or a peer: the log has its own thread, and each peer has a connection task (its
 //! link) that sends the messages from an [`Outbox`]. The node decides which peers to connect to (see `peer_queues`).
@@ -21,6 +21,8 @@ mod activity;
 pub mod change_feed;
 mod clock;
 mod handle;
+mod jobs;
+mod latency;
 mod log_outbox;
 pub mod metrics;
 mod outbox;
@@ -53,12 +55,13 @@ use tracing::{debug, info};
 
 use clock::Clock;
 use handle::{CorruptionReport, PendingRequest, StatusRequest};
+use jobs::Jobs;
 use log_outbox::LogOutbox;
 use lograft_node::{
     ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken, HaltReason,
-    Load, Node, NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, StartState,
-    Transfer,
+    Node, NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, StartState, Transfer,
 };
+use lograft_os::clock::unix_time_ms;
 use lograft_raft::ReplyTo;
 use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
 use lograft_types::{Identity, LogIndex, NodeId};
@@ -77,7 +80,7 @@ pub use peers::{ActorGone, PeerEvent, PeerHandle};
 use crate::change_feed::ChangeFeed;
 use crate::metrics::{Metrics, Stage};
 use crate::snapshot_files::SnapshotFiles;
-use crate::tasks::{blocking, spawn};
+use crate::tasks::blocking;
 use crate::traces::Trace;
 
 /// The duration of one tick of the Raft core's logical clock, in milliseconds.
@@ -86,8 +89,9 @@ pub const TICK_MS: u64 = 10;
 /// How long a node that is shutting down keeps running, at most, to answer pending requests.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// The capacity of the queue of background job results. It is small, because few jobs run at a time.
-const JOB_QUEUE_CAPACITY: usize = 16;
+/// Watches that require a leader end after the node has had none for this many election timeouts. Clients such as
+/// Kubernetes then rebuild their caches, so an ordinary election must not end them.
+const LEADERLESS_TIMEOUTS: u32 = 3;
 
 /// The interval between measurements of free disk space, in ticks: one second.
 const SPACE_TICKS: u32 = 1000 / TICK_MS as u32;
@@ -126,13 +130,11 @@ pub struct Actor {
     node: Node,
     tick: Duration,
     log: LogOutbox,
-    reader: LogReader<HostOs>,
     reports: watch::Receiver<LogReport>,
     peers: mpsc::Receiver<PeerEvent>,
     /// The results of background jobs, such as log reads and snapshot writes.
     job_results: mpsc::Receiver<Event>,
-    job_done: mpsc::Sender<Event>,
-    files: SnapshotFiles,
+    jobs: Jobs,
     /// The ticks until the free space of the disk is measured again.
     space_due_in: u32,
     clients: mpsc::Receiver<ClientMessage>,
@@ -163,6 +165,9 @@ pub struct Actor {
     turn: u64,
     /// The most recent known leader. The leader-changes metric is incremented when a different node becomes the leader.
     leader: Option<NodeId>,
+    /// When the node last knew a leader, or started.
+    had_leader_at: Instant,
+    election_timeout: Duration,
 }
 
 /// The input for one turn, that is, one iteration of the actor's event loop.
@@ -193,25 +198,23 @@ impl Actor {
         let tick = Duration::from_millis(config.tick_ms);
         let (peer_handle, peers) = PeerHandle::new(identity, config.incarnation);
         let (peer_queues, begins) = PeerQueues::new(config.limits, peer_handle.known());
-        let limits = config.limits;
+        let (limits, election_timeout) = (config.limits, tick * config.raft.election_timeout_ticks);
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
-        let feed = Arc::new(ChangeFeed::new(node.current_header(), &limits));
+        let feed = Arc::new(ChangeFeed::new(node.current_header()));
         // Publish the auth state before any request can be served.
-        feed.publish(node.current_header(), node.store().enabled_access(), None, Vec::new());
+        feed.publish(node.current_header(), node.store().enabled_access(), node.loaded_store());
         let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
-        let (job_done, job_results) = mpsc::channel(JOB_QUEUE_CAPACITY);
+        let (jobs, job_results) = Jobs::new(reader, files, Arc::clone(&metrics));
         let actor = Self {
             identity,
             node,
             tick,
             log: LogOutbox::new(log),
-            reader,
             reports,
             peers,
             job_results,
-            job_done,
-            files,
+            jobs,
             space_due_in: SPACE_TICKS,
             clients,
             leaving: handle.leaving(),
@@ -232,6 +235,8 @@ impl Actor {
             metrics,
             turn: 0,
             leader: None,
+            had_leader_at: Instant::now(),
+            election_timeout,
         };
         (actor, handle, peer_handle, begins)
     }
@@ -317,6 +322,7 @@ impl Actor {
         for sent_at in sent_at {
             self.metrics.observe_stage(Stage::Mailbox, began.saturating_duration_since(sent_at));
         }
+        self.node.set_wall_clock(unix_time_ms());
         let mut effects = self.node.begin_turn(events);
         let appended = effects.writes.iter().filter_map(|write| write.entries.last()).next_back();
         let appended = appended.map(|entry| entry.id.index);
@@ -397,7 +403,7 @@ impl Actor {
             self.space_due_in = self.space_due_in.saturating_sub(ticks);
             if self.space_due_in == 0 {
                 self.space_due_in = SPACE_TICKS;
-                self.measure_space();
+                self.jobs.measure_space();
             }
         }
     }
@@ -526,12 +532,14 @@ impl Actor {
         }
         // Publish the changes to the change feed before responding to clients, so that a write is visible to watches by
         // the time it is acknowledged.
-        self.feed.publish(
-            self.node.current_header(),
-            self.node.store().enabled_access(),
-            effects.replaced.take(),
-            take(&mut effects.changes),
-        );
+        let (header, auth) = (self.node.current_header(), self.node.store().enabled_access());
+        if let Some(store) = self.feed.publish(header, auth, self.node.loaded_store()) {
+            self.jobs.discard(store);
+        }
+        if self.node.raft().leader().is_some() {
+            self.had_leader_at = now;
+        }
+        self.feed.set_leader_lost(now > self.had_leader_at + self.election_timeout * LEADERLESS_TIMEOUTS);
         for (token, result) in take(&mut effects.client_responses) {
             let request =
                 self.requests.remove(token.0).expect("the node must respond to each request only once");
@@ -568,9 +576,9 @@ impl Actor {
     }
 
     /// Starts the disk I/O and other slow work in `effects` on background threads.
-    fn start_background_jobs(&mut self, effects: Effects, now: Instant) {
-        if let Some(load) = effects.load {
-            self.load(load);
+    fn start_background_jobs(&mut self, mut effects: Effects, now: Instant) {
+        if let Some(load) = effects.load.take() {
+            self.jobs.read_log(load);
         }
         if let Some(committed) = effects.committed {
             self.log.release().commit(committed);
@@ -578,56 +586,7 @@ impl Actor {
         if let Some(through) = effects.compact {
             self.log.release().compact(through);
         }
-        if let Some(order) = effects.snapshot {
-            let (done, metrics) = (self.job_done.clone(), Arc::clone(&self.metrics));
-            let written = self.files.write(order);
-            spawn(async move {
-                let result = written.await;
-                metrics.snapshot_seconds.observe(now.elapsed().as_secs_f64());
-                // Ignore the error: the actor may have stopped.
-                drop(done.send(Event::SnapshotWritten(result)).await);
-            });
-        }
-        if let Some(entry) = effects.long_entry {
-            self.spawn_job(move || Some(Event::Applied(entry.apply())));
-        }
-        if let Some(id) = effects.load_snapshot {
-            let files = self.files.clone();
-            self.spawn_job(move || Some(Event::SnapshotLoaded { id, store: files.load(id).map(Box::new) }));
-        }
-        if let Some(indexes) = effects.retained_snapshots {
-            let files = self.files.clone();
-            self.spawn_job(move || {
-                files.keep(&indexes);
-                None
-            });
-        }
-        if let Some(store) = effects.discarded {
-            self.spawn_job(move || {
-                drop(store);
-                None
-            });
-        }
-    }
-
-    /// Measures the free disk space on another thread, because the call may hang on a failing disk.
-    fn measure_space(&self) {
-        let files = self.files.clone();
-        self.spawn_job(move || {
-            let free_bytes = files.free_bytes()?;
-            Some(Event::Space { unfinished_bytes: files.unfinished_bytes(), free_bytes })
-        });
-    }
-
-    /// Runs `work` on a thread that may block, and passes the resulting event to the node.
-    fn spawn_job(&self, work: impl FnOnce() -> Option<Event> + Send + 'static) {
-        let done = self.job_done.clone();
-        spawn(async move {
-            if let Some(event) = blocking(work).await {
-                // Ignore the error: the actor may have stopped.
-                drop(done.send(event).await);
-            }
-        });
+        self.jobs.start(effects, now);
     }
 
     fn respond_to_peer(&mut self, reply_to: ReplyTo, result: PeerResult) {
@@ -642,21 +601,6 @@ impl Actor {
             // receive a `StreamEnded` event.
             debug!(?reply_to, "dropped a response to a peer: the stream of the request has ended");
         }
-    }
-
-    /// Reads log entries on a blocking thread.
-    fn load(&self, load: Load) {
-        let reader = self.reader.clone();
-        let done = self.job_done.clone();
-        let reading = tokio::spawn(blocking(move || {
-            reader.read(load.first, load.last, load.max_bytes).map_err(|error| error.to_string())
-        }));
-        spawn(async move {
-            // Always send a result: without one, the node would never apply another entry.
-            let entries = reading.await.unwrap_or_else(|panic| Err(panic.to_string()));
-            // Ignore the error: the actor may have stopped.
-            drop(done.send(Event::Loaded { entries }).await);
-        });
     }
 
     /// Halts the node after a fatal error. Fails all open requests, and leaves the log untouched.

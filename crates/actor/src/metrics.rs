@@ -3,15 +3,19 @@
 //! Counters and histograms are updated as events happen. Values from the node's status are read at scrape time. Metric
 //! names and labels never contain client-controlled text.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use lograft_node::{MemberStatus, Status};
+use lograft_os::clock::unix_time_ms;
 use lograft_os::process;
-use prometheus::core::{Collector, Desc, Metric as _};
+use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 
+use crate::latency::Latencies;
+pub use crate::latency::Summary;
 use crate::rate_limited_log::RateLimitedLog;
 use crate::traces::Traces;
 use prometheus::{
@@ -22,11 +26,34 @@ use prometheus::{
 /// Histogram buckets: upper bounds that double from 25 µs to 13 s.
 const BUCKETS: (f64, f64, usize) = (0.000_025, 2.0, 20);
 
-/// The minimum length of the sliding window for latency percentiles.
-const RECENT: Duration = Duration::from_secs(30);
+/// How many slow requests are kept for [`Metrics::slow_requests`].
+const MAX_SLOW_REQUESTS: usize = 100;
 
-/// The cumulative sample count of each histogram bucket.
-type Counts = Vec<u64>;
+/// A node's load between two calls of [`Metrics::end_interval`].
+#[derive(Clone, Copy, Debug)]
+pub struct Interval {
+    /// The number of reads that the node completed for its own clients.
+    pub reads: u64,
+    /// The latencies of the writes that the node completed for its own clients.
+    pub writes: Summary,
+    /// The latencies of each stage, in the order of [`Stage::ALL`].
+    pub stages: [Summary; Stage::ALL.len()],
+}
+
+/// A request that took longer than `--slow-request`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlowRequest {
+    /// When the request ended, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The name of the operation, such as `Set`.
+    pub method: &'static str,
+    /// How long the request took.
+    pub total: Duration,
+    /// The slowest stage.
+    pub stage: &'static str,
+    /// The members that this stage waited for, if known.
+    pub member: Option<String>,
+}
 
 /// The stages of a client request on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,9 +119,10 @@ const STATUS_METRICS: [StatusMetric; 14] = [
 pub struct Metrics {
     registry: Registry,
     stages: [Histogram; Stage::ALL.len()],
-    /// Two earlier copies of every stage's histogram bucket counts, older first. The recent p99 latency is computed
-    /// from the difference between the current counts and the older copy.
-    recent: Mutex<[[Counts; Stage::ALL.len()]; 2]>,
+    stage_latencies: [Latencies; Stage::ALL.len()],
+    pub(crate) write_latencies: Latencies,
+    /// The number of reads in the current interval.
+    pub(crate) reads: AtomicU64,
     methods: BTreeMap<&'static str, Method>,
     requests: IntCounterVec,
     request_seconds: HistogramVec,
@@ -111,6 +139,7 @@ pub struct Metrics {
     /// The log rate limit for slow writes. It is separate, so that slow probes and reads cannot hide slow writes.
     slow_writes: RateLimitedLog,
     slow_others: RateLimitedLog,
+    slow_requests: Mutex<VecDeque<SlowRequest>>,
     traces: Option<Traces>,
     /// Allows only one scrape at a time, because each scrape updates metrics from the node's status.
     scrape: Mutex<()>,
@@ -200,7 +229,9 @@ impl Metrics {
         let round_trips = histograms("lograft_peer_round_trip_seconds", "Heartbeat round-trip time.", "peer");
         Self {
             stages: Stage::ALL.map(|stage| stages.with_label_values(&[stage.as_str()])),
-            recent: Mutex::default(),
+            stage_latencies: Default::default(),
+            write_latencies: Latencies::default(),
+            reads: AtomicU64::new(0),
             methods: methods.into_iter().map(method).collect(),
             round_trips,
             leader_changes: counter(
@@ -222,6 +253,7 @@ impl Metrics {
             slow_request,
             slow_writes: RateLimitedLog::default(),
             slow_others: RateLimitedLog::default(),
+            slow_requests: Mutex::default(),
             traces: None,
             scrape: Mutex::default(),
         }
@@ -244,6 +276,38 @@ impl Metrics {
             let limit = if is_write { &self.slow_writes } else { &self.slow_others };
             limit.record(log);
         }
+    }
+
+    /// Logs a slow request, and keeps it for [`Self::slow_requests`]. `stage` holds the name and duration of the slowest
+    /// stage, and the members that it waited for. `others` is the number of slow requests that were not logged.
+    pub(crate) fn log_slow(
+        &self,
+        method: &'static str,
+        total: Duration,
+        (stage, took, member): (&'static str, Duration, Option<String>),
+        others: u64,
+    ) {
+        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        tracing::warn!(
+            method,
+            total_ms = ms(total),
+            stage,
+            stage_ms = ms(took),
+            member,
+            others,
+            "slow request"
+        );
+        let mut requests = self.slow_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        if requests.len() == MAX_SLOW_REQUESTS {
+            requests.pop_front();
+        }
+        requests.push_back(SlowRequest { time_ms: unix_time_ms(), method, total, stage, member });
+    }
+
+    /// Returns the most recently logged slow requests that ended after `since_ms` (Unix time), oldest first.
+    pub fn slow_requests(&self, since_ms: u64) -> Vec<SlowRequest> {
+        let requests = self.slow_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        requests.iter().filter(|request| request.time_ms > since_ms).cloned().collect()
     }
 
     /// Registers a counter that is read at each scrape. `name` must be unique and end in `_total`, and `value` must
@@ -272,6 +336,7 @@ impl Metrics {
     /// Records how long a stage took.
     pub fn observe_stage(&self, stage: Stage, time: Duration) {
         self.stages[stage as usize].observe(time.as_secs_f64());
+        self.stage_latencies[stage as usize].record(time);
     }
 
     /// Records a completed request's status code and latency. Recording is slower for methods that were not passed to
@@ -294,49 +359,17 @@ impl Metrics {
         self.round_trips.with_label_values(&[peer])
     }
 
-    /// Returns a stage's recent p99 latency, rounded up to a histogram bucket bound, or 0 if there are no recent
-    /// samples. The sliding window is one to two times [`RECENT`] long.
+    /// Returns a stage's p99 latency over the last 6 to 12 intervals, or 0 if the stage did not run.
     pub fn p99(&self, stage: Stage) -> Duration {
-        let was = self.recent()[0][stage as usize].clone();
-        let now = self.counts(stage);
-        let since = |at: usize| now[at] - was.get(at).copied().unwrap_or_default();
-        let total = since(now.len() - 1);
-        if total == 0 {
-            return Duration::ZERO;
-        }
-        let bucket = (0..now.len())
-            .find(|bucket| since(*bucket) * 100 >= total * 99)
-            .expect("the last bucket of a cumulative histogram should count all samples");
-        let (first, factor, _) = BUCKETS;
-        Duration::from_secs_f64(first * factor.powi(bucket.try_into().unwrap_or(i32::MAX)))
+        self.stage_latencies[stage as usize].recent_p99()
     }
 
-    /// Returns a stage's cumulative bucket counts, followed by its total sample count.
-    fn counts(&self, stage: Stage) -> Counts {
-        let metric = self.stages[stage as usize].metric();
-        let histogram = metric.get_histogram();
-        let buckets = histogram.get_bucket().iter().map(prometheus::proto::Bucket::cumulative_count);
-        buckets.chain([histogram.get_sample_count()]).collect()
-    }
-
-    fn recent(&self) -> MutexGuard<'_, [[Counts; Stage::ALL.len()]; 2]> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Advances the sliding window of the p99 latencies by saving the current bucket counts. The samples recorded so
-    /// far leave the window when this method is next called.
-    fn age(&self) {
-        let now = Stage::ALL.map(|stage| self.counts(stage));
-        let mut recent = self.recent();
-        recent.swap(0, 1);
-        recent[1] = now;
-    }
-
-    /// Periodically advances the sliding window from which the p99 latencies are computed. Never returns.
-    pub async fn keep_recent(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(RECENT).await;
-            self.age();
+    /// Returns the load since the previous call.
+    pub fn end_interval(&self) -> Interval {
+        Interval {
+            reads: self.reads.swap(0, Ordering::Relaxed),
+            writes: self.write_latencies.end_interval(),
+            stages: self.stage_latencies.each_ref().map(Latencies::end_interval),
         }
     }
 
@@ -383,30 +416,5 @@ mod tests {
         for (name, kind) in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')) {
             assert_eq!(name.ends_with("_total"), kind == "counter", "{name} is a {kind}");
         }
-    }
-
-    #[test]
-    fn the_p99_ignores_the_slowest_percent() {
-        let metrics = Metrics::default();
-        assert_eq!(metrics.p99(Stage::Flush), Duration::ZERO);
-        for _ in 0..99 {
-            metrics.observe_stage(Stage::Flush, Duration::from_micros(90));
-        }
-        metrics.observe_stage(Stage::Flush, Duration::from_secs(1));
-        assert_eq!(metrics.p99(Stage::Flush), Duration::from_micros(100));
-        assert_eq!(metrics.p99(Stage::Apply), Duration::ZERO);
-    }
-
-    #[test]
-    fn the_p99_ignores_old_samples() {
-        let metrics = Metrics::default();
-        metrics.observe_stage(Stage::Flush, Duration::from_secs(1));
-        metrics.age();
-        assert!(metrics.p99(Stage::Flush) > Duration::from_secs(1));
-        metrics.observe_stage(Stage::Flush, Duration::from_micros(90));
-        metrics.age();
-        assert_eq!(metrics.p99(Stage::Flush), Duration::from_micros(100));
-        metrics.age();
-        assert_eq!(metrics.p99(Stage::Flush), Duration::ZERO);
     }
 }

@@ -13,7 +13,6 @@ use lograft_kv::Command;
 use lograft_node::{ClientRequest, Consistency, ForwardRequest, Node, Status};
 use lograft_types::NodeId;
 use tokio::time::Instant;
-use tracing::warn;
 
 use super::timeline::Batch;
 use crate::metrics::Metrics;
@@ -81,14 +80,6 @@ pub(super) fn method_name(request: &ClientRequest) -> &'static str {
     Method::new(request).name()
 }
 
-/// Logs a slow request. `stage` holds the name and duration of the slowest stage, and the members that this stage
-/// waited for. `others` is the number of slow requests that were not logged because of rate limiting.
-pub(super) fn log(method: &str, total: Duration, stage: (&str, Duration, Option<String>), others: u64) {
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let (stage, took, member) = stage;
-    warn!(method, total_ms = ms(total), stage, stage_ms = ms(took), member, others, "slow request");
-}
-
 impl Timing {
     /// Starts timing a client's request that entered the mailbox at `sent_at`.
     pub(super) fn client(request: &ClientRequest, sent_at: Instant) -> Self {
@@ -121,7 +112,12 @@ fn command_name(command: &Command) -> &'static str {
         Command::Grant { .. } => "Grant",
         Command::Revoke { .. } => "Revoke",
         Command::Access(_) => "ChangeAuth",
-        Command::CompactTombstones { .. } | Command::Bump { .. } | Command::Checkpoint(_) => "Internal",
+        Command::Compact { .. } => "Compact",
+        Command::LimitHistory { .. } => "SetLimit",
+        Command::CompactTombstones { .. }
+        | Command::EvictHistory { .. }
+        | Command::Bump { .. }
+        | Command::Checkpoint(_) => "Internal",
     }
 }
 
@@ -154,7 +150,7 @@ impl SlowRequests {
         let total = now.saturating_duration_since(timing.sent_at);
         self.metrics.if_slow(total, timing.method.is_write(), |others| {
             let stages = self.stages(timing, batch, &node.status(), now);
-            log(timing.method.name(), total, slowest(timing.sent_at, stages), others);
+            self.metrics.log_slow(timing.method.name(), total, slowest(timing.sent_at, stages), others);
         });
     }
 

@@ -190,9 +190,8 @@ impl State {
             ClientRequest::View { .. } => ResponseBody::Viewed(Box::new(self.store.clone())),
             ClientRequest::Write(command) => {
                 let outcome = self.store.apply_command(self.store.applied().next(), command);
-                let changes = self.store.take_changes();
                 if !self.mutes_watches {
-                    self.feed.publish(self.header(), self.store.enabled_access(), None, changes);
+                    self.feed.publish(self.header(), self.store.enabled_access(), Some(&self.store));
                 }
                 ResponseBody::Applied(outcome)
             }
@@ -270,16 +269,14 @@ fn membership() -> Membership {
 
 /// Creates a node handle, and the mailbox that receives its requests.
 pub fn handle(limits: Limits) -> (NodeHandle, mpsc::Receiver<ClientMessage>) {
-    NodeHandle::new(limits, Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE), &limits)), Arc::default())
+    NodeHandle::new(limits, Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE))), Arc::default())
 }
 
 /// Creates a node that responds by script.
 pub fn node(limits: Limits) -> (NodeHandle, Script) {
     let (handle, mut mailbox) = handle(limits);
-    let mut store = Store::new();
-    store.enable_tombstones();
     let state = State {
-        store,
+        store: Store::new(),
         feed: Arc::clone(handle.feed()),
         error: None,
         forgets_ids: false,

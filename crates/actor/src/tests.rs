@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use lograft_kv::{Command, KeyRange, Position, Watcher};
+use lograft_kv::{Command, EventFilter, KeyRange, Position, Watcher};
 use lograft_node::limits::Limits;
 use lograft_node::{
     AppendRequest, ClientRequest, Consistency, DiskWatermark, Envelope, Event, HandshakeInfo, PeerRequest,
@@ -270,8 +270,8 @@ async fn a_node_has_clients_while_a_watch_or_a_request_is_open() {
         peers.has_clients().load(Ordering::Relaxed)
     };
     assert!(!has_clients().await);
-    let watcher = Watcher::new(KeyRange::prefix(&Bytes::new()), Position::default());
-    let watch = handle.feed().subscribe(watcher, Tenant::default()).unwrap();
+    let watcher = Watcher::new(KeyRange::prefix(&Bytes::new()), EventFilter::ALL, Position::default());
+    let watch = handle.feed().subscribe(watcher, Tenant::default(), None).unwrap();
     assert!(has_clients().await);
     drop(watch);
     assert!(!has_clients().await);

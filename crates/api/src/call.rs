@@ -15,7 +15,7 @@ use lograft_service::{Error, MethodPolicy, Reason, RequestContext, RequestHead, 
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::code_name;
-use crate::{FrontEnd, Served, Session};
+use crate::{FrontEnd, Served, Session, etcd};
 
 /// The memory overhead of a header map entry, in addition to its name and value.
 const HEADER_OVERHEAD_BYTES: usize = 128;
@@ -77,13 +77,18 @@ impl Session {
             .iter()
             .map(|(name, value)| HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len());
         let path_bytes = parts.uri.path_and_query().map_or(0, |path| path.as_str().len());
+        let is_etcd = etcd::is_etcd(parts.uri.path());
+        let etcd_authorization = is_etcd.then(|| etcd::authorization(&parts.headers));
         let head = RequestHead {
             policy: MethodPolicy {
                 is_public: matches!(admit.audience, Audience::Public | Audience::Probes),
                 is_stream: admit.is_stream,
             },
             line: (parts.method.as_str(), parts.uri.path()),
-            authorization: parts.headers.get(AUTHORIZATION).map(|value| value.as_bytes()),
+            authorization: match &etcd_authorization {
+                Some(authorization) => authorization.as_deref(),
+                None => parts.headers.get(AUTHORIZATION).map(|value| value.as_bytes()),
+            },
             size_bytes: admit.extra_bytes + path_bytes + header_bytes.sum::<usize>(),
             timeout,
             trace: trace.clone(),

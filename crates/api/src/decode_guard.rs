@@ -20,6 +20,8 @@ pub(crate) struct Nesting(fn(usize) -> Option<&'static Nesting>);
 static FLAT: Nesting = Nesting(|_| None);
 pub(crate) static TXN: Nesting = Nesting(|field| matches!(field, 2 | 3).then_some(&OP));
 static OP: Nesting = Nesting(|field| (field == 6).then_some(&TXN));
+pub(crate) static ETCD_TXN: Nesting = Nesting(|field| matches!(field, 2 | 3).then_some(&ETCD_OP));
+static ETCD_OP: Nesting = Nesting(|field| (field == 4).then_some(&ETCD_TXN));
 pub(crate) static CHANGE_AUTH: Nesting = Nesting(|field| matches!(field, 2 | 4).then_some(&FLAT));
 pub(crate) static MEMBER_CHANGES: Nesting = Nesting(|field| (field == 1).then_some(&MEMBER_CHANGE));
 static MEMBER_CHANGE: Nesting = Nesting(|field| matches!(field, 1 | 4).then_some(&FLAT));

@@ -40,7 +40,7 @@ pub(crate) const fn code(error: &Error) -> Code {
         | Reason::WouldLockOut
         | Reason::MemberChangeRejected
         | Reason::TransferFailed => Code::FailedPrecondition,
-        Reason::Compacted => Code::OutOfRange,
+        Reason::Compacted | Reason::FutureRevision => Code::OutOfRange,
         Reason::AuthStateFull | Reason::Overloaded | Reason::TooManyWatches | Reason::DiskFull => {
             Code::ResourceExhausted
         }
@@ -73,14 +73,42 @@ pub(crate) fn metadata(error: &Error) -> MetadataMap {
     match error.detail {
         Some(Detail::ModRevision(found)) => drop(metadata.insert(FOUND_MOD_REVISION, found.get().into())),
         Some(Detail::Cluster(own)) => drop(metadata.insert(CLUSTER_ID, own.get().into())),
-        None => {}
+        Some(
+            Detail::OldestRevision(_)
+            | Detail::NoCredentials
+            | Detail::InsecureToken
+            | Detail::UnknownCertificate,
+        )
+        | None => {}
     }
     metadata
 }
 
+/// The oldest revision that the history has for a request that failed with [`Reason::Compacted`].
+pub(crate) const fn oldest_revision(error: &Error) -> Option<u64> {
+    match error.detail {
+        Some(Detail::OldestRevision(oldest)) => Some(oldest.get()),
+        Some(
+            Detail::ModRevision(_)
+            | Detail::Cluster(_)
+            | Detail::NoCredentials
+            | Detail::InsecureToken
+            | Detail::UnknownCertificate,
+        )
+        | None => None,
+    }
+}
+
 /// The gRPC status, with the reason as `google.rpc.ErrorInfo`.
 pub(crate) fn status(error: &Error) -> Status {
-    let details = ErrorDetails::with_error_info(error.reason.as_str(), Reason::DOMAIN, []);
+    let reason = error.reason.as_str();
+    let details = match oldest_revision(error) {
+        Some(oldest) => {
+            let info = [("oldest_revision".to_owned(), oldest.to_string())];
+            ErrorDetails::with_error_info(reason, Reason::DOMAIN, info)
+        }
+        None => ErrorDetails::with_error_info(reason, Reason::DOMAIN, []),
+    };
     Status::with_error_details_and_metadata(code(error), error.message(), details, metadata(error))
 }
 

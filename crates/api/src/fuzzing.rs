@@ -5,8 +5,8 @@ use lograft_kv::{AccessChange, Command};
 use lograft_node::ClientRequest;
 use lograft_node::limits::{KIB, Limits};
 use lograft_proto::v1;
-use lograft_service::validate::{MAX_MEMBER_CHANGES, MAX_OPERATIONS, MAX_REQUEST_ID_BYTES};
-use lograft_service::{Error, Remote};
+use lograft_service::validate::{MAX_MEMBER_CHANGES, MAX_REQUEST_ID_BYTES, MAX_TOTAL_OPERATIONS};
+use lograft_service::{Error, MIN_HISTORY_BYTES, Remote};
 use lograft_types::{HttpUrl, MAX_LEASE_NAME_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES, MemberChange};
 use tokio::runtime::{Builder, Runtime};
 use tonic::Code;
@@ -81,7 +81,9 @@ pub fn get(get: v1::GetRequest) -> &'static str {
     let Some(request) = taken(submit(async |call| call.get(get.clone()).await), key.is_some()) else {
         return "refused";
     };
-    assert_eq!(Some(request.size_bytes()), key.map(<[u8]>::len));
+    if get.revision == 0 {
+        assert_eq!(Some(request.size_bytes()), key.map(<[u8]>::len));
+    }
     "get"
 }
 
@@ -161,7 +163,7 @@ pub fn txn(message: v1::TxnRequest) -> &'static str {
         Some(ClientRequest::Write(command)) => {
             let encoded = command.encode();
             assert!(
-                encoded.len() <= largest_encoded(command.size_bytes(), MAX_OPERATIONS),
+                encoded.len() <= largest_encoded(command.size_bytes(), MAX_TOTAL_OPERATIONS),
                 "{} bytes",
                 encoded.len()
             );
@@ -201,6 +203,10 @@ pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
         }
         ClientRequest::Write(Command::Txn(txn)) => {
             assert_eq!(txn.check(), Ok(()), "no key may change twice");
+        }
+        ClientRequest::Write(Command::Compact { revision }) => assert!(revision.get() > 0),
+        ClientRequest::Write(Command::LimitHistory { limit_bytes }) => {
+            assert!(!(1..MIN_HISTORY_BYTES).contains(limit_bytes));
         }
         ClientRequest::Write(command) => {
             let key = command.single_key().expect("leaders propose all other commands, no client does");

@@ -6,10 +6,11 @@
 //! A request with a deadline is answered shortly before that deadline, so that the client learns the outcome of a write
 //! instead of timing out.
 
-mod deadline;
+pub(crate) mod deadline;
 mod health;
+mod library_errors;
 mod reflection;
-mod transport;
+pub(crate) mod transport;
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -55,11 +56,13 @@ enum Kind {
 
 /// The size limit of a method's request message.
 #[derive(Clone, Copy, Debug)]
-enum SizeLimit {
+pub(crate) enum SizeLimit {
     /// The limit is `--max-request-bytes`.
     Request,
     /// The limit fits a request that contains only a key, a name and a few numbers.
     Key,
+    /// The limit fits a request that contains only the two bounds of a range and a few numbers.
+    Range,
     /// The limit is [`MAX_NAME_REQUEST_BYTES`], for requests that contain only a name or two.
     Name,
 }
@@ -88,14 +91,25 @@ static METHODS: &[Method] = methods! {
     "lograft.v1" "Kv/Delete": Unary, Users, Request, None => unary(Call::delete);
     "lograft.v1" "Kv/DeleteRange": Unary, Users, Request, None => unary(Call::delete_range);
     "lograft.v1" "Kv/Watch": ServerStream, Users, Request, None => server_stream(Call::watch);
+    "lograft.v1" "Kv/Tree": Unary, Users, Request, None => unary(Call::tree);
+    "lograft.v1" "Kv/Search": Unary, Users, Request, None => unary(Call::search);
+    "lograft.v1" "History/Changes": Unary, Users, Request, None => unary(Call::changes);
+    "lograft.v1" "History/Diff": Unary, Users, Request, None => unary(Call::diff);
+    "lograft.v1" "History/Undo": ServerStream, Users, Request, None => server_stream(Call::undo);
+    "lograft.v1" "History/Status": Unary, Users, Name, None => unary(Call::history_status);
+    "lograft.v1" "History/SetLimit": Unary, Users, Name, None => unary(Call::set_history_limit);
+    "lograft.v1" "History/Compact": Unary, Users, Name, None => unary(Call::compact);
     "lograft.v1" "Lease/Grant": Unary, Users, Key, None => unary(Call::grant);
     "lograft.v1" "Lease/Revoke": Unary, Users, Key, None => unary(Call::revoke);
     "lograft.v1" "Lease/KeepAlive": Bidirectional, Users, Key, None => bidirectional(Call::keep_alive_stream);
     "lograft.v1" "Lease/TimeToLive": Unary, Users, Key, None => unary(Call::time_to_live);
     "lograft.v1" "Lease/List": Unary, Users, Key, None => unary(Call::leases);
+    "lograft.v1" "Lease/Locks": Unary, Users, Range, None => unary(Call::locks);
+    "lograft.v1" "Auth/WhoAmI": Unary, Users, Name, None => unary(Call::who_am_i);
     "lograft.v1" "Auth/Show": Unary, Users, Request, None => unary(show_auth);
     "lograft.v1" "Auth/Change": Unary, Users, Request, Some(&decode_guard::CHANGE_AUTH) => unary(Call::change_auth);
     "lograft.v1" "Cluster/Status": Unary, Observers, Name, None => unary(Call::status);
+    "lograft.v1" "Cluster/Samples": Unary, Users, Name, None => unary(Call::samples);
     "lograft.v1" "Cluster/Health": Unary, Audience::Probes, Name, None => unary(cluster_health);
     "lograft.v1" "Cluster/MemberList": Unary, Users, Request, None => unary(Call::member_list);
     "lograft.v1" "Cluster/MemberChange": Unary, Users, Request, Some(&decode_guard::MEMBER_CHANGES)
@@ -124,10 +138,11 @@ async fn snapshot(call: Call, _: v1::SnapshotRequest) -> Result<v1::SnapshotResp
 }
 
 impl SizeLimit {
-    const fn bytes(self, limits: &Limits) -> usize {
+    pub(crate) const fn bytes(self, limits: &Limits) -> usize {
         match self {
             Self::Request => limits.max_request_bytes,
             Self::Key => limits.max_key_bytes + KIB,
+            Self::Range => 2 * limits.max_key_bytes + KIB,
             Self::Name => MAX_NAME_REQUEST_BYTES,
         }
     }
@@ -146,11 +161,14 @@ pub fn error_response(error: &Error) -> Response<Body> {
 
 /// Health and reflection for the peer port.
 pub fn peer_port_services(handle: NodeHandle) -> Routes {
-    reflection::for_peers().add_service(HealthService::for_peers(handle).into_server())
+    library_errors::with_reasons(
+        reflection::for_peers().add_service(HealthService::for_peers(handle).into_server()),
+    )
 }
 
 pub(crate) fn client_port_services(handle: NodeHandle) -> Routes {
-    reflection::for_clients().add_service(HealthService::for_clients(handle).into_server()).prepare()
+    let health = HealthService::for_clients(handle).into_server();
+    library_errors::with_reasons(reflection::for_clients().add_service(health)).prepare()
 }
 
 pub(crate) fn is_method(path: &str) -> bool {

@@ -3,16 +3,20 @@
 //! `docs/reference/http-api.md` documents the API for users. A test checks that it lists every row of [`ROUTES`].
 //! Handlers convert a request to the same `v1` message that gRPC uses, so both APIs share validation and errors.
 
-mod body;
+pub(crate) mod body;
+mod browse;
 mod cluster;
 mod condition;
 #[cfg(any(test, fuzzing, feature = "testing"))]
 pub mod fuzzing;
+mod history;
 mod keys;
 mod leases;
+mod openapi;
+mod operations;
 mod probes;
 mod query;
-mod respond;
+pub(crate) mod respond;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -22,8 +26,8 @@ mod watch;
 use axum::Router;
 use axum::body::Body;
 use axum::http::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, HOST, IF_MATCH, IF_NONE_MATCH,
-    IF_UNMODIFIED_SINCE, ORIGIN, TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
+    ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HOST, IF_MATCH,
+    IF_NONE_MATCH, IF_UNMODIFIED_SINCE, ORIGIN, TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
@@ -39,6 +43,8 @@ use crate::call::Audience::{self, Observers, Probes, Public, Users};
 use crate::call::{Admit, Call};
 use crate::{Served, Session, grpc};
 use body::BodyLimit::{self, Document, Empty, Request as WholeRequest, Value};
+use operations::Operation;
+use query::Query;
 
 pub use respond::error_response;
 
@@ -51,14 +57,15 @@ const DATA: &str = "/v1/";
 
 type HandlerResult = Result<Response<Body>, Error>;
 
-/// An HTTP route with its admission policy, body limit and handler.
+/// An HTTP route with its admission policy, body limit, interface and handler.
 struct Route {
     path: &'static str,
     method: Method,
     kind: Kind,
     audience: Audience,
     body: BodyLimit,
-    handler: fn(Call, Parts, Bytes) -> BoxFuture<'static, HandlerResult>,
+    operation: &'static Operation,
+    handler: fn(Call, Parts, Query, Bytes) -> BoxFuture<'static, HandlerResult>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,14 +81,15 @@ enum Kind {
 }
 
 macro_rules! routes {
-    ($($method:ident $path:literal: $kind:ident, $audience:expr, $body:expr => $handler:path;)*) => {
+    ($($method:ident $path:literal: $kind:ident, $audience:expr, $body:expr, $operation:ident => $handler:path;)*) => {
         [$(Route {
             path: $path,
             method: Method::$method,
             kind: Kind::$kind,
             audience: $audience,
             body: $body,
-            handler: |call, parts, body| $handler(call, parts, body).boxed(),
+            operation: &operations::$operation,
+            handler: |call, parts, query, body| $handler(call, parts, query, body).boxed(),
         },)*]
     };
 }
@@ -89,39 +97,52 @@ macro_rules! routes {
 /// Every HTTP route. Rows with the same path must be adjacent. The router matches the raw path, so it does not confuse
 /// `a%2Fb`, `a/b` and `a//b`.
 static ROUTES: &[Route] = &routes! {
-    GET "/v1/kv/{*key}": Plain, Users, Empty => keys::get;
-    PUT "/v1/kv/{*key}": Conditional, Users, Value => keys::put;
-    DELETE "/v1/kv/{*key}": Conditional, Users, Empty => keys::delete;
+    GET "/v1/kv/{*key}": Plain, Users, Empty, GET => keys::get;
+    PUT "/v1/kv/{*key}": Conditional, Users, Value, SET => keys::put;
+    DELETE "/v1/kv/{*key}": Conditional, Users, Empty, DELETE => keys::delete;
     // These routes match the empty key, so that the handler can reject it as invalid.
-    GET "/v1/kv/": Plain, Users, Empty => keys::get;
-    PUT "/v1/kv/": Conditional, Users, Value => keys::put;
-    DELETE "/v1/kv/": Conditional, Users, Empty => keys::delete;
-    GET "/v1/kv": Plain, Users, Empty => keys::list;
-    DELETE "/v1/kv": Idempotent, Users, Empty => txn::delete_range;
-    POST "/v1/txn": Idempotent, Users, WholeRequest => txn::txn;
-    GET "/v1/watch": Stream, Users, Empty => watch::get;
-    GET "/v1/leases": Plain, Users, Empty => leases::list;
-    POST "/v1/leases": Plain, Users, Empty => leases::grant;
-    GET "/v1/leases/{*id}": Plain, Users, Empty => leases::time_to_live;
-    POST "/v1/leases/{*id}": Plain, Users, Empty => leases::keep_alive;
-    DELETE "/v1/leases/{*id}": Plain, Users, Empty => leases::revoke;
-    GET "/v1/auth": Plain, Users, Empty => cluster::show_auth;
-    POST "/v1/auth": Plain, Users, Document => cluster::change_auth;
-    GET "/v1/members": Plain, Users, Empty => cluster::members;
-    POST "/v1/members": Plain, Users, Document => cluster::change_members;
-    POST "/v1/leader": Plain, Users, Empty => cluster::transfer_leadership;
-    POST "/v1/snapshot": Plain, Users, Empty => cluster::snapshot;
-    GET "/v1/backup": Stream, Users, Empty => cluster::backup;
-    GET "/v1/cluster": Plain, Users, Empty => probes::cluster;
-    GET "/v1/status": Plain, Observers, Empty => probes::status;
-    GET "/metrics": Plain, Observers, Empty => probes::metrics;
-    GET "/version": Plain, Probes, Empty => probes::version;
-    GET "/livez": Plain, Probes, Empty => probes::livez;
-    GET "/readyz": Plain, Probes, Empty => probes::readyz;
-    GET "/health": Plain, Probes, Empty => probes::health;
-    GET "/ui": Plain, Public, Empty => ui::get;
-    GET "/ui/": Plain, Public, Empty => ui::get;
-    GET "/ui/{*file}": Plain, Public, Empty => ui::get;
+    GET "/v1/kv/": Plain, Users, Empty, GET => keys::get;
+    PUT "/v1/kv/": Conditional, Users, Value, SET => keys::put;
+    DELETE "/v1/kv/": Conditional, Users, Empty, DELETE => keys::delete;
+    GET "/v1/kv": Plain, Users, Empty, LIST => keys::list;
+    DELETE "/v1/kv": Idempotent, Users, Empty, DELETE_RANGE => txn::delete_range;
+    POST "/v1/txn": Idempotent, Users, WholeRequest, TXN => txn::txn;
+    GET "/v1/watch": Stream, Users, Empty, WATCH => watch::get;
+    GET "/v1/tree": Plain, Users, Empty, TREE => browse::tree;
+    GET "/v1/search": Plain, Users, Empty, SEARCH => browse::search;
+    GET "/v1/history": Plain, Users, Empty, CHANGES => history::changes;
+    GET "/v1/history/status": Plain, Users, Empty, HISTORY_STATUS => history::status;
+    POST "/v1/history/limit": Plain, Users, Empty, HISTORY_LIMIT => history::set_limit;
+    POST "/v1/history/compact": Plain, Users, Empty, COMPACT => history::compact;
+    GET "/v1/diff": Plain, Users, Empty, DIFF => history::diff;
+    POST "/v1/undo": Stream, Users, Empty, UNDO => history::undo;
+    GET "/v1/leases": Plain, Users, Empty, LEASES => leases::list;
+    POST "/v1/leases": Plain, Users, Empty, GRANT => leases::grant;
+    GET "/v1/leases/{*id}": Plain, Users, Empty, TIME_TO_LIVE => leases::time_to_live;
+    POST "/v1/leases/{*id}": Plain, Users, Empty, KEEP_ALIVE => leases::keep_alive;
+    DELETE "/v1/leases/{*id}": Plain, Users, Empty, REVOKE => leases::revoke;
+    GET "/v1/locks": Plain, Users, Empty, LOCKS => browse::locks;
+    GET "/v1/whoami": Plain, Users, Empty, WHO_AM_I => cluster::who_am_i;
+    GET "/v1/auth": Plain, Users, Empty, SHOW_AUTH => cluster::show_auth;
+    POST "/v1/auth": Plain, Users, Document, CHANGE_AUTH => cluster::change_auth;
+    GET "/v1/members": Plain, Users, Empty, MEMBERS => cluster::members;
+    POST "/v1/members": Plain, Users, Document, CHANGE_MEMBERS => cluster::change_members;
+    POST "/v1/leader": Plain, Users, Empty, TRANSFER => cluster::transfer_leadership;
+    POST "/v1/snapshot": Plain, Users, Empty, SNAPSHOT => cluster::snapshot;
+    GET "/v1/backup": Stream, Users, Empty, BACKUP => cluster::backup;
+    GET "/v1/cluster": Plain, Users, Empty, CLUSTER => probes::cluster;
+    GET "/v1/samples": Plain, Users, Empty, SAMPLES => cluster::samples;
+    GET "/v1/status": Plain, Observers, Empty, STATUS => probes::status;
+    GET "/v1/openapi.json": Plain, Public, Empty, OPENAPI => openapi::get;
+    GET "/metrics": Plain, Observers, Empty, METRICS => probes::metrics;
+    GET "/version": Plain, Probes, Empty, VERSION => probes::version;
+    GET "/livez": Plain, Probes, Empty, LIVEZ => probes::livez;
+    GET "/readyz": Plain, Probes, Empty, READYZ => probes::readyz;
+    GET "/health": Plain, Probes, Empty, HEALTH => probes::health;
+    GET "/": Plain, Public, Empty, ROOT_REDIRECT => ui::redirect;
+    GET "/ui": Plain, Public, Empty, CONSOLE_REDIRECT => ui::redirect;
+    GET "/ui/": Plain, Public, Empty, CONSOLE => ui::get;
+    GET "/ui/{*file}": Plain, Public, Empty, CONSOLE_FILE => ui::get;
 };
 
 impl Route {
@@ -170,14 +191,18 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
     let handler = |mut call: Call, parts: Parts, body| async move {
         if (is_data || !parts.method.is_safe())
             && !routes.is_empty()
-            && is_foreign(&parts.headers, &parts.uri)
+            && is_foreign(&parts.method, &parts.headers, &parts.uri)
         {
             return Err(foreign_origin());
         }
         let Some(route) = route else { return Ok(no_route(routes, &parts, is_observer)) };
         check_headers(route, &parts.headers)?;
         match body::read(&mut call, route.body, &parts, body).await {
-            Ok(body) => (route.handler)(call, parts, body).await,
+            Ok(body) => {
+                let query = parts.uri.query().filter(|_| !route.operation.ignores_query());
+                let query = Query::parse(query, route.operation.parameters)?;
+                (route.handler)(call, parts, query, body).await
+            }
             Err(error) => Ok(body::error_response(&error)),
         }
     };
@@ -187,13 +212,16 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
         response.extensions_mut().insert(reservation);
     }
     if is_data {
-        // Browsers must not cache a value, sniff it as HTML or script, or expose it to another origin.
-        let headers = response.headers_mut();
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+        protect_from_browsers(response.headers_mut());
     }
     if is_head { respond::without_body(response) } else { response }
+}
+
+/// Adds the headers that forbid browsers to cache a value, sniff it as HTML or script, or expose it to another origin.
+pub(crate) fn protect_from_browsers(headers: &mut HeaderMap) {
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
 }
 
 /// Rejects a write that has a header or a body that its route does not support. Silently ignoring, for example,
@@ -243,8 +271,10 @@ fn no_route(routes: &[Route], parts: &Parts, is_observer: bool) -> Response<Body
     }
     if grpc::is_method(path) && !is_observer {
         let message =
-            "this path is a gRPC method: use content type application/grpc, or the HTTP API under /v1/\n";
-        return respond::text(StatusCode::UNSUPPORTED_MEDIA_TYPE, message.to_owned());
+            "this path is a gRPC method: use content type application/grpc, or the HTTP API under /v1/";
+        let mut response = error_response(&Error::invalid(message));
+        *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        return response;
     }
     let message = if is_observer {
         let served = ROUTES.iter().filter(|route| matches!(route.audience, Observers | Probes));
@@ -258,14 +288,19 @@ fn no_route(routes: &[Route], parts: &Parts, is_observer: bool) -> Response<Body
 
 /// Whether this is a cross-origin browser request. The other site could not read the response, but it must also be
 /// prevented from changing anything (CSRF).
-pub fn is_foreign(headers: &HeaderMap, uri: &Uri) -> bool {
+pub fn is_foreign(method: &Method, headers: &HeaderMap, uri: &Uri) -> bool {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     if let Some(site) = text(const { HeaderName::from_static("sec-fetch-site") }) {
         return site != "same-origin" && site != "none";
     }
-    // Browsers omit `Sec-Fetch-Site` for sites without TLS, so compare `Origin` with the host.
-    let host = uri.authority().map(Authority::as_str).or_else(|| text(HOST));
-    text(ORIGIN).is_some_and(|origin| origin.split_once("://").map(|(_, site)| site) != host)
+    // Browsers omit `Sec-Fetch-Site` for sites without TLS, which leaves only `Origin`.
+    let Some(origin) = text(ORIGIN) else { return false };
+    let Some((_, site)) = origin.split_once("://") else { return true };
+    // A browser sends these requests to another origin only after a CORS preflight, which a node never grants. So they
+    // are same-origin even if a proxy has replaced `Host`.
+    let is_json = text(CONTENT_TYPE).is_some_and(|kind| kind.split(';').next() == Some("application/json"));
+    let needs_preflight = matches!(*method, Method::PUT | Method::DELETE) || is_json;
+    !needs_preflight && Some(site) != uri.authority().map(Authority::as_str).or_else(|| text(HOST))
 }
 
 /// Returns the error with which a cross-origin browser request is rejected. See [`is_foreign`].

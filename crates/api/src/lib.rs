@@ -1,7 +1,7 @@
-//! The front ends of the client port: [`grpc`] and [`http`].
+//! The front ends of the client port: [`grpc`], [`http`] and [`etcd`].
 //!
 //! A front end declares a table of its methods and converts between its wire format and the domain types of
-//! [`lograft_service`], which provides authentication, authorization, auditing and memory limits. Both front ends use
+//! [`lograft_service`], which provides authentication, authorization, auditing and memory limits. The first two use
 //! the messages of `lograft.v1`, so they share the conversions in the `v1` module.
 
 #![forbid(unsafe_code)]
@@ -9,6 +9,7 @@
 mod call;
 mod decode_guard;
 mod error;
+pub mod etcd;
 #[cfg(any(test, fuzzing, feature = "testing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -31,9 +32,9 @@ use lograft_node::{Header, MemberStatus};
 use lograft_service::{Admission, Connection, Error, Remote, Reservation, Service};
 use tonic::service::Routes;
 
-pub use v1::status_response;
+pub use v1::{node_samples, status_response};
 
-/// Fetches the status of other members, for `Cluster.Status` with `others`.
+/// Fetches the status of other members, for `Cluster.Status` with `others` and for `Cluster.Samples`.
 pub trait PeerStatus: Debug + Send + Sync {
     /// Fetches the status of `member`, or returns an error message. `own` identifies this node.
     fn status(
@@ -41,6 +42,14 @@ pub trait PeerStatus: Debug + Send + Sync {
         own: Header,
         member: MemberStatus,
     ) -> BoxFuture<'static, Result<lograft_proto::v1::StatusResponse, String>>;
+
+    /// Fetches what `member` has recorded after `since_ms` (Unix time), or returns an error message.
+    fn samples(
+        &self,
+        own: Header,
+        member: MemberStatus,
+        since_ms: u64,
+    ) -> BoxFuture<'static, Result<lograft_proto::v1::NodeSamples, String>>;
 }
 
 /// The gRPC and HTTP front ends of one port. Each port has its own admission control.
@@ -52,6 +61,8 @@ pub struct FrontEnd {
     /// gRPC health and reflection.
     standard_services: Routes,
     http: Router,
+    /// The version that etcd's API reports.
+    etcd_version: String,
 }
 
 /// One connection to a [`FrontEnd`].
@@ -72,15 +83,20 @@ pub struct Served {
     pub reservation: Option<Reservation>,
 }
 
+/// A response extension: over HTTP/1.1, each frame of the body must be sent as exactly one chunk.
+#[derive(Clone, Copy, Debug)]
+pub struct WholeFrames;
+
 impl FrontEnd {
     /// Creates the front ends of a port.
-    pub fn new(service: Service, peers: Arc<dyn PeerStatus>) -> Arc<Self> {
+    pub fn new(service: Service, peers: Arc<dyn PeerStatus>, etcd_version: String) -> Arc<Self> {
         Arc::new(Self {
             admission: Admission::new(service.limits()),
             standard_services: grpc::client_port_services(service.handle().clone()),
             http: http::router(),
             service,
             peers,
+            etcd_version,
         })
     }
 
@@ -99,7 +115,9 @@ impl FrontEnd {
 impl Session {
     /// Serves one request.
     pub fn serve(&self, request: Request<Body>) -> BoxFuture<'static, Served> {
-        if grpc::is_grpc(&request) {
+        if etcd::is_etcd(request.uri().path()) && !self.is_observer {
+            etcd::serve(self.clone(), request)
+        } else if grpc::is_grpc(&request) {
             grpc::serve(self.clone(), request)
         } else {
             http::serve(self.clone(), request)
@@ -114,10 +132,16 @@ impl Session {
 
 /// The error as a response in the protocol of `request`.
 pub fn error_response<B>(request: &Request<B>, error: &Error) -> Response<Body> {
-    if grpc::is_grpc(request) { grpc::error_response(error) } else { http::error_response(error) }
+    if etcd::is_etcd(request.uri().path()) {
+        etcd::error_response(request, error)
+    } else if grpc::is_grpc(request) {
+        grpc::error_response(error)
+    } else {
+        http::error_response(error)
+    }
 }
 
 /// Every value of the label `method` in the request metrics.
 pub fn metric_labels() -> impl Iterator<Item = &'static str> {
-    grpc::metric_labels().chain([http::METRIC_LABEL])
+    grpc::metric_labels().chain(etcd::metric_labels()).chain([http::METRIC_LABEL])
 }

@@ -44,6 +44,15 @@ impl PeerStatus for Isolated {
     fn status(&self, _: Header, _: MemberStatus) -> BoxFuture<'static, Result<v1::StatusResponse, String>> {
         ready(Err("unreachable".to_owned())).boxed()
     }
+
+    fn samples(
+        &self,
+        _: Header,
+        _: MemberStatus,
+        _: u64,
+    ) -> BoxFuture<'static, Result<v1::NodeSamples, String>> {
+        ready(Err("unreachable".to_owned())).boxed()
+    }
 }
 
 /// The configuration of a service without a data directory or an audit log.
@@ -60,7 +69,7 @@ pub fn config(handle: NodeHandle) -> ServiceConfig {
 
 /// The front end of a service with this configuration.
 pub fn front_end(config: ServiceConfig) -> Arc<FrontEnd> {
-    FrontEnd::new(Service::new(config), Arc::new(Isolated))
+    FrontEnd::new(Service::new(config), Arc::new(Isolated), lograft_types::ETCD_VERSION.to_owned())
 }
 
 /// Admits a request that has no wire format.

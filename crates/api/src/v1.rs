@@ -5,9 +5,12 @@
 //! uses the text field if the data is valid UTF-8.
 
 mod auth;
+mod browse;
 mod cluster;
+mod history;
 mod kv;
 mod lease;
+mod samples;
 mod txn;
 mod watch;
 
@@ -19,6 +22,7 @@ use lograft_service::{Error, validate};
 use lograft_types::Revision;
 
 pub use cluster::status_response;
+pub use samples::node_samples;
 pub(crate) use watch::watch_response;
 
 /// The text and bytes variants of a field, such as `key` and `key_bytes`.
@@ -37,6 +41,12 @@ fn either(field: &str, (text, bytes): TextOrBytes) -> Result<Bytes, Error> {
 fn text_or_bytes(bytes: &Bytes) -> TextOrBytes {
     str::from_utf8(bytes)
         .map_or_else(|_| (String::new(), bytes.clone()), |text| (text.to_owned(), Bytes::new()))
+}
+
+/// Like [`text_or_bytes`], for a key that is not held in a shared buffer.
+fn key_text_or_bytes(key: &[u8]) -> TextOrBytes {
+    str::from_utf8(key)
+        .map_or_else(|_| (String::new(), Bytes::copy_from_slice(key)), |text| (text.to_owned(), Bytes::new()))
 }
 
 /// Validates a prefix or range bound, which may be empty.
@@ -59,8 +69,22 @@ fn key_range(
     Ok(KeyRange::prefix(&prefix).and(&KeyRange { start, end }))
 }
 
+/// Returns the range of a request that selects either a single `key` or `range`.
+fn key_or_range(key: TextOrBytes, range: KeyRange, limits: &Limits) -> Result<KeyRange, Error> {
+    match bound("key", key, limits)? {
+        key if key.is_empty() => Ok(range),
+        key if range == KeyRange::default() => Ok(KeyRange::only(&key)),
+        _ => Err(Error::invalid("a request has either a key or a range: give one of them")),
+    }
+}
+
+/// Converts a revision field in which 0 means "not set".
+fn optional_revision(revision: u64) -> Option<Revision> {
+    (revision != 0).then(|| Revision::new(revision))
+}
+
 fn request_id(id: String, issued_revision: u64) -> Option<RequestId> {
-    let issued = (issued_revision > 0).then(|| Revision::new(issued_revision));
+    let issued = optional_revision(issued_revision);
     (!id.is_empty() || issued.is_some()).then_some(RequestId { id, issued })
 }
 
@@ -81,8 +105,8 @@ fn key_value(kv: &lograft_kv::KeyValue) -> v1::KeyValue {
     stored_value(&kv.key, &kv.stored)
 }
 
-fn stored_value(key: &Bytes, stored: &VersionedValue) -> v1::KeyValue {
-    let ((key, key_bytes), (value, value_bytes)) = (text_or_bytes(key), text_or_bytes(&stored.value));
+fn stored_value(key: &[u8], stored: &VersionedValue) -> v1::KeyValue {
+    let ((key, key_bytes), (value, value_bytes)) = (key_text_or_bytes(key), text_or_bytes(&stored.value));
     v1::KeyValue {
         key,
         value,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::KeyContent;
-use lograft_client::Error;
+use lograft_client::{Error, Outcome};
 
 /// The maximum number of findings kept as text.
 const MAX_FINDINGS: usize = 5;
@@ -65,14 +65,10 @@ impl Ledger {
                     *last = Write { revision: *revision, sequence };
                 }
             }
-            Err(Error::UnknownOutcome(_)) => writes.unknown.entry(key).or_default().push(sequence),
-            Err(
-                Error::BadConnection(_)
-                | Error::Invalid(_)
-                | Error::ConditionFailed { .. }
-                | Error::Denied(_)
-                | Error::Failed(_),
-            ) => {}
+            Err(error) => match error.outcome() {
+                Outcome::Unknown => writes.unknown.entry(key).or_default().push(sequence),
+                Outcome::NotApplied => {}
+            },
         }
     }
 

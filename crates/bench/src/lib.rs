@@ -15,7 +15,7 @@
 //! - Each client has at most one operation in flight, also in an open loop. If an operation was due but no client was
 //!   free before the end, it is not sent; [`Part::unsent`] counts it.
 //! - On the same machine, the load generator competes for CPU time with the nodes that it measures.
-//! - The keys stay in the store.
+//! - The keys stay in the store; [`Plan::has_key`] recognizes them.
 
 mod check;
 mod keys;
@@ -36,11 +36,11 @@ use tokio::time::{Instant, sleep};
 pub use check::CheckReport;
 use check::Ledger;
 use keys::Keys;
-pub use plan::{Distribution, MAX_KEYS, Plan};
+pub use plan::{Distribution, MAX_KEYS, PREFIX, Plan};
 use schedule::Schedule;
 pub use tally::{Part, Tally};
 
-use lograft_client::{Client, Error, v1};
+use lograft_client::{Error, RawClient, v1};
 
 /// How long a client waits after it could not connect. A refused connection fails at once: without a pause, the client
 /// would spin.
@@ -69,7 +69,7 @@ pub struct KeyContent {
 }
 
 /// A client with one endpoint acts as one connection, and reconnects automatically.
-impl Target for Client {
+impl Target for RawClient {
     async fn set(&self, key: String, value: String) -> Result<u64, Error> {
         let set = v1::SetRequest { key, value, ..v1::SetRequest::default() };
         let answer = Self::set(self, set).await?;

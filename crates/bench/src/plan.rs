@@ -9,7 +9,7 @@ use rand_xoshiro::rand_core::{Rng, SeedableRng};
 pub const MAX_KEYS: u64 = 100_000_000;
 
 /// The prefix of all keys.
-const PREFIX: &str = "bench/";
+pub const PREFIX: &str = "bench/";
 
 /// The characters of values: 64, which neither JSON nor a terminal has to escape.
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -89,6 +89,12 @@ impl Plan {
     /// The key with this number. Keys sort in the order of their numbers.
     pub(super) fn key(&self, number: u64) -> String {
         format!("{PREFIX}{number:0width$}", width = self.key_bytes - PREFIX.len())
+    }
+
+    /// Whether the benchmark may write this key.
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        let number = str::from_utf8(key).ok().and_then(|key| key.strip_prefix(PREFIX)?.parse().ok());
+        number.is_some_and(|number| number < self.keys.max(self.fill) && self.key(number).as_bytes() == key)
     }
 
     /// The value that the write with this sequence number stores in a key.

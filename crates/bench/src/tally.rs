@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use lograft_client::Error;
+use lograft_client::{Error, Outcome};
 
 /// The measurements of one benchmark phase, excluding the warm-up.
 #[derive(Clone, Debug)]
@@ -86,13 +86,9 @@ impl Tally {
     }
 
     pub(super) fn fail_write(&mut self, error: &Error) {
-        match error {
-            Error::UnknownOutcome(_) => self.unknown += 1,
-            Error::BadConnection(_)
-            | Error::Invalid(_)
-            | Error::ConditionFailed { .. }
-            | Error::Denied(_)
-            | Error::Failed(_) => self.not_applied += 1,
+        match error.outcome() {
+            Outcome::Unknown => self.unknown += 1,
+            Outcome::NotApplied => self.not_applied += 1,
         }
         self.first_error.get_or_insert_with(|| error.to_string());
     }

@@ -1,21 +1,16 @@
 //! Leases with automatic keep-alives.
 
-use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
-use prost::Message;
+use lograft_types::MAX_LEASE_NAME_BYTES;
+use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, timeout};
 
-use lograft_types::MAX_LEASE_NAME_BYTES;
-
-use super::call::{Call, decode};
-use super::write::{DrawnGrant, DrawnRevoke, Write};
-use super::{Client, Error, v1};
-
-const GRANT: &str = "/lograft.v1.Lease/Grant";
-const REVOKE: &str = "/lograft.v1.Lease/Revoke";
+use crate::deadline::Deadline;
+use crate::{Client, Error, RawClient, v1};
 
 /// The number of keep-alives per TTL. With 3, the lease survives one lost response.
 const KEEP_ALIVES: u32 = 3;
@@ -23,106 +18,44 @@ const KEEP_ALIVES: u32 = 3;
 /// The delay before retrying a failed keep-alive.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// A lease that is kept alive in the background until this handle is dropped.
+/// How long the shutdown of a runtime waits, at most, for the revocation of a lease that was just dropped.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A lease that is kept alive in the background. Dropping it revokes it, which deletes its keys.
 ///
 /// The holder must not rely on the lease after [`Self::lost`] returns. Until then, the cluster keeps the lease, even
-/// across leader changes. A paused process may notice the loss too late, so fence writes by passing the lease id as
-/// `if_lease`.
+/// across leader changes. Time for which this machine is suspended counts.
 #[derive(Debug)]
+#[must_use = "dropping a lease revokes it"]
 pub struct Lease {
-    client: Client,
+    raw: RawClient,
     id: u64,
     /// The time until which the lease is guaranteed to be valid.
-    until: watch::Receiver<Instant>,
-    keeper: Keeper,
+    until: watch::Receiver<Deadline>,
+    keeper: Task,
+    revokes_on_drop: bool,
 }
 
 /// A background task that is aborted on drop.
 #[derive(Debug)]
-pub(super) struct Keeper(pub(super) JoinHandle<()>);
+pub(crate) struct Task(pub(crate) JoinHandle<()>);
 
-impl Drop for Keeper {
+impl Drop for Task {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
 impl Client {
-    /// Grants a lease without keeping it alive. If `grant.id` is 0, the client picks a random id and retries on another
-    /// endpoint after a lost response. With an explicit id, the request is sent only once, because a delayed attempt
-    /// could recreate the lease after it has expired.
+    /// Grants a lease, and keeps it alive until it is dropped. `ttl` is how long its keys outlive a crash.
     ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn grant(&self, grant: v1::GrantRequest) -> Result<v1::GrantResponse, Error> {
-        if grant.id != 0 {
-            self.find_majority().await?;
-            return self.write(GRANT, grant).await;
-        }
-        let mut grant = DrawnGrant { request: grant, client: self.clone() };
-        grant.renew();
-        self.write(GRANT, grant).await
-    }
-
-    /// Revokes a lease and deletes its keys. The request is sent only once, because a delayed attempt could revoke a
-    /// later lease with the same id. [`Lease::revoke`] does retry, since its random id is never reused.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn revoke(&self, id: u64) -> Result<v1::RevokeResponse, Error> {
-        self.find_majority().await?;
-        self.write(REVOKE, v1::RevokeRequest { id }).await
-    }
-
-    /// Switches to an endpoint that can reach a quorum, before a write that cannot be retried. Uses a linearizable
-    /// read, which skips hung or partitioned nodes.
-    async fn find_majority(&self) -> Result<(), Error> {
-        if self.endpoints.len() == 1 {
-            return Ok(());
-        }
-        match self.leases(v1::LeaseListRequest { start_after: u64::MAX, limit: 1 }).await {
-            Err(error) if error.is_transient() => Err(error),
-            // If the read was rejected, the write will report its own error.
-            Ok(_) | Err(_) => Ok(()),
-        }
-    }
-
-    /// Revokes a lease whose id this library generated. Such an id is never reused, so the request can be retried.
-    pub(super) async fn revoke_drawn(&self, id: u64) -> Result<v1::RevokeResponse, Error> {
-        self.write(REVOKE, DrawnRevoke(v1::RevokeRequest { id })).await
-    }
-
-    /// Sends a single keep-alive, which renews the lease to its full TTL.
-    ///
-    /// # Errors
-    /// See [`Error`]. An expired lease is not an error: [`v1::KeepAliveResponse::ttl_ms`] is then 0.
-    pub async fn keep_alive(&self, id: u64) -> Result<v1::KeepAliveResponse, Error> {
-        self.keep_alive_until(id, self.deadline()).await
-    }
-
-    async fn keep_alive_until(&self, id: u64, deadline: Instant) -> Result<v1::KeepAliveResponse, Error> {
-        let call = Call::first_of_stream("/lograft.v1.Lease/KeepAlive");
-        let message = v1::KeepAliveRequest { id }.encode_to_vec().into();
-        decode(self.read_encoded(deadline, call, message).await?)
-    }
-
-    /// Returns a lease's remaining TTL.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn time_to_live(&self, ask: v1::TimeToLiveRequest) -> Result<v1::TimeToLiveResponse, Error> {
-        self.read("/lograft.v1.Lease/TimeToLive", &ask).await
-    }
-
-    /// Lists leases, ordered by id.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn leases(&self, list: v1::LeaseListRequest) -> Result<v1::LeaseListResponse, Error> {
-        self.read("/lograft.v1.Lease/List", &list).await
-    }
-
-    /// Grants a lease, and keeps it alive until it is dropped.
+    /// ```no_run
+    /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {
+    /// let lease = client.lease(std::time::Duration::from_secs(10)).await?;
+    /// client.set("services/web/1", "10.0.0.7:8080").lease(&lease).await?;
+    /// lease.lost().await;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// See [`Error`].
@@ -131,57 +64,46 @@ impl Client {
     }
 
     /// Grants a lease and keeps it alive. The lease's name in the lease list shows `purpose` and this process.
-    pub(super) async fn lease_for(&self, purpose: &str, ttl: Duration) -> Result<Lease, Error> {
+    pub(crate) async fn lease_for(&self, purpose: &str, ttl: Duration) -> Result<Lease, Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         // Grant on the keep-alive connection: a short lease could expire while a second connection is opened.
-        let keeper = self.keeper();
-        let mut sent = Instant::now();
+        let keeper = self.raw.keeper();
+        let mut sent = Deadline::now();
         let id = keeper.grant(v1::GrantRequest { ttl_ms, id: 0, name: name_for(purpose) }).await?.id;
-        if sent.elapsed() > ttl / KEEP_ALIVES {
+        if sent.plus(ttl / KEEP_ALIVES).has_passed() {
             // The grant was slow and may have been applied at any point, so renew the lease to get a known deadline.
-            sent = Instant::now();
+            sent = Deadline::now();
             if keeper.keep_alive(id).await?.ttl_ms == 0 {
                 return Err(Error::Failed("the lease expired before its grant was acknowledged".into()));
             }
         }
-        Ok(self.keep(keeper, id, sent + ttl))
+        let (until_sender, until) = watch::channel(sent.plus(ttl));
+        let keeper = Task(tokio::spawn(keep_alive(keeper, id, until_sender)));
+        Ok(Lease { raw: self.raw.clone(), id, until, keeper, revokes_on_drop: true })
     }
+}
 
-    /// Returns a clone that uses the keep-alive connections, which unread watches cannot block.
-    pub(super) fn keeper(&self) -> Self {
-        Self { endpoints: Arc::clone(&self.keepers), ..self.clone() }
-    }
-
-    /// Spawns the keep-alive task for a lease that is valid until `first_until`.
-    fn keep(&self, keeper: Self, id: u64, first_until: Instant) -> Lease {
-        let (until_tx, until) = watch::channel(first_until);
-        let task = tokio::spawn(async move {
-            let mut until = first_until;
-            loop {
-                let left = until.saturating_duration_since(Instant::now());
-                sleep(left / KEEP_ALIVES).await;
-                loop {
-                    let sent = Instant::now();
-                    if sent >= until {
-                        return;
-                    }
-                    match keeper.keep_alive_until(id, until.min(sent + keeper.command_timeout)).await {
-                        // The lease has expired or was revoked.
-                        Ok(answer) if answer.ttl_ms == 0 => {
-                            until_tx.send_replace(sent);
-                            return;
-                        }
-                        Ok(answer) => {
-                            until = until.max(sent + Duration::from_millis(answer.ttl_ms));
-                            until_tx.send_replace(until);
-                            break;
-                        }
-                        Err(_) => sleep(RETRY).await,
-                    }
-                }
+/// Renews a lease and extends `until`, until the lease is lost.
+async fn keep_alive(keeper: RawClient, id: u64, until: watch::Sender<Deadline>) {
+    loop {
+        let known = *until.borrow();
+        Deadline::now().plus(known.remaining() / KEEP_ALIVES).reached().await;
+        let (sent, ttl_ms) = loop {
+            let sent = Deadline::now();
+            if known.has_passed() {
+                return;
             }
-        });
-        Lease { client: self.clone(), id, until, keeper: Keeper(task) }
+            match keeper.keep_alive_until(id, known.instant()).await {
+                Ok(response) => break (sent, response.ttl_ms),
+                Err(_) => sleep(RETRY).await,
+            }
+        };
+        // The loss may have been reported already, so a late response must not undo it.
+        if known.has_passed() {
+            return;
+        }
+        // A TTL of 0 means that the lease has expired or was revoked.
+        until.send_replace(sent.plus(Duration::from_millis(ttl_ms)));
     }
 }
 
@@ -204,61 +126,123 @@ fn name_for(purpose: &str) -> String {
 }
 
 impl Lease {
-    /// The lease id. Pass it as `lease` to attach a key, or as `if_lease` to fence a write.
-    pub fn id(&self) -> u64 {
+    /// The lease id.
+    pub const fn id(&self) -> u64 {
         self.id
     }
 
-    pub(super) fn client(&self) -> &Client {
-        &self.client
+    pub(crate) const fn raw(&self) -> &RawClient {
+        &self.raw
     }
 
     /// Returns a handle that aborts the keep-alive task.
-    pub(super) fn keep_alives(&self) -> AbortHandle {
+    pub(crate) fn keep_alives(&self) -> AbortHandle {
         self.keeper.0.abort_handle()
     }
 
-    /// The time until which the lease is guaranteed to be valid. Each successful keep-alive extends it.
+    /// The time until which the lease is guaranteed to be valid, unless this machine is suspended before then. Each
+    /// successful keep-alive extends it.
     pub fn until(&self) -> Instant {
-        *self.until.borrow()
+        self.until.borrow().instant()
     }
 
     /// Whether the lease is still guaranteed to be valid.
     pub fn is_held(&self) -> bool {
-        Instant::now() < self.until()
+        !self.until.borrow().has_passed()
     }
 
-    /// Waits until the lease is no longer guaranteed to be valid.
+    /// Waits until the lease is no longer guaranteed to be valid. This method is cancel safe.
     pub async fn lost(&self) {
         let mut until = self.until.clone();
         loop {
             let known = *until.borrow_and_update();
-            if known <= Instant::now() {
+            if known.has_passed() {
                 return;
             }
             tokio::select! {
-                () = sleep_until(known) => {}
-                changed = until.changed() => if changed.is_err() {
-                    // The keep-alive task has exited, so the current deadline is final.
-                    return sleep_until(known).await;
-                },
+                () = known.reached() => {}
+                // Once the keep-alive task has exited, the current deadline is final.
+                Ok(()) = until.changed() => {}
             }
         }
     }
 
-    /// Revokes the lease and deletes its keys.
+    /// Revokes the lease and deletes its keys. Unlike dropping the lease, this waits for the result.
     ///
     /// # Errors
     /// See [`Error`]. If revoking fails, the lease expires at the end of its TTL.
-    pub async fn revoke(self) -> Result<(), Error> {
+    pub async fn revoke(mut self) -> Result<(), Error> {
         self.keeper.0.abort();
-        match self.client.revoke_drawn(self.id).await {
+        let revoked = self.raw.revoke_drawn(self.id).await;
+        self.revokes_on_drop = false;
+        match revoked {
+            Err(Error::LeaseExpired(_)) => Ok(()),
             // If the lease no longer exists, the revocation succeeded and only its response was lost.
-            Err(error @ Error::UnknownOutcome(_)) => match self.client.keep_alive(self.id).await {
+            Err(error @ Error::UnknownOutcome(_)) => match self.raw.keep_alive(self.id).await {
                 Ok(kept) if kept.ttl_ms == 0 => Ok(()),
                 _ => Err(error),
             },
             revoked => revoked.map(drop),
         }
+    }
+
+    /// Stops the keep-alives without revoking the lease, so that its keys stay until the end of its TTL.
+    pub fn abandon(mut self) {
+        self.revokes_on_drop = false;
+    }
+}
+
+impl From<&Lease> for u64 {
+    fn from(lease: &Lease) -> Self {
+        lease.id
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if !self.revokes_on_drop || !self.is_held() {
+            return;
+        }
+        let revocation = Revocation { raw: self.raw.keeper(), id: self.id, is_done: false };
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(revocation.run());
+        }
+    }
+}
+
+/// The revocation of a dropped lease.
+///
+/// A program often exits right after the drop, as with a `?` in `main`, and its runtime then drops the task unfinished.
+/// In that case, or if there is no runtime, the revocation blocks until it has finished on another thread.
+struct Revocation {
+    raw: RawClient,
+    id: u64,
+    is_done: bool,
+}
+
+impl Revocation {
+    async fn run(mut self) {
+        // If revoking fails, the lease expires on its own.
+        let _ = self.raw.revoke_drawn(self.id).await;
+        self.is_done = true;
+    }
+}
+
+impl Drop for Revocation {
+    fn drop(&mut self) {
+        // A simulated network exists only on this thread.
+        if self.is_done || lograft_net::simulated().is_some() {
+            return;
+        }
+        let (raw, id) = (self.raw.reconnected(), self.id);
+        let revoke = move || {
+            let runtime = runtime::Builder::new_current_thread().enable_all().build().ok()?;
+            let revoked = runtime.block_on(async { timeout(SHUTDOWN_TIMEOUT, raw.revoke_drawn(id)).await });
+            // Do not wait for a DNS lookup.
+            runtime.shutdown_background();
+            revoked.ok()
+        };
+        // If this fails too, the lease expires on its own.
+        drop(thread::Builder::new().spawn(revoke).map(thread::JoinHandle::join));
     }
 }

@@ -4,17 +4,26 @@
 //! The lock is therefore fair, and a release wakes only one candidate.
 //!
 //! A candidate's key is the name, a slash and the lease id. Other keys with that prefix are ignored. A key that was
-//! overwritten without its lease is ignored too, which removes its candidate from the queue.
+//! overwritten without its lease is ignored too, which removes its candidate from the queue. etcd's locks and
+//! elections use the same layout, so their candidates share the queue.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::lease::Keeper;
-use super::{Client, Error, Lease, v1};
+use crate::entry::{owned, revision_of};
+use crate::lease::Task;
+use crate::txn::Fence;
+use crate::{Client, Entry, Error, Lease, RawClient, Reason, v1};
 use v1::list_request::Sort;
+
+/// How long a crashed holder keeps a lock, unless the request sets another TTL.
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
 /// The delay before retrying a failed watch or read of a lock's keys.
 const RETRY: Duration = Duration::from_millis(100);
@@ -23,14 +32,18 @@ const RETRY: Duration = Duration::from_millis(100);
 /// because the node that serves the watch may be hung.
 const MAX_SILENCE: Duration = Duration::from_secs(5);
 
-/// A lock or a leadership. A leadership is a lock whose key holds a value that other clients can read. The lock is
-/// released immediately by [`Self::unlock`], or when its lease expires after this handle is dropped.
+/// A lock or a leadership. A leadership is a lock whose key holds a value that other clients can read.
 ///
-/// Any client with write permission on the key can break the lock, or remove a waiter, by deleting or overwriting the
-/// key. The holder then revokes its lease, so that `if_lease` rejects its late writes. To guarantee that they are
-/// rejected before the next candidate acquires the lock, revoke the lease instead of deleting the key.
+/// Dropping the lock releases it at once, in the background. If the runtime shuts down first, it waits up to a second
+/// for the release. If the process crashes, the lock is released after its TTL.
+///
+/// A holder can lose the lock at any time, for example in a network partition. It should stop its work when
+/// [`Self::lost`] returns, and guard its writes with [`Set::fenced_by`](crate::Set::fenced_by). Any client with write
+/// permission on the key can also break the lock, or remove a waiter, by deleting or overwriting the key.
 #[derive(Debug)]
+#[must_use = "dropping a lock releases it"]
 pub struct Lock {
+    watching: Task,
     lease: Lease,
     name: String,
     key: String,
@@ -38,25 +51,135 @@ pub struct Lock {
     ttl: Duration,
     /// Whether the lock's key was deleted or detached from its lease.
     is_deleted: watch::Receiver<bool>,
-    watching: Keeper,
+    /// Whether the candidate has reached the head of the queue. The cluster cannot check this for a fenced write.
+    is_acquired: AtomicBool,
 }
 
 impl Client {
-    /// Acquires the lock `name`, waiting if necessary. `ttl` is how long other clients must wait if the holder crashes.
+    /// Acquires a lock. Waiters get it in the order of their arrival. Dropping the future leaves the queue.
+    ///
+    /// ```no_run
+    /// # async fn report() -> Vec<u8> { Vec::new() }
+    /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {
+    /// let lock = client.lock("jobs/report").timeout(std::time::Duration::from_secs(60)).await?;
+    /// tokio::select! {
+    ///     bytes = report() => { client.set("report", bytes).fenced_by(&lock).await?; }
+    ///     () = lock.lost() => println!("another client may have the lock now"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn lock(&self, name: impl Into<String>) -> LockRequest {
+        self.campaign(name, [])
+    }
+
+    /// Acquires a lock with the default TTL if it is free; `None` if it is held.
     ///
     /// # Errors
-    /// As for [`Self::queue`] and [`Lock::turn`].
-    pub async fn lock(&self, name: &str, ttl: Duration) -> Result<Lock, Error> {
-        self.campaign(name, Bytes::new(), ttl).await
+    /// See [`Error`].
+    pub async fn try_lock(&self, name: impl Into<String>) -> Result<Option<Lock>, Error> {
+        match self.lock(name).timeout(Duration::ZERO).await {
+            Err(Error::LockHeld(_)) => Ok(None),
+            lock => lock.map(Some),
+        }
     }
 
     /// Waits until this candidate is elected leader under `name`. Other clients can read `value` with [`Self::leader`].
+    pub fn campaign(&self, name: impl Into<String>, value: impl AsRef<[u8]>) -> LockRequest {
+        LockRequest {
+            client: self.clone(),
+            name: name.into(),
+            value: owned(value),
+            ttl: DEFAULT_TTL,
+            timeout: None,
+        }
+    }
+
+    /// Returns the key and value of an election's leader, or of a lock's holder.
     ///
     /// # Errors
-    /// As for [`Self::lock`].
-    pub async fn campaign(&self, name: &str, value: Bytes, ttl: Duration) -> Result<Lock, Error> {
-        let lock = self.queue(name, value, ttl).await?;
-        match lock.turn().await {
+    /// See [`Error`].
+    pub async fn leader(&self, name: &str) -> Result<Option<Entry>, Error> {
+        Ok(self.raw.leader(name).await?.kv.map(Entry::from))
+    }
+}
+
+/// A request for a lock or leadership; see [`Client::lock`].
+///
+/// It fails with [`Error::LeaseExpired`] if the waiter loses its lease or key, as during a long loss of quorum.
+#[derive(Clone, Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct LockRequest {
+    client: Client,
+    name: String,
+    value: Bytes,
+    ttl: Duration,
+    timeout: Option<Duration>,
+}
+
+impl LockRequest {
+    /// Sets how long other clients must wait if the holder crashes. The default is 10 seconds.
+    pub const fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
+        self
+    }
+
+    /// Fails with [`Error::LockHeld`] if another client still holds the lock after this time. The default is to wait
+    /// forever.
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
+        self
+    }
+
+    /// Only joins the queue, and ignores the timeout. The lock is not held until [`Lock::turn`] returns.
+    ///
+    /// # Errors
+    /// See [`Error`]. On failure, the lease and key are removed, unless no node is reachable.
+    pub async fn join(self) -> Result<Lock, Error> {
+        let Self { client, name, value, ttl, .. } = self;
+        if name.is_empty() {
+            return Err(Error::Invalid("a lock needs a name, but the given name is empty".into()));
+        }
+        let lease = client.lease_for(&name, ttl).await?;
+        let key = candidate_key(&name, lease.id());
+        let revision = match client.set(&key, value).lease(&lease).if_absent().await {
+            Ok(revision) => revision,
+            Err(error) => {
+                // If revoking fails, the lease expires on its own.
+                let _ = lease.revoke().await;
+                return Err(error);
+            }
+        };
+        let (deleted_tx, is_deleted) = watch::channel(false);
+        let (keeper, its_key, id) = (client.raw.keeper(), key.clone(), lease.id());
+        let keep_alives = lease.keep_alives();
+        let watching = Task(tokio::spawn(async move {
+            let taken = keeper.wait_until_taken(&its_key, revision, id, ttl.min(MAX_SILENCE)).await;
+            keep_alives.abort();
+            deleted_tx.send_replace(true);
+            // On error the key may still exist. Leave the lease to expire, so that the holder has time to stop its
+            // work.
+            if taken.is_ok() {
+                // Revoke in a separate task, because the holder is about to drop the lock. On failure, the lease
+                // expires.
+                tokio::spawn(async move { drop(keeper.revoke_drawn(id).await) });
+            }
+        }));
+        Ok(Lock {
+            watching,
+            lease,
+            name,
+            key,
+            revision,
+            ttl,
+            is_deleted,
+            is_acquired: AtomicBool::new(false),
+        })
+    }
+
+    async fn acquire(self) -> Result<Lock, Error> {
+        let give_up = self.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let lock = self.join().await?;
+        match lock.turn_until(give_up).await {
             Ok(()) => Ok(lock),
             Err(error) => {
                 // If unlocking fails, the lease expires on its own.
@@ -65,50 +188,18 @@ impl Client {
             }
         }
     }
+}
 
-    /// Joins the queue for a lock or leadership. The lock is not held until [`Lock::turn`] returns.
-    ///
-    /// # Errors
-    /// See [`Error`]. On failure, the lease and key are removed, unless no node is reachable.
-    pub async fn queue(&self, name: &str, value: Bytes, ttl: Duration) -> Result<Lock, Error> {
-        if name.is_empty() {
-            return Err(Error::Invalid("a lock needs a name, but the given name is empty".into()));
-        }
-        let lease = self.lease_for(name, ttl).await?;
-        let key = candidate_key(name, lease.id());
-        let set = v1::SetRequest {
-            key: key.clone(),
-            value_bytes: value,
-            lease: lease.id(),
-            if_mod_revision: Some(0),
-            ..Default::default()
-        };
-        let revision = match self.set(set).await {
-            Ok(set) => set.header.map_or(0, |header| header.revision),
-            Err(error) => {
-                // If revoking fails, the lease expires on its own.
-                let _ = lease.revoke().await;
-                return Err(error);
-            }
-        };
-        let (deleted_tx, is_deleted) = watch::channel(false);
-        let (client, its_key, id) = (self.keeper(), key.clone(), lease.id());
-        let keep_alives = lease.keep_alives();
-        let watching = Keeper(tokio::spawn(async move {
-            let taken = client.wait_until_taken(&its_key, revision, id, ttl.min(MAX_SILENCE)).await;
-            keep_alives.abort();
-            // On error the key may still exist. Leave the lease to expire, so that the holder has time to stop its
-            // work.
-            if taken.is_ok() {
-                // Revoke in a separate task, because the holder is about to drop the lock. On failure, the lease
-                // expires.
-                tokio::spawn(async move { drop(client.revoke_drawn(id).await) });
-            }
-            deleted_tx.send_replace(true);
-        }));
-        Ok(Lock { lease, name: name.to_owned(), key, revision, ttl, is_deleted, watching })
+impl IntoFuture for LockRequest {
+    type Output = Result<Lock, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.acquire().boxed()
     }
+}
 
+impl RawClient {
     /// Waits until the key that was created at revision `created` is deleted or detached from `lease`. Rereads the key
     /// if the watch is silent for `silence`, because the node that serves the watch may be hung.
     ///
@@ -175,14 +266,22 @@ impl Client {
         request: v1::ListRequest,
     ) -> Result<(Option<v1::Header>, Vec<v1::KeyValue>), Error> {
         let wanted = request.limit as usize;
-        let mut request =
+        let first_page =
             v1::ListRequest { prefix: format!("{name}/"), sort: Sort::CreateRevision.into(), ..request };
-        let (mut header, mut line) = (None, Vec::new());
+        let (mut request, mut header, mut line) = (first_page.clone(), None, Vec::new());
         loop {
-            let found = self.list(request.clone()).await?;
+            let found = match self.list(request.clone()).await {
+                // The revision of the first page was compacted meanwhile, so start over.
+                Err(error) if header.is_some() && error.reason() == Some(Reason::Compacted) => {
+                    (request, header, line) = (first_page.clone(), None, Vec::new());
+                    continue;
+                }
+                found => found?,
+            };
             header = header.or(found.header);
+            request.revision = header.map_or(0, |header| header.revision);
             let ends = [found.kvs.first(), found.kvs.last()].map(|kv| kv.map_or(0, |kv| kv.create_revision));
-            let is_candidate = |kv: &v1::KeyValue| kv.raw_key() == candidate_key(name, kv.lease).as_bytes();
+            let is_candidate = |kv: &v1::KeyValue| is_candidate_key(kv.raw_key(), name, kv.lease);
             line.extend(found.kvs.into_iter().filter(is_candidate));
             if line.len() >= wanted || !found.more {
                 line.truncate(wanted);
@@ -213,6 +312,13 @@ fn candidate_key(name: &str, lease: u64) -> String {
     format!("{name}/{lease:016x}")
 }
 
+/// Whether `key` is that of a candidate with this lease. etcd's clients write the id as a signed number without padding.
+fn is_candidate_key(key: &[u8], name: &str, lease: u64) -> bool {
+    let id = lease.cast_signed();
+    let unpadded = format!("{name}/{}{:x}", if id < 0 { "-" } else { "" }, id.unsigned_abs());
+    key == candidate_key(name, lease).as_bytes() || lease != 0 && key == unpadded.as_bytes()
+}
+
 /// Whether a candidate's key is still there after these changes, and attached to its lease.
 fn keeps(response: &v1::WatchResponse, lease: u64) -> bool {
     response.events.iter().all(|event| {
@@ -224,21 +330,29 @@ impl Lock {
     /// Waits until all earlier candidates have left the queue, at which point the lock is held.
     ///
     /// # Errors
-    /// See [`Error`]. Returns [`Error::Failed`] if the candidate's lease or key was lost while waiting.
+    /// See [`Error`]. Returns [`Error::LeaseExpired`] if the candidate's lease or key was lost while waiting.
     pub async fn turn(&self) -> Result<(), Error> {
-        tokio::select! {
-            waited = self.wait_for_turn() => waited?,
-            () = self.lease.lost() => {}
-        }
-        if self.lease.is_held() {
-            return Ok(());
-        }
-        let why = "the lease expired while waiting for the lock; the cluster may have lost quorum";
-        Err(Error::Failed(format!("{}: {why}", self.name).into()))
+        self.turn_until(None).await
     }
 
-    async fn wait_for_turn(&self) -> Result<(), Error> {
-        let client = self.lease.client();
+    async fn turn_until(&self, give_up: Option<Instant>) -> Result<(), Error> {
+        tokio::select! {
+            waited = self.wait_for_turn(give_up) => {
+                waited?;
+                if self.lease.is_held() {
+                    self.is_acquired.store(true, Ordering::Relaxed);
+                    return Ok(());
+                }
+            }
+            () = self.lease.lost() => {}
+        }
+        let why = "the lease expired while waiting for the lock; the cluster may have lost quorum";
+        Err(Error::lock_lost(format!("{}: {why}", self.name)))
+    }
+
+    async fn wait_for_turn(&self, give_up: Option<Instant>) -> Result<(), Error> {
+        let is_over = || give_up.is_some_and(|give_up| give_up <= Instant::now());
+        let client = self.lease.raw();
         let mut is_deleted = self.is_deleted.clone();
         loop {
             // Fetch the newest two candidates up to our revision: this candidate and its predecessor.
@@ -251,7 +365,7 @@ impl Lock {
             };
             let (header, line) = match client.candidates(&self.name, last_two).await {
                 // Keep retrying until the lease is lost.
-                Err(error) if error.is_transient() => {
+                Err(error) if error.is_transient() && !is_over() => {
                     sleep(RETRY).await;
                     continue;
                 }
@@ -263,10 +377,13 @@ impl Lock {
             let mut line = line.iter();
             if !line.next().is_some_and(is_own) || *is_deleted.borrow() {
                 let why = "removed from the lock queue: the lease was revoked, or the key was deleted or overwritten";
-                return Err(Error::Failed(format!("{}: {why}", self.name).into()));
+                return Err(Error::lock_lost(format!("{}: {why}", self.name)));
             }
             let Some(before) = line.next() else { return Ok(()) };
-            let known = header.map_or(0, |header| header.revision);
+            if is_over() {
+                return Err(Error::LockHeld(self.name.clone()));
+            }
+            let known = revision_of(header);
             let mut watch = client.watch(v1::WatchRequest {
                 key: before.key.clone(),
                 key_bytes: before.key_bytes.clone(),
@@ -276,6 +393,7 @@ impl Lock {
             });
             // The node that serves the watch may be hung, so list the candidates again after a timeout.
             let look_again = Instant::now() + self.ttl.min(MAX_SILENCE);
+            let look_again = give_up.map_or(look_again, |give_up| give_up.min(look_again));
             loop {
                 let next = tokio::select! {
                     next = timeout_at(look_again, watch.next()) => next,
@@ -300,12 +418,13 @@ impl Lock {
         &self.lease
     }
 
-    /// Whether the lease is still valid and no deletion of the lock's key has been observed.
+    /// Whether the lock was acquired, its lease is still valid, and no deletion of its key has been observed.
     pub fn is_held(&self) -> bool {
-        self.lease.is_held() && !*self.is_deleted.borrow()
+        self.is_acquired.load(Ordering::Relaxed) && self.lease.is_held() && !*self.is_deleted.borrow()
     }
 
-    /// Waits until the lock's lease or key is lost. The holder must then stop the work that the lock protects.
+    /// Waits until the lock's lease or key is lost. The holder must then stop the work that the lock protects. This
+    /// method is cancel safe.
     pub async fn lost(&self) {
         let mut is_deleted = self.is_deleted.clone();
         tokio::select! {
@@ -325,22 +444,25 @@ impl Lock {
         self.revision
     }
 
+    pub(crate) fn fence(&self) -> Fence {
+        Fence {
+            lease: self.lease.id(),
+            key: self.key.clone(),
+            revision: self.revision,
+            is_held: self.is_held(),
+        }
+    }
+
     /// Updates the value of the lock's key.
     ///
     /// # Errors
-    /// See [`Error`]. Returns [`Error::Failed`] if the lease has expired.
-    pub async fn proclaim(&self, value: Bytes) -> Result<(), Error> {
-        let set = v1::SetRequest {
-            key: self.key.clone(),
-            value_bytes: value,
-            keep_lease: true,
-            if_lease: Some(self.lease.id()),
-            ..Default::default()
-        };
-        self.lease.client().set(set).await.map(drop)
+    /// See [`Error`]. Returns [`Error::LeaseExpired`] if the lock is not held.
+    pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        let client = Client::from(self.lease.raw().clone());
+        client.set(&self.key, value).lease(&self.lease).fenced_by(self).await.map(drop)
     }
 
-    /// Releases the lock by revoking its lease.
+    /// Releases the lock. Unlike dropping it, this waits for the result.
     ///
     /// # Errors
     /// See [`Error`]. On failure, the lock is released when its lease expires.
@@ -348,5 +470,10 @@ impl Lock {
         let Self { lease, watching, .. } = self;
         drop(watching);
         lease.revoke().await
+    }
+
+    /// Stops renewing the lock without releasing it, so that it stays held until the end of its TTL.
+    pub fn abandon(self) {
+        self.lease.abandon();
     }
 }

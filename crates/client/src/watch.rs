@@ -1,112 +1,245 @@
-//! Watches that resume on another node after a failure.
+//! Watches as streams of changes.
 
-use std::time::Duration;
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::{fmt, future};
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout};
-use tonic::Streaming;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, Stream, StreamExt};
 
-use super::call::{Call, next_message};
-use super::{Backoff, Client, Error, v1};
-
-/// A node that sends nothing for this long is considered failed. Nodes send progress notifications every 10 seconds.
-const SILENCE: Duration = Duration::from_secs(30);
-
-/// A watch that resumes on the next endpoint if its node fails, is partitioned or shuts down. No change is duplicated
-/// or skipped, except that after a long disconnection the watch receives a coalesced diff. If the cluster was replaced
-/// by a different one, the watch restarts with a snapshot of the range.
-#[derive(Debug)]
-pub struct Watch {
-    client: Client,
-    /// The request for the next connection, updated with the latest position.
-    request: v1::WatchRequest,
-    /// The open stream and the index of its endpoint, which may differ from the client's current endpoint.
-    stream: Option<(usize, Streaming<Bytes>)>,
-    silence: Duration,
-    /// The id of the cluster that the request's revision and position refer to.
-    cluster: Option<u64>,
-}
+use crate::entry::owned;
+use crate::{Client, Entry, Error, RawClient, RawWatch, v1};
 
 impl Client {
-    /// Creates a watch, which connects on first use. A revision or position in the request is taken to refer to the
-    /// cluster that last responded to this client or, if none has, to the first cluster that responds.
-    pub fn watch(&self, request: v1::WatchRequest) -> Watch {
-        let request = v1::WatchRequest { progress: true, ..request };
-        let cluster = self.cluster.id().filter(|_| request.from_revision > 0 || !request.position.is_empty());
-        Watch { client: self.clone(), request, stream: None, silence: SILENCE, cluster }
+    /// Watches one key; see [`Watch`].
+    pub fn watch(&self, key: impl AsRef<[u8]>) -> Watch {
+        let key_bytes = owned(key);
+        // The server would take an empty key for a watch of all keys.
+        let error = key_bytes.is_empty().then(|| Error::Invalid("the key to watch is empty".into()));
+        let watch = Watch::new(&self.raw, v1::WatchRequest { key_bytes, ..Default::default() });
+        Watch { receiving: error.map(|error| future::ready((None, Err(error))).boxed()), ..watch }
     }
+
+    /// Watches all keys with a prefix; see [`Watch`]. To keep a copy of the keys, use [`Self::mirror`] instead.
+    ///
+    /// ```no_run
+    /// use lograft_client::Change;
+    ///
+    /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {
+    /// let mut changes = client.watch_prefix("app/").initial();
+    /// while let Some(change) = changes.next().await {
+    ///     match change? {
+    ///         Change::Set(entry) => println!("{} is {}", entry.key_text()?, entry.text()?),
+    ///         Change::Delete { key, .. } => println!("{key:?} was deleted"),
+    ///         Change::Reset => println!("all keys follow"),
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Watch {
+        Watch::new(&self.raw, v1::WatchRequest { prefix_bytes: owned(prefix), ..Default::default() })
+    }
+}
+
+/// An item of a [`Watch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// A key was created or overwritten.
+    Set(Entry),
+    /// A key was deleted.
+    Delete {
+        /// The key.
+        key: Bytes,
+        /// The revision of the deletion.
+        revision: u64,
+    },
+    /// Discard your copy: a [`Self::Set`] follows for every key that exists. A watch starts with this if it is
+    /// [`initial`](Watch::initial). It also occurs after the cluster was restored, or after a very long disconnection.
+    Reset,
+}
+
+impl Change {
+    /// The revision of the change; `None` for [`Self::Reset`].
+    pub const fn revision(&self) -> Option<u64> {
+        match self {
+            Self::Set(entry) => Some(entry.revision()),
+            Self::Delete { revision, .. } => Some(*revision),
+            Self::Reset => None,
+        }
+    }
+}
+
+impl From<v1::Event> for Change {
+    fn from(event: v1::Event) -> Self {
+        let kind = event.r#type();
+        let entry = Entry::from(event.kv.unwrap_or_default());
+        match kind {
+            v1::event::Type::Set => Self::Set(entry),
+            v1::event::Type::Delete => Self::Delete { revision: entry.revision(), key: entry.key },
+        }
+    }
+}
+
+/// A point from which a watch can resume, on any node and in any process. Store it with `to_string`, and convert that
+/// text back with `into`. A revision converts to the position right after its changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Position(String);
+
+impl From<u64> for Position {
+    fn from(revision: u64) -> Self {
+        // The server takes position 0 for a client without keys. The first change has revision 2.
+        Self(revision.max(1).to_string())
+    }
+}
+
+impl From<String> for Position {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+impl From<&str> for Position {
+    fn from(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+/// A response or error, and the watch that received it.
+type Received = (Option<Box<RawWatch>>, Result<v1::WatchResponse, Error>);
+
+/// A [`Stream`] of the changes of a key or prefix, in order. Set its options before reading from it.
+///
+/// The watch moves to another node if its node fails, without losing or repeating a change. If it falls behind by more
+/// than the cluster's history, it receives only the latest change of each key; see [`Self::exact`].
+///
+/// A watch starts when it is first read. To be sure of changes made before that, use [`Self::start`], [`Self::initial`]
+/// or [`Self::resume`].
+///
+/// If no node is reachable, the stream yields a [transient](Error::is_transient) error, and reading on resumes the
+/// watch. After any other error, the stream ends.
+#[must_use = "a watch does nothing until it is read"]
+pub struct Watch {
+    raw: RawClient,
+    request: v1::WatchRequest,
+    /// The watch, between two responses.
+    idle: Option<Box<RawWatch>>,
+    receiving: Option<BoxFuture<'static, Received>>,
+    has_ended: bool,
+    /// The unread changes of the last response, each with the position after it if there is one.
+    changes: VecDeque<(Change, Option<Position>)>,
+    position: Option<Position>,
 }
 
 impl Watch {
-    /// Sets how long a node may be silent before the watch fails over. The default is 30 seconds; nodes send progress
-    /// notifications every 10 seconds.
-    #[must_use]
-    pub fn with_silence(self, silence: Duration) -> Self {
-        Self { silence, ..self }
+    fn new(raw: &RawClient, request: v1::WatchRequest) -> Self {
+        Self {
+            raw: raw.clone(),
+            request,
+            idle: None,
+            receiving: None,
+            has_ended: false,
+            changes: VecDeque::new(),
+            position: None,
+        }
     }
 
-    /// Waits for the next response, which may be a progress notification without events.
+    /// Starts with a [`Change::Reset`] and the keys that exist now.
+    pub const fn initial(mut self) -> Self {
+        self.request.initial = true;
+        self
+    }
+
+    /// Continues after a [`Position`] or a revision. Overrides [`Self::initial`].
+    pub fn resume(mut self, position: impl Into<Position>) -> Self {
+        let position = position.into();
+        self.request.position.clone_from(&position.0);
+        Self { position: Some(position), ..self }
+    }
+
+    /// Fails with [`Error::Compacted`] if the history lacks a change, instead of skipping to the latest values.
+    pub const fn exact(mut self) -> Self {
+        self.request.no_coalesce = true;
+        self
+    }
+
+    /// Connects the watch now, so that it reports every write that begins after this call.
     ///
     /// # Errors
-    /// See [`Error`]. [`Error::BadConnection`] and [`Error::Failed`] mean that no endpoint served the watch within
-    /// [`Options::command_timeout`](super::Options::command_timeout); the next call retries. [`Error::Invalid`] is also
-    /// returned if `no_coalesce` is set and the required changes were compacted.
-    pub async fn next(&mut self) -> Result<v1::WatchResponse, Error> {
-        loop {
-            let (at, stream) = match &mut self.stream {
-                Some(connected) => connected,
-                none => none.insert(connect(&self.client, &self.request).await?),
-            };
-            let at = *at;
-            match timeout(self.silence, next_message::<v1::WatchResponse>(stream)).await {
-                Ok(Ok(Some(response))) => {
-                    let cluster = response.header.as_ref().map(|header| header.cluster_id);
-                    self.client.cluster.responded(cluster);
-                    if self.cluster.is_some_and(|own| Some(own) != cluster) && !response.restart {
-                        self.start_over()?;
-                        continue;
-                    }
-                    self.cluster = cluster;
-                    self.request.position.clone_from(&response.position);
-                    return Ok(response);
-                }
-                // The connection may be dead, or blocked by unread data of other watches.
-                Err(_) => self.client.endpoints[at].disconnect().await,
-                Ok(Ok(None)) => {}
-                Ok(Err(status)) => {
-                    if let Some(error) = Error::from_watch(&status) {
-                        return Err(error);
-                    }
-                }
-            }
-            // Resume on the next endpoint.
-            self.stream = None;
-            self.client.fail_over(at);
-        }
+    /// See [`Error`].
+    pub async fn start(mut self) -> Result<Self, Error> {
+        future::poll_fn(|context| self.poll_response(context)).await?;
+        Ok(self)
     }
 
-    /// Restarts the watch with a snapshot of the range, because its position belongs to a different cluster.
-    fn start_over(&mut self) -> Result<(), Error> {
-        self.stream = None;
-        if self.request.no_coalesce {
-            return Err(Error::Invalid(
-                "cannot resume the watch: the endpoints now belong to a different cluster".into(),
-            ));
+    /// Returns the next change. This method is cancel safe.
+    pub async fn next(&mut self) -> Option<Result<Change, Error>> {
+        StreamExt::next(self).await
+    }
+
+    /// The position for [`Self::resume`]; `None` until the watch has started. It never includes an unread change. In the
+    /// middle of a revision or a reset it is earlier, so a resumed watch repeats some changes.
+    pub const fn position(&self) -> Option<&Position> {
+        self.position.as_ref()
+    }
+
+    /// Receives one response, and queues its changes.
+    fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        let receiving = self.receiving.get_or_insert_with(|| {
+            let mut watch =
+                self.idle.take().unwrap_or_else(|| Box::new(self.raw.watch(self.request.clone())));
+            async move {
+                let response = watch.next().await;
+                (Some(watch), response)
+            }
+            .boxed()
+        });
+        let (watch, response) = ready!(receiving.poll_unpin(context));
+        (self.idle, self.receiving) = (watch, None);
+        self.has_ended = response.as_ref().is_err_and(|error| !error.is_transient());
+        Poll::Ready(response.map(|response| self.queue(response)))
+    }
+
+    fn queue(&mut self, response: v1::WatchResponse) {
+        let v1::WatchResponse { events, coalesced, restart, position, .. } = response;
+        // Position 0 is that of a client without keys, so a watch that resumes from it starts over.
+        self.changes.extend(restart.then(|| (Change::Reset, Some(Position::from("0")))));
+        let mut changes = events.into_iter().map(Change::from).peekable();
+        while let Some(change) = changes.next() {
+            let ends_revision = !coalesced && changes.peek().map(Change::revision) > Some(change.revision());
+            let position = change.revision().filter(|_| ends_revision).map(Position::from);
+            self.changes.push_back((change, position));
         }
-        self.cluster = None;
-        self.request.position.clear();
-        (self.request.initial, self.request.from_revision) = (true, 0);
-        Ok(())
+        let last = self.changes.back_mut().map_or(&mut self.position, |(_, position)| position);
+        *last = Some(Position(position));
     }
 }
 
-/// Tries the endpoints in turn until one accepts the watch or the command timeout expires.
-async fn connect(client: &Client, request: &v1::WatchRequest) -> Result<(usize, Streaming<Bytes>), Error> {
-    let mut backoff = Backoff::new(Instant::now() + client.command_timeout);
-    loop {
-        match client.call_once(Call::streaming("/lograft.v1.Kv/Watch"), request).await {
-            Err(Error::BadConnection(_) | Error::Failed(_)) if backoff.next().await => {}
-            answer => return answer,
+impl Stream for Watch {
+    type Item = Result<Change, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let watch = self.get_mut();
+        while watch.changes.is_empty() && !watch.has_ended {
+            ready!(watch.poll_response(context))?;
         }
+        Poll::Ready(watch.changes.pop_front().map(|(change, position)| {
+            watch.position = position.or(watch.position.take());
+            Ok(change)
+        }))
+    }
+}
+
+impl fmt::Debug for Watch {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut watch = formatter.debug_struct("Watch");
+        watch.field("request", &self.request).field("position", &self.position).finish_non_exhaustive()
     }
 }

@@ -1,318 +1,316 @@
-//! Writes and their retries. A write is applied at most once, however often it is sent.
+//! Writes of one key, and deletion of a prefix.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, TryFutureExt};
-use prost::Message;
-use tokio::time::Instant;
+use tokio::time::sleep;
 
-use super::call::{Call, cluster_of, decode, header_of};
-use super::error::Failure;
-use super::{Backoff, Cause, Client, Error, v1};
-use lograft_net::wording::format_rounded;
+use crate::entry::{owned, revision_of};
+use crate::txn::{Fence, key};
+use crate::{Client, Entry, Error, Lock, Outcome, RawClient, v1};
+use v1::op::Op;
+use v1::op_result::Result as OpResult;
 
-/// The timeout for the first attempt of a retryable write. It doubles with each retry.
-///
-/// 1 s is longer than an election, so nodes that are merely busy do not receive every write twice.
-const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A request that modifies the cluster's state.
-pub(super) trait Write: Send {
-    fn encoded(&self) -> Bytes;
-
-    /// The fields that the cluster deduplicates retries by: `request_id` and `issued_revision`. `None` if there are
-    /// none.
-    fn mark(&mut self) -> Option<(&mut String, &mut u64)> {
-        None
-    }
-
-    /// Whether a retry is safe without a request id, even if an earlier attempt is applied late.
-    fn is_repeatable(&self) -> bool {
-        false
-    }
-
-    /// Prepares another attempt.
-    fn renew(&mut self) {}
-}
-
-/// A lease grant with a random id. Each attempt uses a new id, so that a delayed attempt cannot resurrect an expired
-/// lease; it only creates an unused one.
-pub(super) struct DrawnGrant {
-    pub(super) request: v1::GrantRequest,
-    /// Used to revoke the leases of earlier attempts, which count against quotas.
-    pub(super) client: Client,
-}
-
-/// The revocation of a lease with a random id. The id is never reused, so retries are safe.
-pub(super) struct DrawnRevoke(pub(super) v1::RevokeRequest);
-
-impl Write for DrawnGrant {
-    fn encoded(&self) -> Bytes {
-        self.request.encoded()
-    }
-
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-
-    fn renew(&mut self) {
-        // Keep the id positive as an i64, for languages without unsigned integers.
-        let before = std::mem::replace(&mut self.request.id, rand::random_range(1..=i64::MAX as u64));
-        if before != 0 {
-            let client = self.client.clone();
-            // If revoking fails, the lease expires on its own.
-            tokio::spawn(async move { drop(client.revoke_drawn(before).await) });
-        }
-    }
-}
-
-impl Write for DrawnRevoke {
-    fn encoded(&self) -> Bytes {
-        self.0.encoded()
-    }
-
-    fn is_repeatable(&self) -> bool {
-        true
-    }
-}
-
-/// Implements [`Write`] for requests that have a request id.
-macro_rules! writes {
-    ($($request:ident),+) => {$(
-        impl Write for v1::$request {
-            fn encoded(&self) -> Bytes {
-                self.encode_to_vec().into()
-            }
-
-            fn mark(&mut self) -> Option<(&mut String, &mut u64)> {
-                Some((&mut self.request_id, &mut self.issued_revision))
-            }
-        }
-    )+};
-}
-
-writes!(SetRequest, DeleteRequest, DeleteRangeRequest, TxnRequest);
-
-/// Implements [`Write`] for requests without a request id, which are not retried after a lost response.
-macro_rules! writes_once {
-    ($($request:ident),+) => {$(
-        impl Write for v1::$request {
-            fn encoded(&self) -> Bytes {
-                self.encode_to_vec().into()
-            }
-        }
-    )+};
-}
-
-writes_once!(ChangeAuthRequest, MemberChangeRequest, GrantRequest, RevokeRequest);
-
-/// Decodes the response to a write. If decoding fails, the write's outcome is unknown.
-fn written<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
-    decode(answer).map_err(|error| Error::UnknownOutcome(format!("outcome unknown: {error}").into()))
-}
+/// The initial and the maximum bound of the random pause before [`Client::update`] retries after a conflict.
+const CONFLICT_BACKOFF: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(500));
 
 impl Client {
-    /// Stores a value.
+    /// Stores a value, and returns the revision of the write once it is durable on a majority of the nodes.
     ///
-    /// # Errors
-    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be stored.
-    pub async fn set(&self, set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
-        self.write("/lograft.v1.Kv/Set", set).await
+    /// ```no_run
+    /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {
+    /// let revision = client.set("app/limit", "10").await?;
+    /// client.set("app/limit", "20").if_revision(revision).await?;
+    /// client.set("app/banner", "back soon").ttl(std::time::Duration::from_secs(600)).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Set {
+        Set { write: self.write(key), value: owned(value), expiry: Expiry::Never }
     }
 
-    /// Removes a key.
-    ///
-    /// # Errors
-    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be removed.
-    pub async fn delete(&self, delete: v1::DeleteRequest) -> Result<v1::DeleteResponse, Error> {
-        self.write("/lograft.v1.Kv/Delete", delete).await
+    /// Deletes a key, and returns whether it existed.
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Delete {
+        Delete { write: self.write(key) }
     }
 
-    /// Removes all keys of a range.
+    /// Deletes all keys with a prefix in one revision, and returns their number.
     ///
     /// # Errors
-    /// See [`Error`]: [`Error::UnknownOutcome`] if they may or may not be removed.
-    pub async fn delete_range(
+    /// See [`Error`]. Nothing is deleted if the prefix is empty or has more than 100,000 keys.
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
+        let request = v1::DeleteRangeRequest { prefix_bytes: owned(prefix), ..Default::default() };
+        Ok(self.raw.delete_range(request).await?.deleted)
+    }
+
+    /// Replaces a key's value with one computed from its current entry, and returns the revision of the write. If
+    /// another client changes the key in between, `change` is called again, as often as needed. The key keeps its lease.
+    ///
+    /// ```no_run
+    /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {
+    /// client.update("log", |old| [old.map_or(&[][..], |old| old.value()), b"one more line\n"].concat()).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`Error`]. The write is applied at most once.
+    pub async fn update<V: AsRef<[u8]>>(
         &self,
-        delete: v1::DeleteRangeRequest,
-    ) -> Result<v1::DeleteRangeResponse, Error> {
-        self.write("/lograft.v1.Kv/DeleteRange", delete).await
+        key: impl AsRef<[u8]>,
+        mut change: impl FnMut(Option<&Entry>) -> V,
+    ) -> Result<u64, Error> {
+        self.try_update(key, |old| Ok(change(old))).await
     }
 
-    /// Executes a transaction.
+    /// Like [`Self::update`], but stops without writing if `change` fails.
+    ///
+    /// ```no_run
+    /// # use lograft_client::Error;
+    /// # async fn example(client: lograft_client::Client) -> Result<(), Error> {
+    /// client.try_update("hits", |old| {
+    ///     let hits: u64 = old.map_or(Ok(0), |old| old.json())?;
+    ///     Ok::<_, Error>((hits + 1).to_string())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
-    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not have taken effect.
-    pub async fn txn(&self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, Error> {
-        self.write("/lograft.v1.Kv/Txn", txn).await
-    }
-
-    /// Sends a write, and retries after a lost response if it has a request id. See [`super::Options::request_ids`].
-    pub(super) async fn write<A: Message + Default>(
+    /// Returns the error of `change`, or an [`Error`].
+    pub async fn try_update<V: AsRef<[u8]>, E: From<Error>>(
         &self,
-        method: &'static str,
-        mut message: impl Write,
-    ) -> Result<A, Error> {
-        let encoded = self.write_encoded(Call::unary(method), &mut message).await?;
-        let revision = header_of(&encoded).map_or(0, |header| header.revision);
-        let answer = written(encoded)?;
-        self.seen_revision.fetch_max(revision, Ordering::Relaxed);
-        Ok(answer)
-    }
-
-    fn write_encoded<'a>(
-        &'a self,
-        call: Call<Bytes>,
-        message: &'a mut dyn Write,
-    ) -> BoxFuture<'a, Result<Bytes, Error>> {
-        self.send_until_answered(call, message).boxed()
-    }
-
-    async fn send_until_answered(&self, call: Call<Bytes>, message: &mut dyn Write) -> Result<Bytes, Error> {
-        let deadline = self.deadline();
-        let mut attempts = Attempts::new(self, message, deadline);
-        let connect = |at: usize| {
-            let connected = async move { self.endpoints[at].channel(deadline).await };
-            connected.map_err(Failure::NotConnected).boxed()
-        };
-        let mut unsent = Vec::new();
-        // If the connection is lost before the write is sent, connect again. That may happen repeatedly, so there is a
-        // limit.
-        while unsent.len() < 2 * self.endpoints.len() {
-            let (at, channel) = match self.race(deadline, &[], connect).await {
-                Ok(connected) => connected,
-                // A node that rejected an earlier attempt, or did not respond to it, may be restarting.
-                Err(_) if attempts.was_sent() && attempts.backoff.next().await => continue,
-                Err(failures) => return Err(attempts.into_error(&failures)),
+        key: impl AsRef<[u8]>,
+        mut change: impl FnMut(Option<&Entry>) -> Result<V, E>,
+    ) -> Result<u64, E> {
+        let (key, mut backoff) = (owned(key), CONFLICT_BACKOFF.0);
+        loop {
+            let old = self.get(&key).await?;
+            let set = self.set(&key, change(old.as_ref())?);
+            let set = match old {
+                Some(old) if old.lease().is_some() => set.if_revision(old.revision()).keep_lease(),
+                Some(old) => set.if_revision(old.revision()),
+                None => set.if_absent(),
             };
-            let address = self.endpoints[at].address();
-            let (until, encoded) = (attempts.next_deadline(), attempts.message.encoded());
-            match self.call(at, channel, call, encoded, until).await {
-                Ok(answer) => {
-                    self.cluster.responded(cluster_of(&answer));
-                    return Ok(answer);
-                }
-                Err(failure @ Failure::NotConnected(_)) => unsent.push((address, failure)),
-                Err(failure) => {
-                    attempts.record(address, &failure)?;
-                    self.fail_over(at);
-                    attempts.backoff.next().await;
-                }
+            match set.await {
+                Err(Error::ConditionFailed { .. }) => {}
+                written => return Ok(written?),
             }
+            sleep(backoff.mul_f64(rand::random())).await;
+            backoff = (2 * backoff).min(CONFLICT_BACKOFF.1);
         }
-        Err(attempts.into_error(&unsent))
+    }
+
+    fn write(&self, key: impl AsRef<[u8]>) -> Write {
+        Write { raw: self.raw.clone(), key: owned(key), if_revision: None, if_value: None, fence: None }
     }
 }
 
-/// The retry state of one write. Decides whether to retry, and which error describes all attempts together.
-struct Attempts<'a> {
-    message: &'a mut dyn Write,
-    /// Whether the write can be retried safely after an unknown outcome.
-    is_repeatable: bool,
-    /// Whether the client generated the request id, rather than the caller.
-    is_marked_here: bool,
-    /// The highest revision that the client had seen before the first attempt.
-    seen_revision: u64,
-    begun: Instant,
-    backoff: Backoff,
-    /// The timeout for the next attempt, if the write is retryable.
-    attempt_timeout: Duration,
-    /// The error of the last attempt that was rejected temporarily.
-    refusal: Option<Error>,
-    /// The error of the last attempt that may have been applied.
-    unknown: Option<Error>,
-    log_retry: fn(&str),
+/// The key and the conditions of a write.
+#[derive(Debug)]
+struct Write {
+    raw: RawClient,
+    key: Bytes,
+    if_revision: Option<u64>,
+    if_value: Option<Bytes>,
+    fence: Option<Fence>,
 }
 
-impl<'a> Attempts<'a> {
-    /// Assigns a request id to the write, if it supports one and has none.
-    fn new(client: &Client, message: &'a mut dyn Write, deadline: Instant) -> Self {
-        let (mut is_repeatable, mut is_marked_here) = (message.is_repeatable(), false);
-        if let Some((id, _)) = message.mark() {
-            if id.is_empty() && client.request_ids {
-                is_marked_here = true;
-                *id = format!("{:032x}", rand::random::<u128>());
+impl Write {
+    /// Whether the conditions are more than a Set or Delete request can express.
+    const fn needs_txn(&self) -> bool {
+        self.if_value.is_some() || self.fence.is_some()
+    }
+
+    /// Executes an operation in a transaction with the conditions. Returns the revision and the operation's result.
+    async fn in_txn(&self, operation: Op) -> Result<(u64, Option<OpResult>), Error> {
+        let revision = self.if_revision.map(|revision| key(&self.key).has_revision(revision));
+        let value = self.if_value.as_ref().map(|value| key(&self.key).has_value(value));
+        let compare: Vec<_> = revision.into_iter().chain(value).map(|condition| condition.0).collect();
+        // A write without conditions must not need the permission to read its key.
+        let get = v1::GetRequest { key_bytes: self.key.clone(), ..Default::default() };
+        let failure = compare.first().map(|_| v1::Op { op: Some(Op::Get(get)) }).into_iter().collect();
+        let txn = v1::TxnRequest {
+            compare,
+            success: vec![v1::Op { op: Some(operation) }],
+            failure,
+            ..Default::default()
+        };
+        let mut response = Fence::execute(self.fence.as_ref(), &self.raw, txn).await?;
+        match response.results.pop().and_then(|result| result.result) {
+            Some(OpResult::Get(found)) => {
+                Err(self.condition_failed(found.kv.map_or(0, |pair| pair.mod_revision)))
             }
-            is_repeatable = !id.is_empty();
+            result => Ok((revision_of(response.header), result)),
         }
-        Self {
-            message,
-            is_repeatable,
-            is_marked_here,
-            seen_revision: client.seen_revision.load(Ordering::Relaxed),
-            begun: Instant::now(),
-            backoff: Backoff::new(deadline),
-            attempt_timeout: FIRST_ATTEMPT_TIMEOUT,
-            refusal: None,
-            unknown: None,
-            log_retry: client.log_retry,
-        }
     }
 
-    fn was_sent(&self) -> bool {
-        self.refusal.is_some() || self.unknown.is_some()
-    }
-
-    /// The deadline for the next attempt.
-    fn next_deadline(&self) -> Instant {
-        let deadline = self.backoff.deadline;
-        if self.is_repeatable { deadline.min(Instant::now() + self.attempt_timeout) } else { deadline }
-    }
-
-    /// Records an attempt that was sent and failed. Returns the error of the write if no other attempt may follow.
-    fn record(&mut self, address: &str, failure: &Failure) -> Result<(), Error> {
-        let has_time = self.backoff.has_time();
-        match Error::from_write(address, failure) {
-            // The attempt was not applied, and never will be.
-            error if failure.is_transient_rejection() && has_time => self.refusal = Some(error),
-            // If the attempt was applied, the cluster deduplicates the retry.
-            Error::UnknownOutcome(why) if self.is_repeatable && !failure.is_final() && has_time => {
-                // Set `issued_revision` only on retries: an idle client's revision may be old enough to be rejected.
-                if let Some((_, issued)) = self.message.mark().filter(|_| self.is_marked_here) {
-                    *issued = self.seen_revision;
-                }
-                (self.log_retry)(&format!("{why}; retrying"));
-                self.unknown = Some(Error::UnknownOutcome(why));
-                self.message.renew();
-                self.attempt_timeout *= 2;
-            }
-            // This attempt failed definitely, but an earlier attempt may still have been applied.
-            Error::Failed(_) | Error::Denied(_) | Error::Invalid(_)
-                if let Some(unknown) = self.unknown.take() =>
-            {
-                return Err(unknown);
-            }
-            // The node's message covers only the last attempt, so add the total time.
-            Error::Failed(why) if self.refusal.is_some() => {
-                let all = format_rounded(self.begun.elapsed());
-                return Err(Error::Failed(Cause {
-                    message: format!("{why} (still failing after retrying for {all})"),
-                    ..why
-                }));
-            }
-            error => return Err(error),
-        }
-        Ok(())
-    }
-
-    /// The error of the write, if the next attempt could not be sent to any of these endpoints.
-    fn into_error(self, unsent: &[(&str, Failure)]) -> Error {
-        // If no time was left to reconnect, report the last rejection.
-        let refusal = self.refusal.filter(|_| unsent.is_empty());
-        self.unknown.or(refusal).unwrap_or_else(|| Error::from_unsent_write(unsent))
+    fn condition_failed(&self, found: u64) -> Error {
+        let state = match self.if_revision {
+            _ if found == 0 => "does not exist".to_owned(),
+            Some(expected) if expected != found => format!("has revision {found}"),
+            Some(_) | None => "has another value".to_owned(),
+        };
+        let message =
+            format!("not applied: the condition failed: key \"{}\" {state}", self.key.escape_ascii());
+        Error::ConditionFailed { found, message }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// When a key is deleted automatically.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Expiry {
+    Never,
+    Unchanged,
+    Lease(u64),
+    Ttl(Duration),
+}
 
-    #[test]
-    fn a_write_whose_response_is_garbage_has_an_unknown_outcome() {
-        let garbage = Bytes::from_static(b"\xff\xff");
-        assert!(matches!(written::<v1::SetResponse>(garbage), Err(Error::UnknownOutcome(_))));
+/// A write of one key; see [`Client::set`]. If a condition does not hold, it fails with [`Error::ConditionFailed`].
+///
+/// A write detaches the key from its lease, unless it has [`Self::lease`], [`Self::ttl`] or [`Self::keep_lease`].
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Set {
+    write: Write,
+    value: Bytes,
+    expiry: Expiry,
+}
+
+impl Set {
+    /// Writes only if the key was last written at this revision; see [`Entry::revision`].
+    pub const fn if_revision(mut self, revision: u64) -> Self {
+        self.write.if_revision = Some(revision);
+        self
+    }
+
+    /// Writes only if the key does not exist.
+    pub const fn if_absent(self) -> Self {
+        self.if_revision(0)
+    }
+
+    /// Writes only if the key exists and has this value.
+    pub fn if_value(mut self, value: impl AsRef<[u8]>) -> Self {
+        self.write.if_value = Some(owned(value));
+        self
+    }
+
+    /// Writes only while the lock is held, however long the request is delayed. Otherwise the write fails with
+    /// [`Error::LeaseExpired`].
+    pub fn fenced_by(mut self, lock: &Lock) -> Self {
+        self.write.fence = Some(lock.fence());
+        self
+    }
+
+    /// Attaches the key to a [`Lease`](crate::Lease), given by reference or by id. The key is deleted when it ends.
+    pub fn lease(self, lease: impl Into<u64>) -> Self {
+        Self { expiry: Expiry::Lease(lease.into()), ..self }
+    }
+
+    /// Deletes the key after this time, by attaching it to a new lease that is never renewed.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { expiry: Expiry::Ttl(ttl), ..self }
+    }
+
+    /// Leaves the key attached to its current lease. The key must exist.
+    pub fn keep_lease(self) -> Self {
+        Self { expiry: Expiry::Unchanged, ..self }
+    }
+
+    async fn send(self) -> Result<u64, Error> {
+        let ttl = match self.expiry {
+            Expiry::Never | Expiry::Unchanged => return self.send_with(0).await,
+            Expiry::Lease(lease) => return self.send_with(lease).await,
+            Expiry::Ttl(ttl) => ttl,
+        };
+        let grant =
+            v1::GrantRequest { ttl_ms: ttl.as_millis().try_into().unwrap_or(u64::MAX), ..Default::default() };
+        let lease = self.write.raw.grant(grant).await.map_err(Error::before_write)?.id;
+        let written = self.send_with(lease).await;
+        if written
+            .as_ref()
+            .is_err_and(|error| error.outcome() == Outcome::NotApplied && !error.is_transient())
+        {
+            // An unused lease counts against quotas. If revoking fails, it expires on its own.
+            let _ = self.write.raw.revoke_drawn(lease).await;
+        }
+        written
+    }
+
+    async fn send_with(&self, lease: u64) -> Result<u64, Error> {
+        let Self { write, value, expiry } = self;
+        let request = v1::SetRequest {
+            key_bytes: write.key.clone(),
+            value_bytes: value.clone(),
+            lease,
+            keep_lease: *expiry == Expiry::Unchanged,
+            ..Default::default()
+        };
+        if write.needs_txn() {
+            return Ok(write.in_txn(Op::Set(request)).await?.0);
+        }
+        Ok(revision_of(
+            write.raw.set(v1::SetRequest { if_mod_revision: write.if_revision, ..request }).await?.header,
+        ))
+    }
+}
+
+impl IntoFuture for Set {
+    type Output = Result<u64, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.send().boxed()
+    }
+}
+
+/// A deletion of one key; see [`Client::delete`]. If a condition does not hold, it fails with
+/// [`Error::ConditionFailed`].
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct Delete {
+    write: Write,
+}
+
+impl Delete {
+    /// Deletes only if the key was last written at this revision; see [`Entry::revision`].
+    pub const fn if_revision(mut self, revision: u64) -> Self {
+        self.write.if_revision = Some(revision);
+        self
+    }
+
+    /// Deletes only if the key exists and has this value.
+    pub fn if_value(mut self, value: impl AsRef<[u8]>) -> Self {
+        self.write.if_value = Some(owned(value));
+        self
+    }
+
+    /// Deletes only while the lock is held; see [`Set::fenced_by`].
+    pub fn fenced_by(mut self, lock: &Lock) -> Self {
+        self.write.fence = Some(lock.fence());
+        self
+    }
+
+    async fn send(self) -> Result<bool, Error> {
+        let Self { write } = self;
+        let request = v1::DeleteRequest { key_bytes: write.key.clone(), ..Default::default() };
+        if write.needs_txn() {
+            let (_, result) = write.in_txn(Op::Delete(request)).await?;
+            return Ok(matches!(result, Some(OpResult::Delete(response)) if response.deleted > 0));
+        }
+        Ok(write
+            .raw
+            .delete(v1::DeleteRequest { if_mod_revision: write.if_revision, ..request })
+            .await?
+            .deleted
+            > 0)
+    }
+}
+
+impl IntoFuture for Delete {
+    type Output = Result<bool, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.send().boxed()
     }
 }

@@ -60,6 +60,8 @@ pub struct ServerConfig {
     pub audit_log_required: bool,
     /// Whether to disable auth for the whole cluster, to recover from lost operator credentials.
     pub disable_auth: bool,
+    /// The version that etcd's API reports: three numbers, separated by dots.
+    pub etcd_version: String,
     /// Limits on sizes, queues and timeouts.
     pub limits: Limits,
     /// The client connection limit. `None` derives it from the file descriptor limit.
@@ -215,6 +217,7 @@ impl ServerConfig {
             audit_log: file(layers, "audit-log"),
             audit_log_required: audit_log_required(layers)?,
             disable_auth: layers.is_on("disable-auth")?,
+            etcd_version: etcd_version(layers)?,
             limits: limits::from_layers(layers)?,
             max_connections: limits::max_connections(layers)?,
             client_threads: None,
@@ -225,6 +228,20 @@ impl ServerConfig {
             initial_given,
         })
     }
+}
+
+/// Parses `--etcd-version`. Clients read it as three integers, so it may not have a suffix.
+fn etcd_version(layers: &Layers) -> Result<String, ConfigError> {
+    let text = layers.text("etcd-version");
+    let is_number =
+        |part: &str| (1..=4).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
+    if text.split('.').count() != 3 || !text.split('.').all(is_number) {
+        return Err(layers.invalid(
+            "etcd-version",
+            format!("{text:?} is not a version: write three numbers, as in 3.6.0"),
+        ));
+    }
+    Ok(text.to_owned())
 }
 
 const LEVELS: [(&str, LogLevel); 5] = [

@@ -117,6 +117,14 @@ pub const SETTINGS: &[Setting] = &[
         help: "Disable authentication for the whole cluster at startup, to regain access when all operator tokens are lost. Remove this flag afterwards",
     },
     Setting {
+        group: NODE,
+        name: "etcd-version",
+        value_name: "VERSION",
+        kind: Kind::Text,
+        default: Some(lograft_types::ETCD_VERSION),
+        help: "Version reported to etcd's clients, some of which require a minimum version. It does not change the node's behavior",
+    },
+    Setting {
         group: CLUSTER,
         name: "initial-advertise-peer-urls",
         value_name: "URLS",
@@ -289,7 +297,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "max-value-bytes",
         value_name: "BYTES",
         kind: Kind::Number,
-        default: Some("1MiB"),
+        default: Some("1536KiB"),
         help: "Maximum value size",
     },
     Setting {
@@ -297,7 +305,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "max-request-bytes",
         value_name: "BYTES",
         kind: Kind::Number,
-        default: Some("1536KiB"),
+        default: Some("2MiB"),
         help: "Maximum encoded size of a client request",
     },
     Setting {
@@ -337,8 +345,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "max-lease-ttl",
         value_name: "DURATION",
         kind: Kind::Duration,
-        default: Some("1d"),
-        help: "Maximum lease TTL, which bounds how long a lock stays held after its holder dies",
+        default: Some("9000000000s"),
+        help: "Maximum lease TTL, which bounds how long a lock stays held after its holder dies. The default is etcd's limit, about 285 years",
     },
     Setting {
         group: LIMITS,

@@ -374,6 +374,14 @@ fn timings_and_words_outside_their_range_are_refused() {
 }
 
 #[test]
+fn the_etcd_version_is_three_numbers() {
+    assert_eq!(config(&[("etcd-version", "3.6.0")]).unwrap().etcd_version, "3.6.0");
+    for version in ["3.6", "v3.6.0", "3.6.0-lograft", "3..0"] {
+        assert_contains(&refused(&[("etcd-version", version)]), &["etcd-version"]);
+    }
+}
+
+#[test]
 fn limits_that_do_not_fit_each_other_are_refused() {
     for (flag, value) in [
         ("max-value-bytes", "2MiB"),
@@ -546,7 +554,7 @@ fn the_printed_configuration_names_origins_and_reads_back_as_the_same() {
         &[
             "name = \"n1\"  # flag",
             "max-key-bytes = 99  # environment, LOGRAFT_MAX_KEY_BYTES",
-            "max-request-bytes = \"1536KiB\"  # default",
+            "max-request-bytes = \"2MiB\"  # default",
             "# data-dir = \"./n1.lograft\"  # default, derived from other settings",
         ],
     );

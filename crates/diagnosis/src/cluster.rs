@@ -33,7 +33,7 @@ pub(super) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     /// All known statuses: those returned directly first, then those relayed by other members.
-    fn statuses(&self) -> impl Iterator<Item = &'a v1::StatusResponse> {
+    pub(super) fn statuses(&self) -> impl Iterator<Item = &'a v1::StatusResponse> {
         let own = self.answers.iter().map(|(_, status)| *status);
         own.chain(self.others().filter_map(|(_, other)| other.status.as_ref()))
     }
@@ -362,10 +362,9 @@ impl<'a> Cluster<'a> {
         }
         let flushes = status.latencies.iter().find(|latency| latency.stage == "flush");
         let flushes = Duration::from_micros(flushes.map_or(0, |latency| latency.p99_us));
-        // Nodes round latencies up to the next power of two, so the true p99 may be half of the reported one.
-        if flushes / 2 > SLOW_FLUSH {
+        if flushes > SLOW_FLUSH {
             findings.push(Finding::warning(format!(
-                "the disk of {name} is slow, p99 flush latency is up to {flushes:?}: run `lograft doctor --data-dir \
+                "the disk of {name} is slow, p99 flush latency is {flushes:.0?}: run `lograft doctor --data-dir \
                  DIR` on its machine for details{}",
                 see(DISK_SLOW)
             )));

@@ -82,6 +82,42 @@ impl Finding {
     }
 }
 
+/// The verdict on a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    /// No check found an error. There may be warnings.
+    Healthy,
+    /// There are errors, but the cluster is known to accept writes.
+    Degraded,
+    Unhealthy,
+}
+
+impl Health {
+    /// `findings` is the result of [`diagnose`] for `asked`.
+    pub fn new(asked: &[Inquiry<'_>], findings: &[Finding]) -> Self {
+        let accepts_writes =
+            |status: &v1::StatusResponse| status.role == "leader" && status.write_blockers.is_empty();
+        if findings.iter().all(|finding| finding.grade < Grade::Error) {
+            Self::Healthy
+        } else if is_settled(asked)
+            && clusters(asked).values().flat_map(Cluster::statuses).any(accepts_writes)
+        {
+            Self::Degraded
+        } else {
+            Self::Unhealthy
+        }
+    }
+
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Unhealthy => "unhealthy",
+        }
+    }
+}
+
 /// Why a node did not return its status.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

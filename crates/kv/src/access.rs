@@ -277,7 +277,8 @@ impl Access {
         self.users.iter().find_map(|(name, user)| Some((name.as_str(), *user.tokens.get(sha256)?)))
     }
 
-    pub(crate) fn roles_of(&self, user: &str) -> impl Iterator<Item = &Role> {
+    /// Returns the roles of a user; none if there is no such user.
+    pub fn roles_of(&self, user: &str) -> impl Iterator<Item = &Role> {
         let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
         roles.filter_map(|role| self.roles.get(role))
     }

@@ -39,7 +39,23 @@ pub enum Command {
         /// The last revision to compact (inclusive).
         through: Revision,
     },
-    /// Raises the revision and compacts all earlier history. The first leader of a restored cluster proposes it, so
+    /// Discards the history before a revision, and the values that this revision replaced.
+    Compact {
+        /// The oldest revision that stays readable. It must exist, be later than the previous compaction, and not
+        /// precede a restore.
+        revision: Revision,
+    },
+    /// Evicts the history up to a revision, as its limit would. Proposed by the leader on a full disk.
+    EvictHistory {
+        /// The last revision to evict (inclusive).
+        through: Revision,
+    },
+    /// Sets the limit of the history.
+    LimitHistory {
+        /// The limit in bytes; 0 for the default.
+        limit_bytes: u64,
+    },
+    /// Raises the revision, and makes all watches start over. The first leader of a restored cluster proposes it, so
     /// that revisions which clients saw before the restore are never reused.
     Bump {
         /// The new revision. The store's revision never decreases.
@@ -122,6 +138,9 @@ impl Command {
             Self::Set { key, .. } | Self::Delete { key, .. } => Some(key),
             Self::Txn(_)
             | Self::CompactTombstones { .. }
+            | Self::Compact { .. }
+            | Self::LimitHistory { .. }
+            | Self::EvictHistory { .. }
             | Self::Bump { .. }
             | Self::Grant { .. }
             | Self::Revoke { .. }
@@ -135,12 +154,17 @@ impl Command {
     /// Whether the command is internal: proposed only by the leader, without a user.
     pub const fn is_leader_only(&self) -> bool {
         match self {
-            Self::CompactTombstones { .. } | Self::Bump { .. } | Self::Checkpoint(_) => true,
+            Self::CompactTombstones { .. }
+            | Self::EvictHistory { .. }
+            | Self::Bump { .. }
+            | Self::Checkpoint(_) => true,
             // Only the leader sets `granted`.
             Self::Revoke { granted, .. } => granted.is_some(),
             Self::Set { .. }
             | Self::Delete { .. }
             | Self::Txn(_)
+            | Self::Compact { .. }
+            | Self::LimitHistory { .. }
             | Self::Grant { .. }
             | Self::Access(_)
             | Self::Idempotent(..)
@@ -152,6 +176,8 @@ impl Command {
     pub fn only_deletes(&self) -> bool {
         match self {
             Self::Delete { .. } | Self::Revoke { .. } | Self::CompactTombstones { .. } => true,
+            // Deleted values free their disk space only when they leave the history.
+            Self::Compact { .. } | Self::EvictHistory { .. } | Self::LimitHistory { .. } => true,
             Self::Txn(txn) => txn.only_deletes(),
             Self::Authenticated(_, command) | Self::Idempotent(_, command) => command.only_deletes(),
             // A leaked token must be revocable even when the store is full.
@@ -176,6 +202,9 @@ impl Command {
             Self::Txn(txn) => txn.size_bytes(),
             Self::Grant { label, .. } => label.as_ref().map_or(0, |label| label.name.len()),
             Self::CompactTombstones { .. }
+            | Self::Compact { .. }
+            | Self::LimitHistory { .. }
+            | Self::EvictHistory { .. }
             | Self::Bump { .. }
             | Self::Revoke { .. }
             | Self::Checkpoint(_)
@@ -245,7 +274,7 @@ pub enum CommandError {
     },
     /// A comparison lacks exactly one target, exactly one operand, or a known result.
     #[error(
-        "invalid comparison: expected either key or prefix, an operator in result, and exactly one operand"
+        "invalid comparison: expected either key or start, an operator in result, and exactly one operand"
     )]
     Comparison,
 }

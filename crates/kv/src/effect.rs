@@ -77,6 +77,16 @@ pub enum Refusal {
     LeaseFull(LeaseId),
     /// `keep_value` or `keep_lease` was set, but the key does not exist.
     NoKey(#[serde(with = "base64_bytes")] Bytes),
+    /// The history was already compacted at this revision or a later one, or the cluster was restored at a later one.
+    Compacted {
+        /// The revision of the last compaction or restore.
+        compacted: Revision,
+    },
+    /// The revision to compact at does not exist yet.
+    FutureRevision {
+        /// The store's revision.
+        present: Revision,
+    },
     /// The request id was already used for a different request.
     OtherRequest,
     /// The request may already have been applied, but its outcome is unavailable: its deduplication record may have

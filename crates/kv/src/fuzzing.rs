@@ -4,21 +4,23 @@ use std::collections::BTreeMap;
 
 use lograft_types::{LogIndex, Revision};
 
+use super::json::time::split_time;
+use super::store::lines::{BlockCheck, StoreCheck};
 use super::store::model::Model;
 use super::{
-    ApplyError, ChangeBatch, Command, CommandError, KeyRange, LineError, Position, Store, StoreBlock,
-    VersionedValue, Watcher, Window, WindowRead,
+    ApplyError, ChangeBatch, Command, CommandError, EventFilter, HistoryRead, KeyRange, LineError, Position,
+    Selection, Store, StoreBlock, VersionedValue, Watcher,
 };
 
 /// Applies payloads, one per line. A line that does not begin with a brace is a command in shorthand: `key=value`
 /// sets the key and `key` deletes it; a prefix of `@` and one byte adds a condition on that revision.
 ///
 /// Checks that an invalid payload changes nothing, that commands round-trip within the promised size, that the store
-/// matches a simple model, that its hash matches its contents, and that a watcher ends up with an exact copy.
+/// and its history match a simple model, that its hash matches its contents, that it round-trips through its snapshot
+/// lines, and that a watcher ends up with an exact copy.
 pub fn command(bytes: &[u8]) -> &'static str {
     let mut store = Store::new();
-    store.enable_tombstones();
-    let mut watch = Watch::new(bytes.len());
+    let mut watch = Watch::new();
     let mut model = Model::default();
     let mut reached = "no command";
     for line in bytes.split(|byte| *byte == b'\n') {
@@ -31,12 +33,13 @@ pub fn command(bytes: &[u8]) -> &'static str {
         match Command::decode(&payload) {
             Ok(command) => {
                 survives(&command);
+                let expected = model.run_at(&store, &command, split_time(&payload).1);
                 let outcome = store.apply(index, &payload).expect("a command that can be decoded is applied");
-                assert_eq!(outcome, model.run(&command));
+                assert_eq!(outcome, expected);
                 let all = store.list(b"", b"", u32::MAX, usize::MAX, false);
                 assert_eq!(all, model.list(b"", b"", u32::MAX, usize::MAX));
                 assert!(model.has_same_leases_as(&store), "leases and attached keys match the model");
-                watch.window.extend(store.take_changes());
+                model.check_history(&store);
                 if line.len() % 3 == 0 {
                     watch.poll(&store);
                 }
@@ -58,33 +61,48 @@ pub fn command(bytes: &[u8]) -> &'static str {
     let after = &after[..after.len().min(2)];
     let page = store.list(prefix, after, 3, 64, false);
     assert_eq!(page, model.list(prefix, after, 3, 64));
+    check_past(&store, &model, prefix);
+    let again = read(&all_lines(&store), store.revision()).expect("a store's own snapshot lines are valid");
+    assert_eq!(again.state_hash(), store.state_hash(), "a store round-trips through its snapshot lines");
     reached
+}
+
+/// Compares reads of all keys, of a prefix and of one key with the model, at a sample of the revisions.
+fn check_past(store: &Store, model: &Model, key: &[u8]) {
+    const SAMPLES: usize = 8;
+    let (key, revisions) = (bytes::Bytes::copy_from_slice(key), model.revisions());
+    for range in [KeyRange::default(), KeyRange::prefix(&key), KeyRange::only(&key)] {
+        let selection = Selection { range, limit: 100, max_bytes: usize::MAX, ..Selection::default() };
+        for &revision in revisions.iter().rev().step_by(revisions.len().div_ceil(SAMPLES)) {
+            model.check_reads(store, &selection, revision);
+            model.check_watch(store, &selection.range, EventFilter::ALL, Position::at(revision));
+        }
+    }
+    model.check_time(store, store.time_ms());
 }
 
 /// A client that mirrors a store by watching it.
 struct Watch {
-    window: Window,
     watcher: Watcher,
-    copy: BTreeMap<bytes::Bytes, VersionedValue>,
+    copy: BTreeMap<Vec<u8>, VersionedValue>,
 }
 
 impl Watch {
-    fn new(window_bytes: usize) -> Self {
-        let window = Window::new(window_bytes % 64 * 100, Revision::EMPTY_STORE);
-        Self {
-            window,
-            watcher: Watcher::new(KeyRange::default(), Position::default()),
-            copy: BTreeMap::new(),
-        }
+    fn new() -> Self {
+        let watcher = Watcher::new(KeyRange::default(), EventFilter::ALL, Position::default());
+        Self { watcher, copy: BTreeMap::new() }
     }
 
     /// Applies the next batch of changes to the copy. Returns `false` once the watcher is up to date.
     fn poll(&mut self, store: &Store) -> bool {
-        let batch = match self.watcher.read(&self.window, 20) {
-            WindowRead::ChangeBatch(batch) => Some(batch),
-            WindowRead::Nothing | WindowRead::Early(_) => None,
-            WindowRead::Behind => self.watcher.catch_up(store, 20),
-            WindowRead::Unfinished => return true,
+        let batch = match self.watcher.read(store, 20) {
+            HistoryRead::ChangeBatch(batch) => Some(batch),
+            HistoryRead::Nothing | HistoryRead::Early(_) => None,
+            HistoryRead::Behind => match self.watcher.catch_up(store, 20) {
+                None => return true,
+                diff => diff,
+            },
+            HistoryRead::Unfinished => return true,
         };
         let Some(ChangeBatch { changes, starts_over, .. }) = batch else { return false };
         if starts_over {
@@ -92,8 +110,8 @@ impl Watch {
         }
         for change in changes {
             match change.stored.as_deref() {
-                Some(stored) => drop(self.copy.insert(change.key.clone(), stored.clone())),
-                None => drop(self.copy.remove(&change.key)),
+                Some(stored) => drop(self.copy.insert(change.key.to_vec(), stored.clone())),
+                None => drop(self.copy.remove(&*change.key)),
             }
         }
         true
@@ -140,17 +158,19 @@ fn survives(command: &Command) {
 /// blocks, and that a changed byte is rejected or changes the state.
 pub fn lines(bytes: &[u8]) -> &'static str {
     if bytes.first().is_none_or(|byte| *byte == b'{') {
-        return read(bytes, Revision::new(u64::MAX)).map_or_else(
+        return read(bytes, last_change(bytes).unwrap_or(Revision::new(u64::MAX))).map_or_else(
             |error| {
                 assert!(!error.to_string().contains('\n'), "one line: {error}");
                 if matches!(error, LineError::UnknownType { .. }) { "unknown type" } else { "refused" }
             },
-            |_| "lines",
+            |store| if store.history().floor() < store.revision() { read_history(&store) } else { "lines" },
         );
     }
     let mut store = Store::new();
     if bytes.len() % 2 == 1 {
-        store.enable_tombstones();
+        // A small limit makes the history drop values and evict records.
+        store
+            .apply_command(LogIndex::new(1), &Command::LimitHistory { limit_bytes: 10 * bytes.len() as u64 });
     }
     for command in bytes.split(|byte| *byte == b'\n').filter_map(shorthand) {
         store.apply_command(LogIndex::new(store.applied().get() + 1), &command);
@@ -165,6 +185,29 @@ pub fn lines(bytes: &[u8]) -> &'static str {
         assert_ne!(other.state_hash(), store.state_hash(), "a changed byte is refused or changes the state");
     }
     "store"
+}
+
+/// Returns the revision of the last change line, at which the history must end.
+fn last_change(lines: &[u8]) -> Option<Revision> {
+    let line = lines.rsplit(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"{\"change\":"))?;
+    let digits = line.split(|byte| *byte == b',').next()?;
+    str::from_utf8(digits).ok()?.parse().ok().map(Revision::new)
+}
+
+/// Reads and then evicts a parsed history. Its records may contradict the keys, so the results are arbitrary, but
+/// nothing may panic or loop.
+fn read_history(store: &Store) -> &'static str {
+    let all = Selection { limit: u32::MAX, max_bytes: usize::MAX, ..Selection::default() };
+    let floor = store.history().floor();
+    drop(store.page_at(&all, floor));
+    drop(Watcher::new(KeyRange::default(), EventFilter::ALL, Position::at(floor)).read(store, usize::MAX));
+    let mut store = store.clone();
+    for limit_bytes in [store.history_status().size_bytes - 1, 1] {
+        store.apply_command(store.applied().next(), &Command::LimitHistory { limit_bytes });
+        assert_eq!(store.state_hash(), store.recompute_hash(), "the running hash matches the history");
+        all_lines(&store);
+    }
+    "history"
 }
 
 fn all_lines(store: &Store) -> Vec<u8> {
@@ -185,6 +228,9 @@ fn read(bytes: &[u8], revision: Revision) -> Result<Store, LineError> {
     if let (Ok(whole), Ok(split)) = (&whole, &split) {
         assert_eq!(all_lines(whole), bytes, "parsed lines are rewritten byte for byte");
         assert_eq!((whole.state_hash(), whole.len()), (split.state_hash(), split.len()));
+        let mut check = StoreCheck::default();
+        let verified = BlockCheck::parse(bytes).and_then(|block| check.add(block));
+        assert_eq!(verified.and_then(|()| check.state_hash(revision)), Ok(whole.state_hash()));
     }
     whole
 }
@@ -192,7 +238,11 @@ fn read(bytes: &[u8], revision: Revision) -> Result<Store, LineError> {
 #[cfg(test)]
 #[test]
 fn corpus_of_lines() {
-    lograft_fuzzing::play("lines", lines, &["lines", "unknown type", "refused", "store", "empty store"]);
+    lograft_fuzzing::play(
+        "lines",
+        lines,
+        &["lines", "history", "unknown type", "refused", "store", "empty store"],
+    );
 }
 
 #[cfg(test)]

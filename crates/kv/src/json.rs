@@ -12,6 +12,9 @@
 //! {"command":"REVOKE","lease":7,"granted":12}
 //! {"command":"CHECKPOINT","clock_ms":2000,"leases":[{"lease":7,"granted":12,"left_ms":5000}]}
 //! {"command":"FORGET","revision":7}
+//! {"command":"COMPACT","revision":7}
+//! {"command":"EVICT","revision":7}
+//! {"command":"HISTORY","limit_bytes":1073741824}
 //! {"command":"BUMP","revision":1099511627776}
 //! ```
 //!
@@ -20,7 +23,8 @@
 //! An auth change is nested: `{"command":"ACCESS","change":{"set_user":{"name":"ann","roles":["app"]}}}`.
 //!
 //! An idempotent SET, DELETE or TXN ends with `"request_id":"…"` and, if the client supplied it, the revision at which
-//! the request was first sent: `"issued_revision":7`. The user, if any, is always the last field: `"user":"ann"`.
+//! the request was first sent: `"issued_revision":7`. The user, if any, follows: `"user":"ann"`. The leader may append
+//! its time to any command; see `json/time.rs`.
 //!
 //! - Fields are written in this order, without whitespace. They are read in any order. A field that no command has is
 //!   an error, and so is a repeated field.
@@ -36,21 +40,23 @@
 use std::borrow::Cow;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::access::AccessChange;
+use crate::base64_bytes::BASE64;
 use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::lease::{Checkpoint, Label};
 
+pub(crate) mod time;
 mod txn;
 
 const SET: &str = "SET";
 const DELETE: &str = "DELETE";
 /// The commands without keys and values.
-const PLAIN: [&str; 6] = ["FORGET", "BUMP", "GRANT", "REVOKE", "CHECKPOINT", "ACCESS"];
+const PLAIN: [&str; 9] =
+    ["FORGET", "EVICT", "COMPACT", "HISTORY", "BUMP", "GRANT", "REVOKE", "CHECKPOINT", "ACCESS"];
 
 /// The longest command with an empty key and value.
 const LONGEST_FRAME: &str =
@@ -91,6 +97,11 @@ impl Command {
             Self::CompactTombstones { through } => {
                 return Plain::CompactTombstones { revision: *through }.encode();
             }
+            &Self::Compact { revision } => return Plain::Compact { revision, user: None }.encode(),
+            &Self::LimitHistory { limit_bytes } => {
+                return Plain::History { limit_bytes, user: None }.encode();
+            }
+            &Self::EvictHistory { through } => return Plain::Evict { revision: through }.encode(),
             Self::Bump { revision } => return Plain::Bump { revision: *revision }.encode(),
             &Self::Grant { lease, ttl_ms, ref label } => {
                 return Plain::Grant { lease, ttl_ms, label: label.clone(), user: None }.encode();
@@ -129,6 +140,14 @@ impl Command {
     /// Fails if the bytes are not a known command. [`CommandError::Unknown`] takes precedence over errors in other
     /// fields, which only a version that supports the command can validate.
     pub fn decode(json: &[u8]) -> Result<Self, CommandError> {
+        let (json, _) = time::split_time(json);
+        Self::decode_without_time(&json)
+    }
+
+    pub(crate) fn decode_without_time(json: &[u8]) -> Result<Self, CommandError> {
+        if json.starts_with(TXN_START) {
+            return txn::decode(json);
+        }
         decode_plain_set(json).map_or_else(|| Self::decode_any(json), Ok)
     }
 
@@ -291,7 +310,7 @@ impl<'a> Field<'a> {
             Form::Base64 => {
                 let start = json.len();
                 json.resize(start + base64_len(self.bytes.len()), 0);
-                let written = STANDARD.encode_slice(self.bytes, &mut json[start..]);
+                let written = BASE64.encode_slice(self.bytes, &mut json[start..]);
                 assert_eq!(
                     written.ok(),
                     Some(json.len() - start),
@@ -303,9 +322,9 @@ impl<'a> Field<'a> {
     }
 }
 
-/// The prefixes of a SET and a DELETE as [`Command::encode`] writes them.
-pub(super) const SET_START: &[u8] = br#"{"command":"SET","#;
-pub(super) const DELETE_START: &[u8] = br#"{"command":"DELETE","#;
+/// The prefixes of a SET and a transaction as [`Command::encode`] writes them.
+const SET_START: &[u8] = br#"{"command":"SET","#;
+const TXN_START: &[u8] = br#"{"command":"TXN","#;
 
 /// Returns the key of a SET in the canonical encoding, if the key is text without escapes.
 pub(super) fn plain_key_of_set(mut json: &[u8]) -> Option<&[u8]> {
@@ -428,6 +447,19 @@ enum Plain {
     CompactTombstones {
         revision: Revision,
     },
+    Compact {
+        revision: Revision,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        user: Option<UserRef>,
+    },
+    History {
+        limit_bytes: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        user: Option<UserRef>,
+    },
+    Evict {
+        revision: Revision,
+    },
     Bump {
         revision: Revision,
     },
@@ -463,6 +495,9 @@ impl Plain {
     fn command(self) -> (Command, Option<UserRef>) {
         match self {
             Self::CompactTombstones { revision } => (Command::CompactTombstones { through: revision }, None),
+            Self::Compact { revision, user } => (Command::Compact { revision }, user),
+            Self::History { limit_bytes, user } => (Command::LimitHistory { limit_bytes }, user),
+            Self::Evict { revision } => (Command::EvictHistory { through: revision }, None),
             Self::Bump { revision } => (Command::Bump { revision }, None),
             Self::Grant { lease, ttl_ms, label, user } => (Command::Grant { lease, ttl_ms, label }, user),
             Self::Revoke { lease, granted, user } => (Command::Revoke { lease, granted }, user),
@@ -520,7 +555,7 @@ fn decode_bytes(
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err(CommandError::Ambiguous { command, field }),
         (Some(Text(text)), None) => Ok(Some(Bytes::from(text.into_owned().into_bytes().into_boxed_slice()))),
-        (None, Some(Text(base64))) => match STANDARD.decode(base64.as_bytes()) {
+        (None, Some(Text(base64))) => match BASE64.decode(base64.as_bytes()) {
             Ok(bytes) => Ok(Some(Bytes::from(bytes.into_boxed_slice()))),
             Err(error) => Err(CommandError::Base64 { field, reason: error.to_string() }),
         },

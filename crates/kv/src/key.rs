@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 /// The longest key that needs no allocation.
 ///
-/// 30: with its length and the tag, a key takes half a cache line.
+/// 30: with its length and the tag, a key takes half a cache line. The history counts the memory of longer keys, so
+/// nodes with different values would diverge.
 const INLINE_BYTES: usize = 30;
 
 /// The bytes of a key. A clone never allocates.
@@ -21,6 +22,16 @@ pub struct Key(Storage);
 enum Storage {
     Inline { len: u8, bytes: [u8; INLINE_BYTES] },
     Shared(Arc<[u8]>),
+}
+
+impl Key {
+    /// Returns the length of the key if it has its own allocation, and 0 if it is stored inline.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        match &self.0 {
+            Storage::Inline { .. } => 0,
+            Storage::Shared(bytes) => bytes.len(),
+        }
+    }
 }
 
 impl From<&[u8]> for Key {

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use lograft_types::{LeaseId, LogIndex};
+use lograft_types::{LeaseId, LogIndex, Revision};
 
 /// The replicated state of a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
     /// The log index of the grant. Distinguishes this lease from an earlier one with the same id.
     pub granted: LogIndex,
+    /// The store's revision at the grant; 0 if the lease comes from a snapshot that did not record it. A version of a
+    /// key that has this lease's id and was written at or before this revision belonged to an earlier lease.
+    pub granted_revision: Revision,
     /// The TTL in milliseconds, counted from the grant or the last keep-alive.
     pub ttl_ms: u64,
     /// The remaining TTL at `measured_at_ms`. The full TTL unless the lease [is checkpointed](Self::is_checkpointed).

@@ -1,6 +1,6 @@
 //! The key-value state machine: the commands in log entries ([`Command`]), the map that they change ([`Store`]), and
-//! its snapshot encoding ([`StoreLines`], [`StoreBlock`]). [`Watcher`] computes the events to send to a watch, from
-//! recent changes ([`Window`]) or from the map.
+//! its snapshot encoding ([`StoreLines`], [`StoreBlock`]). The store also keeps a bounded history, from which it reads
+//! past revisions ([`Store::get_at`]) and from which [`Watcher`] computes the events to send to a watch.
 //!
 //! Applying is deterministic (Raft §2): the same entries in the same order give the same map, the same revisions and
 //! the same [`Store::state_hash`] on every node. So nothing here depends on time, randomness, or a seeded iteration
@@ -18,6 +18,7 @@ mod command;
 mod effect;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod history;
 mod json;
 mod key;
 mod lease;
@@ -34,13 +35,15 @@ mod testing;
 mod tombstones;
 mod txn;
 mod watcher;
-mod window;
 
 pub use access::{
     Access, AccessChange, KeyPermission, MAX_ACCESS_BYTES, Privilege, Resources, Role, Token, User, owner_id,
 };
 pub use command::{Command, CommandError, RequestId, UserRef};
 pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
+pub use history::changeset::{Author, Metadata, Version};
+pub use history::{Compacted, HistoryStatus, MIN_DEFAULT_HISTORY_BYTES};
+pub use json::time::{MAX_TIME_BYTES, with_time};
 pub use key::Key;
 pub use lease::{Attachment, Checkpoint, Label, Lease, RemainingTtl};
 pub use leases::MAX_LEASE_KEYS;
@@ -50,11 +53,12 @@ pub use position::Position;
 pub use requests::{MAX_REQUESTS, MAX_REQUESTS_BYTES, RequestMark};
 pub use selection::{KeyRange, Revisions, Selection, Sort};
 pub use store::Store;
-pub use store::apply::ApplyError;
+pub use store::apply::{ApplyError, DecodedEntry};
+pub use store::browse::{LockCandidate, TreeEntry};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
+pub use store::past::{ChangePosition, KeyDiff, PastChange};
 pub use tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES};
 pub use txn::{
     ChangedTwice, Compare, CompareTarget, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,
 };
-pub use watcher::{ChangeBatch, Watcher, WindowRead};
-pub use window::{Change, Window};
+pub use watcher::{Change, ChangeBatch, EventFilter, HistoryRead, Watcher};

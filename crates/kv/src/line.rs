@@ -1,6 +1,8 @@
 //! One line of a snapshot: its content, its sort order and its encoding.
 
+pub(crate) mod change;
 pub(crate) mod parse;
+mod parse_change;
 
 use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
@@ -10,10 +12,11 @@ use crate::effect::{Effect, VersionedValue};
 use crate::json::Field;
 use crate::key::Key;
 use crate::lease::Lease;
+use change::{ChangeLine, HistoryLine};
 
 /// A snapshot line, either borrowed from a store for writing or owned after parsing.
 #[derive(Clone, Debug)]
-pub(crate) enum Line<K, V, R, A> {
+pub(crate) enum Line<'a, K, V, R, A> {
     /// The roles and users.
     Access(A),
     /// Tombstones up to this revision are compacted.
@@ -28,15 +31,19 @@ pub(crate) enum Line<K, V, R, A> {
     ExpiredRequests(u64, Revision),
     /// The deduplication record of an applied request.
     Request(R),
+    /// The settings and clock of the history.
+    History(HistoryLine),
+    /// A record of the history.
+    Change(ChangeLine<'a>),
     /// A key and its value.
     Pair(K, V),
 }
 
 /// A parsed snapshot line.
-pub(crate) type OwnedLine = Line<Key, VersionedValue, RequestRecord, Access>;
+pub(crate) type OwnedLine = Line<'static, Key, VersionedValue, RequestRecord, Access>;
 
 /// A snapshot line that borrows from a store.
-pub(crate) type BorrowedLine<'a> = Line<&'a [u8], &'a VersionedValue, &'a RequestRecord, &'a Access>;
+pub(crate) type BorrowedLine<'a> = Line<'a, &'a [u8], &'a VersionedValue, &'a RequestRecord, &'a Access>;
 
 /// The `expired_through` revision while no request record has expired.
 pub(crate) const NEVER: Revision = Revision::new(0);
@@ -78,6 +85,10 @@ pub(crate) enum SortKey<K> {
     ExpiredRequests(u64),
     /// A request.
     Request(LogIndex),
+    /// The settings of the history.
+    History,
+    /// A record of the history: its revision, and its position in that revision.
+    Change(Revision, u32),
     /// A key and its value.
     Pair(K),
 }
@@ -92,6 +103,8 @@ impl SortKey<&[u8]> {
             Self::Lease(id) => SortKey::Lease(id),
             Self::ExpiredRequests(user) => SortKey::ExpiredRequests(user),
             Self::Request(index) => SortKey::Request(index),
+            Self::History => SortKey::History,
+            Self::Change(revision, op) => SortKey::Change(revision, op),
             Self::Pair(key) => SortKey::Pair(key.into()),
         }
     }
@@ -115,6 +128,8 @@ impl OwnedLine {
             Self::Lease(id, lease) => Line::Lease(*id, lease.clone()),
             Self::ExpiredRequests(user, revision) => Line::ExpiredRequests(*user, *revision),
             Self::Request(record) => Line::Request(record),
+            Self::History(settings) => Line::History(*settings),
+            Self::Change(change) => Line::Change(change.borrowed()),
             Self::Pair(key, versioned) => Line::Pair(key, versioned),
         }
     }
@@ -130,18 +145,23 @@ impl<'a> BorrowedLine<'a> {
             Self::Lease(id, _) => SortKey::Lease(*id),
             Self::ExpiredRequests(user, _) => SortKey::ExpiredRequests(*user),
             Self::Request(record) => SortKey::Request(record.index),
+            Self::History(_) => SortKey::History,
+            Self::Change(change) => SortKey::Change(change.revision, change.op),
             Self::Pair(key, _) => SortKey::Pair(key),
         }
     }
 
-    /// Returns the revision that the line refers to; 0 for lease, lease clock and access lines.
+    /// Returns the revision that the line refers to; 0 for lease clock and access lines.
     pub(crate) fn revision(&self) -> Revision {
         match self {
             Self::CompactedThrough(revision)
             | Self::Tombstone(_, revision)
             | Self::ExpiredRequests(_, revision) => *revision,
             Self::Request(record) => record.revision,
-            Self::LeaseClock(_) | Self::Lease(..) | Self::Access(_) => Revision::new(0),
+            Self::History(settings) => settings.compacted.max(settings.restored).max(settings.archived),
+            Self::Change(change) => change.revision,
+            Self::Lease(_, lease) => lease.granted_revision,
+            Self::LeaseClock(_) | Self::Access(_) => Revision::new(0),
             Self::Pair(_, versioned) => versioned.mod_revision,
         }
     }
@@ -162,6 +182,9 @@ impl<'a> BorrowedLine<'a> {
             Self::Lease(id, lease) => {
                 append_number("{\"lease\":", id.get(), out);
                 append_number(",\"granted\":", lease.granted.get(), out);
+                if lease.granted_revision.get() != 0 {
+                    append_number(",\"granted_revision\":", lease.granted_revision.get(), out);
+                }
                 append_number(",\"ttl_ms\":", lease.ttl_ms, out);
                 append_number(",\"left_ms\":", lease.left_ms, out);
                 if lease.measured_at_ms != 0 {
@@ -185,39 +208,61 @@ impl<'a> BorrowedLine<'a> {
                 serde_json::to_writer(&mut *out, record).expect("writing to a Vec cannot fail");
                 out.pop();
             }
+            Self::History(settings) => {
+                serde_json::to_writer(&mut *out, settings).expect("writing to a Vec cannot fail");
+                out.pop();
+            }
+            Self::Change(change) => change.append_to(out),
             Self::Pair(key, versioned) => {
                 out.push(b'{');
-                Field::new("key", key).append_to(out);
-                out.push(b',');
-                Field::new("value", &versioned.value).append_to(out);
-                append_number(",\"create_revision\":", versioned.create_revision.get(), out);
-                append_number(",\"mod_revision\":", versioned.mod_revision.get(), out);
-                append_number(",\"version\":", versioned.version, out);
-                if versioned.lease != LeaseId::NONE {
-                    append_number(",\"lease\":", versioned.lease.get(), out);
-                }
+                append_pair(key, versioned, out);
             }
         }
         out.extend_from_slice(b"}\n");
     }
 }
 
+fn append_pair(key: &[u8], versioned: &VersionedValue, out: &mut Vec<u8>) {
+    Field::new("key", key).append_to(out);
+    out.push(b',');
+    Field::new("value", &versioned.value).append_to(out);
+    append_metadata(versioned, out);
+}
+
+fn append_metadata(versioned: &VersionedValue, out: &mut Vec<u8>) {
+    append_number(",\"create_revision\":", versioned.create_revision.get(), out);
+    append_number(",\"mod_revision\":", versioned.mod_revision.get(), out);
+    append_number(",\"version\":", versioned.version, out);
+    if versioned.lease != LeaseId::NONE {
+        append_number(",\"lease\":", versioned.lease.get(), out);
+    }
+}
+
 /// Returns the length of a key's snapshot line in bytes, including the newline.
 pub(crate) fn line_bytes(key: &[u8], versioned: &VersionedValue) -> u64 {
-    let names = r#"{,,"create_revision":,"mod_revision":,"version":}"#.len() + "\n".len();
     let fields = Field::new("key", key).encoded_len() + Field::new("value", &versioned.value).encoded_len();
+    ("{,}\n".len() + fields) as u64 + metadata_bytes(versioned)
+}
+
+/// Returns the number of bytes that [`append_metadata`] writes.
+fn metadata_bytes(versioned: &VersionedValue) -> u64 {
+    let names = r#","create_revision":,"mod_revision":,"version":"#.len();
     let numbers = [versioned.create_revision.get(), versioned.mod_revision.get(), versioned.version];
     let lease = match versioned.lease {
         LeaseId::NONE => 0,
         lease => r#","lease":"#.len() as u64 + digits(lease.get()),
     };
-    (names + fields) as u64 + numbers.into_iter().map(digits).sum::<u64>() + lease
+    names as u64 + numbers.into_iter().map(digits).sum::<u64>() + lease
 }
 
 /// Returns the length of a lease's snapshot line in bytes, including the newline.
 pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
     let names = r#"{"lease":,"granted":,"ttl_ms":,"left_ms":}"#.len() + "\n".len();
     let numbers = [id.get(), lease.granted.get(), lease.ttl_ms, lease.left_ms];
+    let granted_revision = match lease.granted_revision.get() {
+        0 => 0,
+        revision => r#","granted_revision":"#.len() as u64 + digits(revision),
+    };
     let measured_at = match lease.measured_at_ms {
         0 => 0,
         at_ms => r#","measured_at_ms":"#.len() as u64 + digits(at_ms),
@@ -230,7 +275,12 @@ pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
         let label = serde_json::to_vec(&**label).expect("writing to a Vec cannot fail");
         (r#","label":"#.len() + label.len()) as u64
     });
-    names as u64 + numbers.into_iter().map(digits).sum::<u64>() + measured_at + owner + label
+    names as u64
+        + numbers.into_iter().map(digits).sum::<u64>()
+        + granted_revision
+        + measured_at
+        + owner
+        + label
 }
 
 /// Returns the length of a tombstone's snapshot line in bytes, including the newline.

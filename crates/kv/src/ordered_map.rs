@@ -572,6 +572,14 @@ pub struct Range<'a, V> {
     since: Revision,
 }
 
+impl<V> Range<'_, V> {
+    /// Skips most pairs last changed before `since`. The caller must filter out the rest.
+    #[must_use]
+    pub fn since(self, since: Revision) -> Self {
+        Self { since, ..self }
+    }
+}
+
 impl<'a, V> Iterator for Range<'a, V> {
     type Item = (&'a [u8], &'a V);
 

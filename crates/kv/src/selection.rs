@@ -1,5 +1,8 @@
 //! Which keys to read, in which order, and how many.
 
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use lograft_types::Revision;
 
@@ -46,7 +49,7 @@ impl KeyRange {
 
     /// Returns the key if the range covers exactly one key.
     pub fn key(&self) -> Option<&Bytes> {
-        self.end.as_ref().is_some_and(|end| *end == after(&self.start)).then_some(&self.start)
+        (self.end.as_ref()?.strip_suffix(&[0])? == self.start).then_some(&self.start)
     }
 
     /// Returns the total size of the range's bounds, in bytes.
@@ -97,6 +100,11 @@ pub struct Selection {
     pub keys_only: bool,
     /// Only count the keys. Neither limit applies.
     pub count_only: bool,
+    /// Read the keys as of this revision; `None`: as they are.
+    pub revision: Option<Revision>,
+    /// Only `limit` may cut the result short, not its size. The page then has the number of keys in the range as its
+    /// count, whatever the limit and the filters. A transaction that writes is refused if the result is too large.
+    pub is_complete: bool,
 }
 
 /// Revisions between two bounds, both included. The default has all revisions.
@@ -108,7 +116,7 @@ pub struct Revisions {
     pub max: Option<Revision>,
 }
 
-/// The field that keys are sorted by. Ties are in bytewise key order.
+/// The field that keys are sorted by. Ties are in ascending key order, in either direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sort {
     /// The key itself, bytewise.
@@ -120,13 +128,24 @@ pub enum Sort {
     CreateRevision,
     /// The revision of the last Set of the key.
     ModRevision,
+    /// The value, bytewise.
+    Value,
 }
 
 impl Selection {
+    /// Returns the complete selection of all keys of a range.
+    pub fn all(range: KeyRange) -> Self {
+        Self { range, limit: u32::MAX, max_bytes: usize::MAX, is_complete: true, ..Self::default() }
+    }
+
     /// Whether the selection counts as a scan of the whole range, however small the page is. Must never change between
     /// versions: nodes that disagreed about a transaction's limits would diverge.
     pub fn is_search(&self) -> bool {
-        self.count_only || self.sort != Sort::Key || self.has_bounds()
+        self.count_only
+            || self.sort != Sort::Key
+            || self.has_bounds()
+            || self.revision.is_some()
+            || self.is_complete
     }
 
     /// Whether the selection is an unfiltered count, which takes O(log n).
@@ -135,7 +154,7 @@ impl Selection {
     }
 
     /// Whether the selection filters by revision.
-    pub(crate) fn has_bounds(&self) -> bool {
+    pub fn has_bounds(&self) -> bool {
         [self.created, self.modified].iter().any(|revisions| *revisions != Revisions::default())
     }
 
@@ -143,12 +162,45 @@ impl Selection {
         self.created.contains(stored.create_revision) && self.modified.contains(stored.mod_revision)
     }
 
+    /// Whether [`Self::select`] expects the keys in descending order.
+    pub(crate) fn scans_in_reverse(&self) -> bool {
+        self.reverse && self.sort == Sort::Key
+    }
+
+    /// Filters and sorts the pairs of the range, and returns their first page or their count.
+    pub(crate) fn select<'a, V: Borrow<VersionedValue>>(
+        &self,
+        pairs: impl Iterator<Item = (&'a [u8], V)>,
+    ) -> Page {
+        let found = pairs.filter(|(_, stored)| self.has(stored.borrow()));
+        if self.count_only {
+            return Page { count: Some(found.count() as u64), ..Page::default() };
+        }
+        let order: fn(&VersionedValue, &VersionedValue) -> Ordering = match self.sort {
+            Sort::Key => return self.page(found),
+            Sort::Version => |one, other| one.version.cmp(&other.version),
+            Sort::CreateRevision => |one, other| one.create_revision.cmp(&other.create_revision),
+            Sort::ModRevision => |one, other| one.mod_revision.cmp(&other.mod_revision),
+            Sort::Value => |one, other| one.value.cmp(&other.value),
+        };
+        let mut found: Vec<_> = found.collect();
+        // The sort is stable, so ties stay in key order.
+        found.sort_by(|(_, one), (_, other)| {
+            let order = order(one.borrow(), other.borrow());
+            if self.reverse { order.reverse() } else { order }
+        });
+        self.page(found.into_iter())
+    }
+
     /// Builds a page from as many leading pairs of `found` as fit.
-    pub(crate) fn page<'a>(&self, found: impl Iterator<Item = (&'a [u8], &'a VersionedValue)>) -> Page {
+    pub(crate) fn page<'a, V: Borrow<VersionedValue>>(
+        &self,
+        found: impl Iterator<Item = (&'a [u8], V)>,
+    ) -> Page {
         let mut page = Page::default();
         let mut page_bytes = 0_usize;
         for (key, stored) in found {
-            let mut stored = stored.clone();
+            let mut stored = stored.borrow().clone();
             if self.keys_only {
                 stored.value = Bytes::new();
             }

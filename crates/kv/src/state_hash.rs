@@ -6,12 +6,17 @@
 //!   create_revision, mod_revision and version (each 8 bytes), all little-endian. If the key is attached to a lease,
 //!   the lease's id follows (8 bytes).
 //! - A tombstone's hash is XXH3-128 of 24 bytes: XXH3-128 of the key, and the revision. The compaction revision's hash
-//!   is XXH3-128 of its 8 bytes. A store without tombstones enabled has neither.
+//!   is XXH3-128 of its 8 bytes. It is omitted while it is 0.
 //! - A lease's hash is XXH3-128 of 32 bytes: its id, the entry that granted it, its time to live, and what was left of
 //!   that. If it has an owner, that follows (8 bytes). If it has a `measured_at_ms`, its hash is XXH3-128 of the
 //!   hash without it (16 bytes) and that time (8 bytes). The lease clock's hash is XXH3-128 of its line.
-//! - The sum of these hashes, modulo 2^128, represents the set of pairs, tombstones and leases: each is added on
-//!   insertion and subtracted on removal, in any order.
+//! - A history record's hash is XXH3-128 of 104 bytes: XXH3-128 of the key and of the user, then the revision, the
+//!   position in the revision, the time, 1 for a deletion, and of the replaced state its mod_revision (or
+//!   `absent_since`), size, create_revision, version and lease. Fields that the record's line lacks are 0. A retained
+//!   value adds XXH3-128 of its pair's hash and the record's revision. The hash of the history's settings is XXH3-128
+//!   of their six numbers.
+//! - The sum of these hashes, modulo 2^128, represents the set of pairs, records, tombstones and leases: each is added
+//!   on insertion and subtracted on removal, in any order.
 //! - The state's hash is XXH3-128 of the sum (16 bytes) and the store's revision (8 bytes). So even a key that was
 //!   set and deleted again changes the hash.
 //!
@@ -46,13 +51,16 @@ pub(crate) fn pair_hash(key: &[u8], stored: &VersionedValue) -> u128 {
 /// The hash of a lease.
 pub(crate) fn lease_hash(id: LeaseId, lease: &Lease) -> u128 {
     let hash = lease_base_hash(id, lease);
-    if lease.measured_at_ms == 0 {
-        return hash;
+    match (lease.measured_at_ms, lease.granted_revision.get()) {
+        (0, 0) => hash,
+        (measured_at_ms, 0) => with_number(hash, measured_at_ms),
+        (measured_at_ms, granted_revision) => {
+            with_number(with_number(hash, measured_at_ms), granted_revision)
+        }
     }
-    with_number(hash, lease.measured_at_ms)
 }
 
-/// The hash of a lease without its `measured_at_ms`.
+/// The hash of a lease without its `measured_at_ms` and `granted_revision`.
 fn lease_base_hash(id: LeaseId, lease: &Lease) -> u128 {
     let mut bytes = [0; 64];
     let since_s = lease.label.as_ref().map_or(0, |label| label.since_s);
@@ -83,7 +91,7 @@ pub(crate) fn state_hash(sum: u128, revision: Revision) -> u128 {
 }
 
 /// The hash of 24 bytes: a hash, and a number.
-fn with_number(hash: u128, number: u64) -> u128 {
+pub(crate) fn with_number(hash: u128, number: u64) -> u128 {
     let mut bytes = [0; 24];
     bytes[..16].copy_from_slice(&hash.to_le_bytes());
     bytes[16..].copy_from_slice(&number.to_le_bytes());

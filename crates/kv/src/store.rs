@@ -1,15 +1,18 @@
-//! The store: the map, and the tombstones, leases, request records and auth state that are replicated with it.
+//! The store: the map, and the history, tombstones, leases, request records and auth state that are replicated with it.
 //!
 //! This file defines the state. The child modules change it (`apply`, after `authorization`, `plan` and `quota` have
-//! checked the command), read it (`reads`, `work`), and convert it to and from snapshot lines (`lines`).
+//! checked the command), read it (`reads`, `browse`, `past`, `work`), and convert it to and from snapshot lines (`lines`).
 //!
 //! Caveat: as long as a clone lives, everything that it shares with the original stays in memory.
 
 pub(crate) mod apply;
 mod authorization;
+pub(crate) mod browse;
+mod import;
 pub(crate) mod lines;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod model;
+pub(crate) mod past;
 mod plan;
 mod quota;
 mod reads;
@@ -23,16 +26,18 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use crate::access::owner_id;
 use crate::auth_state::AuthState;
 use crate::effect::VersionedValue;
+use crate::history::History;
+use crate::history::changeset::{Before, Record};
 use crate::key::Key;
 use crate::lease::Lease;
 use crate::leases::Leases;
+use crate::line::change::HistoryLine;
 use crate::line::line_bytes;
 use crate::ordered_map::{MapValue, OrderedMap};
 use crate::requests::{RequestMark, Requests};
 use crate::selection::KeyRange;
 use crate::state_hash::{pair_hash, state_hash};
 use crate::tombstones::Tombstones;
-use crate::window::Change;
 
 /// The key-value store: the state that the log's entries produce. Cloning is O(1), and a clone never changes with the
 /// original.
@@ -44,17 +49,19 @@ use crate::window::Change;
 /// - Stored keys and values have their own allocations of exactly their size: they keep no network or log buffer in
 ///   memory.
 /// - No key is both in the map and among the tombstones.
+/// - Tombstones are never compacted beyond the floor of the history, because reads find deleted keys through them.
 /// - A key is attached to a lease that exists, or to none.
 #[derive(Clone, Debug)]
 pub struct Store {
     map: OrderedMap<StoredValue>,
+    history: History,
     tombstones: Tombstones,
     leases: Leases,
     requests: Requests,
     auth: AuthState,
-    /// The last command's changes, until the caller takes them.
-    changes: Vec<Change>,
-    /// The number of keys that the last command scanned in ranges.
+    /// The changes of the command that is being applied. Empty between commands.
+    changes: Vec<Record>,
+    /// The number of keys that the last command changed or scanned.
     touched_keys: usize,
     applied: LogIndex,
     revision: Revision,
@@ -69,7 +76,7 @@ pub(crate) type Pair = (Key, StoredValue);
 /// one again.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredValue {
-    /// Shared with clones of the map, and with the changes sent to watches.
+    /// Shared with clones of the map, and with the responses of reads and watches.
     versioned: Arc<VersionedValue>,
     line_bytes: u64,
     hash: u128,
@@ -122,6 +129,13 @@ impl StoredValue {
     }
 }
 
+impl From<StoredValue> for Before {
+    fn from(StoredValue { versioned, line_bytes, hash }: StoredValue) -> Self {
+        let line_bytes = u32::try_from(line_bytes).expect("a pair must fit into a log entry");
+        Self::Retained { versioned, hash: hash.to_le_bytes(), line_bytes }
+    }
+}
+
 /// Two stores are equal if they have the same state after the same number of entries; see [`Store::state_hash`].
 impl PartialEq for Store {
     fn eq(&self, other: &Self) -> bool {
@@ -142,6 +156,7 @@ impl Store {
     pub fn new() -> Self {
         Self {
             map: OrderedMap::default(),
+            history: History::new(HistoryLine::default(), Revision::EMPTY_STORE),
             tombstones: Tombstones::default(),
             leases: Leases::default(),
             requests: Requests::default(),
@@ -155,15 +170,19 @@ impl Store {
         }
     }
 
+    pub(crate) const fn history(&self) -> &History {
+        &self.history
+    }
+
     pub(crate) const fn tombstones(&self) -> &Tombstones {
         &self.tombstones
     }
 
-    /// A copy without keys, to stand in for this store until another one replaces it. The copy still reports the same
+    /// A copy without keys and history, to stand in for this store until another one replaces it. The copy still reports the same
     /// index, revision and hash, because nodes compare their hashes at equal indexes.
     #[must_use]
     pub fn emptied(&self) -> Self {
-        Self { map: OrderedMap::default(), ..self.clone() }
+        Self { map: OrderedMap::default(), history: self.history.emptied(), ..self.clone() }
     }
 
     #[cfg(test)]
@@ -182,27 +201,18 @@ impl Store {
     }
 
     /// Returns the cost of the last command, as the number of keys that it changed or scanned.
-    pub fn work(&self) -> usize {
-        self.changes.len().max(self.touched_keys)
+    pub const fn work(&self) -> usize {
+        self.touched_keys
     }
 
-    /// Moves the last command's changes to the end of `to`, in order.
-    pub fn move_changes(&mut self, to: &mut Vec<Change>) {
-        to.append(&mut self.changes);
+    /// Returns the latest time that a leader has written into the log, in milliseconds since the Unix epoch; see
+    /// [`with_time`](crate::with_time).
+    pub const fn time_ms(&self) -> u64 {
+        self.history.settings.time_ms
     }
 
-    /// Removes and returns the last command's changes, in order.
-    pub fn take_changes(&mut self) -> Vec<Change> {
-        std::mem::take(&mut self.changes)
-    }
-
-    /// Starts recording tombstones, if not yet enabled. All nodes must do this at the same entry.
-    pub fn enable_tombstones(&mut self) {
-        self.tombstones.begin(self.revision);
-    }
-
-    /// Returns the revision up to which tombstones are compacted; `None` if tombstones are not enabled yet.
-    pub const fn compacted_through(&self) -> Option<Revision> {
+    /// Returns the revision up to which tombstones are compacted; 0 if none was.
+    pub const fn compacted_through(&self) -> Revision {
         self.tombstones.compacted_through()
     }
 
@@ -214,7 +224,7 @@ impl Store {
     /// Whether a [`Command::CompactTombstones`](crate::Command::CompactTombstones) up to this revision would remove any
     /// tombstone.
     pub fn has_tombstones_until(&self, through: Revision) -> bool {
-        self.tombstones.oldest().is_some_and(|(oldest, _)| oldest <= through)
+        self.tombstones.oldest().is_some_and(|(oldest, _)| oldest <= through.min(self.history.floor()))
     }
 
     /// Returns the value of a key, with its metadata.
@@ -284,20 +294,27 @@ impl Store {
     }
 
     /// Returns the total length in bytes of the snapshot lines from [`Self::lines`]. O(1).
-    pub const fn size_bytes(&self) -> u64 {
-        let Self { tombstones, leases, requests, auth, .. } = self;
+    pub fn size_bytes(&self) -> u64 {
+        let Self { history, tombstones, leases, requests, auth, .. } = self;
         self.size_bytes
+            + history.line_bytes()
             + tombstones.size_bytes()
             + leases.size_bytes()
             + requests.size_bytes()
             + auth.size_bytes()
     }
 
-    /// Returns a hash of the whole state: keys with their values and metadata, tombstones, leases, request records,
-    /// auth state and the revision. Equal states have equal hashes, whatever entries produced them. O(1).
+    /// Returns the part of [`Self::size_bytes`] that is history. O(1).
+    pub fn history_line_bytes(&self) -> u64 {
+        self.history.line_bytes()
+    }
+
+    /// Returns a hash of the whole state: keys with their values and metadata, history, tombstones, leases, request
+    /// records, auth state and the revision. O(1).
     pub fn state_hash(&self) -> u128 {
-        let Self { tombstones, leases, requests, auth, .. } = self;
-        let sums = [tombstones.hash_sum(), leases.hash_sum(), requests.hash_sum(), auth.hash()];
+        let Self { history, tombstones, leases, requests, auth, .. } = self;
+        let sums =
+            [history.hash_sum(), tombstones.hash_sum(), leases.hash_sum(), requests.hash_sum(), auth.hash()];
         state_hash(sums.into_iter().fold(self.hash_sum, u128::wrapping_add), self.revision)
     }
 }

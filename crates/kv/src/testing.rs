@@ -6,8 +6,8 @@ use proptest::prelude::*;
 
 use crate::{
     AccessChange, Attachment, Checkpoint, Command, Compare, CompareTarget, KeyPermission, KeyRange, Label,
-    Op, Operand, Ordering, RemainingTtl, RequestId, Resources, Revisions, Role, Selection, Sort, Txn,
-    UserRef,
+    Op, Operand, Ordering, Outcome, RemainingTtl, RequestId, Resources, Revisions, Role, Selection, Sort,
+    Store, Txn, UserRef, with_time,
 };
 
 fn ranges(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = KeyRange> {
@@ -18,7 +18,7 @@ fn ranges(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = KeyRange> {
 pub(crate) fn selections(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = Selection> {
     let bound = || prop::option::weighted(0.2, (0..40_u64).prop_map(Revision::new));
     let revisions = || (bound(), bound()).prop_map(|(min, max)| Revisions { min, max });
-    let sort = vec![Sort::Key, Sort::Version, Sort::CreateRevision, Sort::ModRevision];
+    let sort = vec![Sort::Key, Sort::Version, Sort::CreateRevision, Sort::ModRevision, Sort::Value];
     let order = (prop::sample::select(sort), any::<bool>());
     let size = (0..4_u32, 0..40_usize, any::<bool>(), prop::bool::weighted(0.1));
     (ranges(key), revisions(), revisions(), order, size).prop_map(
@@ -32,8 +32,19 @@ pub(crate) fn selections(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = Sel
             max_bytes,
             keys_only,
             count_only,
+            ..Selection::default()
         },
     )
+}
+
+/// Generates the Lists of transactions, which may also be complete, or read another revision.
+fn lists(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = Selection> {
+    let revision = prop::option::weighted(0.3, prop_oneof![0..8_u64, 0..60_u64].prop_map(Revision::new));
+    (selections(key), revision, any::<bool>()).prop_map(|(selection, revision, is_complete)| Selection {
+        revision,
+        is_complete,
+        ..selection
+    })
 }
 
 /// Generates lease ids from a small set, so that commands often share them.
@@ -54,17 +65,19 @@ pub(crate) fn transactions(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = T
         (0..4_u64).prop_map(Operand::Version),
         revision().prop_map(Operand::CreateRevision),
         revision().prop_map(Operand::ModRevision),
-        (0..4_u64).prop_map(|lease| Operand::Lease(LeaseId::new(lease))),
+        (-1..4_i64).prop_map(|lease| Operand::Lease(LeaseId::new(lease.cast_unsigned()))),
     ];
     let result =
         prop::sample::select(vec![Ordering::Equal, Ordering::NotEqual, Ordering::Greater, Ordering::Less]);
-    let keys =
-        prop_oneof![key.clone().prop_map(CompareTarget::Key), key.clone().prop_map(CompareTarget::Prefix)];
+    let keys = prop_oneof![
+        key.clone().prop_map(CompareTarget::Key),
+        ranges(key.clone()).prop_map(CompareTarget::Range)
+    ];
     let compare =
         (keys, result, operand).prop_map(|(keys, result, operand)| Compare { keys, result, operand });
     let compare = prop::collection::vec(compare, 0..3).boxed();
     let range = ranges(key.clone());
-    let selection = selections(key.clone());
+    let selection = lists(key.clone());
     let attachment = prop_oneof![
         6 => Just(Attachment::None),
         1 => Just(Attachment::Kept),
@@ -107,6 +120,10 @@ pub(crate) fn plain_commands() -> impl Strategy<Value = Command> {
     });
     prop_oneof![
         1 => (0..60_u64).prop_map(|through| Command::CompactTombstones { through: Revision::new(through) }),
+        1 => prop_oneof![
+            (0..40_u64).prop_map(|revision| Command::Compact { revision: Revision::new(revision) }),
+            history_limits(),
+        ],
         3 => (leases(), 0..20_000_u64, prop::option::weighted(0.3, labels()))
             .prop_map(|(lease, ttl_ms, label)| Command::Grant { lease, ttl_ms, label }),
         1 => (leases(), prop::option::of(granted()))
@@ -114,6 +131,12 @@ pub(crate) fn plain_commands() -> impl Strategy<Value = Command> {
         1 => (time_ms(), prop::collection::vec(remaining, 0..3))
             .prop_map(|(clock_ms, leases)| Command::Checkpoint(Checkpoint { clock_ms, leases })),
     ]
+}
+
+/// Generates limits of the history that hold from no record to a few dozen, and the default.
+fn history_limits() -> impl Strategy<Value = Command> {
+    let limits = prop::sample::select(vec![0, 1, 400, 1500, 4000, 10_000]);
+    limits.prop_map(|limit_bytes| Command::LimitHistory { limit_bytes })
 }
 
 /// Generates user names.
@@ -199,4 +222,73 @@ pub(crate) fn history() -> impl Strategy<Value = Vec<Command>> {
             _ => command,
         });
     prop::collection::vec(command, 0..60)
+}
+
+/// A log entry: a command, and perhaps the leader's time.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(crate) command: Command,
+    pub(crate) time_ms: Option<u64>,
+}
+
+impl Step {
+    /// Applies the entry at the next index.
+    pub(crate) fn apply(&self, store: &mut Store) -> Outcome {
+        let command = self.command.encode();
+        let payload = self.time_ms.map_or(command.clone(), |time_ms| with_time(&command, time_ms));
+        store.apply(store.applied().next(), &payload).expect("an encoded command can be applied")
+    }
+}
+
+/// Generates the keys of [`steps`]: one that is busy, and some that are long, binary or need escapes.
+pub(crate) fn keys() -> BoxedStrategy<Bytes> {
+    let others: Vec<&[u8]> =
+        vec![b"a", b"a/\"b", b"a/a key that is too long to be stored inline", b"c", b"\xff\0"];
+    prop_oneof![1 => Just(&b"busy"[..]), 2 => prop::sample::select(others)]
+        .prop_map(Bytes::from_static)
+        .boxed()
+}
+
+/// Generates logs that fill, evict, compact and restore the history. Auth stays disabled, so that most commands change keys.
+pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let value = prop_oneof![
+        3 => prop::collection::vec(any::<u8>(), 0..8),
+        1 => (prop::sample::select(&b"x\"\xff"[..]), 0..1200_usize).prop_map(|(byte, len)| vec![byte; len]),
+    ];
+    let revision = || (0..80_u64).prop_map(Revision::new);
+    let command = prop_oneof![
+        60 => (keys(), value).prop_map(|(key, value)| Command::Set { key, value: value.into(), if_mod_revision: None }),
+        12 => keys().prop_map(|key| Command::Delete { key, if_mod_revision: None }),
+        30 => transactions(keys()).prop_map(Command::Txn),
+        14 => plain_commands(),
+        4 => revision().prop_map(|through| Command::CompactTombstones { through }),
+        4 => (0..8_u64).prop_map(|revision| Command::Bump { revision: Revision::new(revision) }),
+    ];
+    let user = prop::option::of(prop::sample::select(vec!["ann", "bob", "é\"\n", "\0\0\0"]));
+    let step = (command, user, prop::option::of(0..200_u64));
+    (history_limits(), prop::collection::vec(step, 0..100)).prop_map(|(limit, steps)| {
+        let steps = steps.into_iter().zip(0..).map(|((command, user, jitter_ms), number)| {
+            // Restores and compactions keep pace with the store's revision, so that they fall on both sides of it.
+            let command = match command {
+                Command::Bump { revision } => {
+                    Command::Bump { revision: Revision::new(number + revision.get()) }
+                }
+                Command::Compact { revision } if number % 2 == 0 => {
+                    Command::Compact { revision: Revision::new(number.saturating_sub(revision.get() / 4)) }
+                }
+                command => command,
+            };
+            let has_user = !matches!(
+                command,
+                Command::CompactTombstones { .. } | Command::Checkpoint(_) | Command::Bump { .. }
+            );
+            let command = match user.filter(|_| has_user) {
+                Some(user) => Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command)),
+                None => command,
+            };
+            // The clock advances on average, but often goes backwards.
+            Step { command, time_ms: jitter_ms.map(|jitter_ms| 10 * number + jitter_ms) }
+        });
+        [Step { command: limit, time_ms: None }].into_iter().chain(steps).collect()
+    })
 }

@@ -12,7 +12,7 @@ use crate::effect::{KeyValue, OpEffect, TxnEffect, VersionedValue};
 use crate::lease::Attachment;
 use crate::selection::{KeyRange, Selection};
 
-/// The maximum number of keys that a transaction may touch in range deletes, prefix comparisons and scans. Must never
+/// The maximum number of keys that a transaction may touch in range deletes, range comparisons and scans. Must never
 /// change: nodes with different limits would diverge.
 ///
 /// 100,000: deleting that many keys takes a few tenths of a second at most, and delays heartbeats meanwhile.
@@ -81,7 +81,7 @@ pub enum Op {
 /// A comparison of stored keys with what a client expects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
-    /// The key or prefix to compare.
+    /// The key or range to compare.
     pub keys: CompareTarget,
     /// The required relation between the stored field and the operand.
     pub result: Ordering,
@@ -94,8 +94,18 @@ pub struct Compare {
 pub enum CompareTarget {
     /// One key. If it does not exist, its revisions, version and lease are 0, and every value comparison fails.
     Key(Bytes),
-    /// Every key with this prefix. If there is none, the comparison behaves as for a missing key.
-    Prefix(Bytes),
+    /// Every key of a range. If there is none, the comparison behaves as for a missing key.
+    Range(KeyRange),
+}
+
+impl CompareTarget {
+    /// Returns the keys as a range.
+    pub fn range(&self) -> KeyRange {
+        match self {
+            Self::Key(key) => KeyRange::only(key),
+            Self::Range(range) => range.clone(),
+        }
+    }
 }
 
 /// The comparison operator.
@@ -122,7 +132,7 @@ pub enum Operand {
     CreateRevision(Revision),
     /// The revision of the last Set of the key.
     ModRevision(Revision),
-    /// The lease that the key is attached to; 0: none.
+    /// The lease that the key is attached to; 0: none. As in etcd, ids are ordered as signed numbers.
     Lease(LeaseId),
 }
 
@@ -165,7 +175,7 @@ impl Txn {
         })
     }
 
-    /// Whether the transaction accesses only individual keys, and no ranges or prefixes.
+    /// Whether the transaction accesses only individual keys, and no ranges.
     pub fn names_its_keys(&self) -> bool {
         self.compare.iter().all(|compare| matches!(compare.keys, CompareTarget::Key(_)))
             && self.operations().all(|operation| match operation {
@@ -187,6 +197,7 @@ impl Txn {
             Op::Set { prev_kv: true, .. } | Op::Delete { prev_kv: true, .. } | Op::Get { .. } => (longest, 0),
             Op::DeleteRange { prev_kv: true, .. } => (MAX_RETURNED_BYTES.max(longest), 0),
             Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => (0, 0),
+            Op::List(selection) if selection.is_complete => (MAX_RETURNED_BYTES.max(longest), 0),
             Op::List(selection) if selection.keys_only || selection.count_only => {
                 (0, selection.range.key().map_or(selection.max_bytes, |key| key.len()))
             }
@@ -281,7 +292,10 @@ impl TxnEffect {
 
 impl Compare {
     pub(crate) fn size_bytes(&self) -> usize {
-        let (CompareTarget::Key(key) | CompareTarget::Prefix(key)) = &self.keys;
+        let keys = match &self.keys {
+            CompareTarget::Key(key) => key.len(),
+            CompareTarget::Range(range) => range.size_bytes(),
+        };
         let value = match &self.operand {
             Operand::Value(value) => value.len(),
             Operand::Version(_)
@@ -289,7 +303,7 @@ impl Compare {
             | Operand::ModRevision(_)
             | Operand::Lease(_) => 0,
         };
-        key.len() + value
+        keys + value
     }
 
     pub(crate) fn holds_for(&self, stored: Option<&VersionedValue>) -> bool {
@@ -304,7 +318,10 @@ impl Compare {
                 stored.map_or(zero, |stored| stored.create_revision).cmp(revision)
             }
             Operand::ModRevision(revision) => stored.map_or(zero, |stored| stored.mod_revision).cmp(revision),
-            Operand::Lease(lease) => stored.map_or(LeaseId::NONE, |stored| stored.lease).cmp(lease),
+            Operand::Lease(lease) => {
+                let attached = stored.map_or(LeaseId::NONE, |stored| stored.lease);
+                attached.get().cast_signed().cmp(&lease.get().cast_signed())
+            }
         };
         match self.result {
             Ordering::Equal => found.is_eq(),

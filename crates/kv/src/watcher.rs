@@ -1,7 +1,7 @@
 //! Tracks what a watch on a key range has received, and computes what to send next.
 //!
-//! A watcher receives every change, in order, as long as the [`Window`] covers its position. If it falls further
-//! behind, it receives a diff against the store: the keys changed since its position, and the keys deleted. A diff
+//! A watcher receives every change, in order, as long as the history has the records and values that it needs.
+//! Otherwise it receives a diff against the store: the keys changed since its position, and the keys deleted. A diff
 //! needs no history, however long the gap. The watcher starts over with the full range only if tombstones that it has
 //! not seen were compacted.
 //!
@@ -10,18 +10,67 @@
 //! then individual changes. A client may resume at another node at any time, using its [`Position`]. A watcher never
 //! retains an old store, so a slow one costs only the memory of its parts.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::iter;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::{Revision, mark};
 
 use crate::effect::VersionedValue;
+use crate::history::Compacted;
+use crate::history::changeset::{Changeset, Record, Version};
+use crate::key::Key;
 use crate::position::Position;
 use crate::selection::KeyRange;
 use crate::store::Store;
-use crate::window::{Change, Window};
+
+/// The events of a revision are split across batches only if they exceed this many bytes.
+///
+/// 3 MiB, as for a page of a List: gRPC clients accept 4 MiB by default.
+const MAX_FRAGMENT_BYTES: usize = 3 << 20;
+
+/// A change of one key, as a watch reports it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The revision of the change.
+    pub revision: Revision,
+    /// The key.
+    pub key: Key,
+    /// The key's new value; `None`: the key was deleted.
+    pub stored: Option<Arc<VersionedValue>>,
+    /// The key's previous value, if it had one and the watch asked for it. Always `None` in a diff.
+    pub prev: Option<Arc<VersionedValue>>,
+}
+
+impl Change {
+    /// Returns an upper bound on the encoded size of the change, in bytes.
+    pub fn encoded_bytes(&self) -> usize {
+        const NUMBERS: usize = 64;
+        let pair = |stored: &Arc<VersionedValue>| NUMBERS + self.key.len() + stored.value.len();
+        self.stored.as_ref().map_or(NUMBERS + self.key.len(), pair) + self.prev.as_ref().map_or(0, pair)
+    }
+}
+
+/// What a watch reports. The history must have only the values that pass the filter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EventFilter {
+    /// Whether to report keys that were set.
+    pub sets: bool,
+    /// Whether to report keys that were deleted.
+    pub deletes: bool,
+    /// Whether to include the previous value with each change.
+    pub prev_kv: bool,
+}
+
+impl EventFilter {
+    /// Reports all changes, with their previous values.
+    pub const ALL: Self = Self { sets: true, deletes: true, prev_kv: true };
+
+    const fn includes(self, is_delete: bool) -> bool {
+        if is_delete { self.deletes } else { self.sets }
+    }
+}
 
 /// The state of one watch on a key range. See the [module](self).
 ///
@@ -31,8 +80,11 @@ use crate::window::{Change, Window};
 #[derive(Clone, Debug)]
 pub struct Watcher {
     range: KeyRange,
+    filter: EventFilter,
     parts: VecDeque<Part>,
     newest: Revision,
+    /// See [`Position::next_op`].
+    next_op: u32,
     /// Whether the next batch must instruct the client to discard its copy.
     starts_over: bool,
 }
@@ -48,8 +100,9 @@ struct Part {
 /// One batch of events for a watcher.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeBatch {
-    /// The changes. A revision is never split across batches, except in a diff.
-    pub changes: Vec<Arc<Change>>,
+    /// The changes, in the order of their operations. A revision is split across batches only in a diff, or if its
+    /// changes exceed 3 MiB; see [`Position::next_op`].
+    pub changes: Vec<Change>,
     /// Whether the batch is part of a diff: overwritten changes are omitted, and changes are in key order.
     pub is_diff: bool,
     /// Whether the client must discard its copy: the full contents of the range follow.
@@ -60,14 +113,14 @@ pub struct ChangeBatch {
 
 /// The result of [`Watcher::read`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WindowRead {
+pub enum HistoryRead {
     /// New changes to deliver.
     ChangeBatch(ChangeBatch),
     /// The watcher is up to date.
     Nothing,
     /// The watcher has seen this revision at another node, and must wait until this node reaches it.
     Early(Revision),
-    /// The window lacks changes that the watcher needs; call [`Watcher::catch_up`].
+    /// The history may lack something that the watcher needs; call [`Watcher::catch_up`].
     Behind,
     /// The scan limit was reached without a match; read again.
     Unfinished,
@@ -81,10 +134,10 @@ const MAX_REVISIONS: usize = 1000;
 impl Watcher {
     /// Creates a watcher that resumes from a position, which may be ahead of this node. If the position's initial state
     /// is incomplete, the watcher starts over.
-    pub fn new(range: KeyRange, position: Position) -> Self {
-        let Position { complete, newest } = position;
+    pub fn new(range: KeyRange, filter: EventFilter, position: Position) -> Self {
+        let Position { complete, newest, next_op } = position;
         let parts = VecDeque::from([Part { range: range.clone(), known: complete }]);
-        Self { range, parts, newest, starts_over: complete == UNKNOWN }
+        Self { range, filter, parts, newest, next_op, starts_over: complete == UNKNOWN }
     }
 
     /// The keys that are watched.
@@ -94,12 +147,12 @@ impl Watcher {
 
     /// Returns the position up to which changes were delivered.
     pub fn position(&self) -> Position {
-        Position { complete: self.parts[0].known, newest: self.newest }
+        Position { complete: self.parts[0].known, newest: self.newest, next_op: self.next_op }
     }
 
-    /// Resets a watcher whose position belongs to a different history, so that the full range is sent again.
-    pub fn start_over(&mut self) {
-        *self = Self::new(self.range.clone(), Position::default());
+    /// Moves the watcher to a position. The default position sends the full range again.
+    pub fn seek(&mut self, position: Position) {
+        *self = Self::new(self.range.clone(), self.filter, position);
     }
 
     /// Advances a synced watcher to `revision`. The caller guarantees that its range has not changed in between.
@@ -109,72 +162,138 @@ impl Watcher {
         }
     }
 
-    /// Reads about `max_bytes` of the next changes from the window, never splitting a revision.
-    pub fn read(&mut self, window: &Window, max_bytes: usize) -> WindowRead {
-        let position = self.position();
-        let known = position.complete;
-        if !position.is_whole() && position.newest > window.present() {
-            return WindowRead::Early(position.newest);
-        }
-        if !position.is_whole() || known < window.start() {
-            return WindowRead::Behind;
-        }
-        let (mut changes, mut size_bytes) = (Vec::new(), 0);
-        let (mut delivered, mut revisions) = (known, 0);
-        let mut rest = window.after(known).peekable();
-        while size_bytes < max_bytes
-            && revisions < MAX_REVISIONS
-            && let Some(next) = rest.peek()
-            && let Some(found) = window.within(next, &self.range)
-        {
-            size_bytes += found.iter().map(|change| change.encoded_bytes()).sum::<usize>();
-            changes.extend_from_slice(found);
-            (delivered, revisions) = (next.revision, revisions + 1);
-            rest.next();
-        }
-        let is_all = rest.peek().is_none();
-        self.set_synced(if is_all { delivered.max(window.present()) } else { delivered });
-        if !changes.is_empty() {
-            let position = self.position();
-            return WindowRead::ChangeBatch(ChangeBatch {
-                changes,
-                is_diff: false,
-                starts_over: false,
-                position,
-            });
-        }
-        match is_all {
-            true => WindowRead::Nothing,
-            false if revisions == MAX_REVISIONS => WindowRead::Unfinished,
-            false => WindowRead::Behind,
+    /// Returns the result of a read at a store with the revision `present`, if the watcher has nothing to read there.
+    pub fn idle_at(&self, present: Revision) -> Option<HistoryRead> {
+        match self.position() {
+            position if position.is_whole() => (position.complete >= present).then_some(HistoryRead::Nothing),
+            position => (position.newest > present).then_some(HistoryRead::Early(position.newest)),
         }
     }
 
-    /// Returns the next batch, of about `max_bytes`, of the diff between the watcher's position and the store. `None`
-    /// if there is nothing to send, or if the store is behind that position.
+    /// Reads about `max_bytes` of the next changes from the history.
+    pub fn read(&mut self, store: &Store, max_bytes: usize) -> HistoryRead {
+        if let Some(idle) = self.idle_at(store.revision()) {
+            return idle;
+        }
+        let start = self.position();
+        let history = store.history();
+        if !start.is_exact() || start.complete < history.floor().max(history.settings.restored) {
+            return HistoryRead::Behind;
+        }
+        let (mut changes, mut size_bytes, mut position) = (Vec::new(), 0, start);
+        for (revision, changeset) in history.after(start.complete).take(MAX_REVISIONS) {
+            let earlier = changes.len();
+            match self.read_revision(
+                store,
+                (revision, changeset),
+                position.next_op,
+                &mut changes,
+                &mut size_bytes,
+            ) {
+                Ok(None) => position = Position::at(revision),
+                Ok(Some(next_op)) if earlier == 0 => {
+                    position = Position { newest: revision, next_op, ..position }
+                }
+                // Leave the revision to the next read, which can spend a whole batch on it, or report the gap.
+                Ok(Some(_)) | Err(Compacted) => changes.truncate(earlier),
+            }
+            if position.complete < revision || size_bytes >= max_bytes {
+                break;
+            }
+        }
+        if position == start {
+            return HistoryRead::Behind;
+        }
+        self.set_synced(position.complete);
+        (self.newest, self.next_op) = (position.newest, position.next_op);
+        if changes.is_empty() && start.next_op == 0 {
+            return self.idle_at(store.revision()).unwrap_or(HistoryRead::Unfinished);
+        }
+        HistoryRead::ChangeBatch(ChangeBatch { changes, is_diff: false, starts_over: false, position })
+    }
+
+    /// Appends a revision's events from position `first_op` on. Returns the position of the first event that does not
+    /// fit into the batch, if any.
+    fn read_revision(
+        &self,
+        store: &Store,
+        (revision, changeset): (Revision, &Changeset),
+        first_op: u32,
+        changes: &mut Vec<Change>,
+        size_bytes: &mut usize,
+    ) -> Result<Option<u32>, Compacted> {
+        let mut ops = Cow::Borrowed(changeset.positions_in(&self.range));
+        if !ops.is_sorted() {
+            ops.to_mut().sort_unstable();
+        }
+        for &op in &ops[ops.partition_point(|op| *op < first_op)..] {
+            let record = &changeset.records()[op as usize];
+            if self.filter.includes(record.is_delete) {
+                let change = self.event(store, revision, record)?;
+                *size_bytes += change.encoded_bytes();
+                if *size_bytes > MAX_FRAGMENT_BYTES && !changes.is_empty() {
+                    return Ok(Some(op));
+                }
+                changes.push(change);
+            }
+        }
+        Ok(None)
+    }
+
+    fn event(&self, store: &Store, revision: Revision, record: &Record) -> Result<Change, Compacted> {
+        let value = |version: Option<Version>| match version {
+            Some(Version::Retained(versioned)) => Ok(Some(versioned)),
+            Some(Version::Dropped(_)) => Err(Compacted),
+            None => Ok(None),
+        };
+        // As in etcd, the revision of a compaction can be watched, although the values that it replaced are gone.
+        let has_prev = self.filter.prev_kv && revision > store.history().settings.compacted;
+        Ok(Change {
+            revision,
+            key: record.key.clone(),
+            stored: value(store.written_by(record, revision)?)?,
+            prev: if has_prev { value(record.before.version())? } else { None },
+        })
+    }
+
+    /// Catches up a watcher that is [behind](HistoryRead::Behind), which scans the changed keys of its range. Returns
+    /// the next batch, of about `max_bytes`, of the diff between the watcher's position and the store.
+    ///
+    /// `None` means that there is no diff to send, and the caller should [read](Self::read) again: for example, because
+    /// the evicted changes did not touch the range.
     pub fn catch_up(&mut self, store: &Store, max_bytes: usize) -> Option<ChangeBatch> {
-        let (before, present) = (self.position(), store.revision());
+        let (before, present, floor) = (self.position(), store.revision(), store.history().floor());
         if present < before.newest {
             return None;
         }
-        let compacted_through = store.tombstones().compacted_through().unwrap_or(present);
+        if before.is_whole()
+            && before.complete < floor
+            && store.is_unchanged_until_floor(&self.range, before.complete)
+        {
+            self.set_synced(floor);
+            return None;
+        }
+        // After a restore, the client may know changes that were lost, which no diff would revert.
+        let compacted_through = store.tombstones().compacted_through().max(store.history().settings.restored);
         if self.parts.iter().any(|part| part.known > UNKNOWN && part.known < compacted_through) {
             mark!(WatchReset);
-            *self = Self::new(self.range.clone(), Position { complete: UNKNOWN, ..before });
+            self.seek(Position { complete: UNKNOWN, ..before });
         }
+        self.next_op = 0;
         let (mut changes, mut size_bytes) = (Vec::new(), 0);
         while size_bytes < max_bytes && self.parts[0].known < present {
             let Part { mut range, known } =
                 self.parts.pop_front().expect("a watcher should track at least one key range");
-            let mut diff = diff(store, known, range.clone()).peekable();
+            let mut diff = diff(store, known, &range).peekable();
             while size_bytes < max_bytes
                 && let Some(change) = diff.next()
             {
                 size_bytes += change.encoded_bytes();
-                changes.push(Arc::new(change));
+                changes.push(change);
             }
             if let Some(next) = diff.peek() {
-                let rest = KeyRange { start: next.key.clone(), end: range.end.replace(next.key.clone()) };
+                let start = Bytes::copy_from_slice(&next.key);
+                let rest = KeyRange { start: start.clone(), end: range.end.replace(start) };
                 self.parts.push_front(Part { range: rest, known });
             }
             match self.parts.back_mut().filter(|last| last.known == present) {
@@ -192,38 +311,29 @@ impl Watcher {
             return None;
         }
         mark!(WatchDiffSent);
+        changes.retain(|change| self.filter.includes(change.stored.is_none()));
         Some(ChangeBatch { changes, is_diff: true, starts_over, position: self.position() })
     }
 
     /// Marks the whole range as synced up to this revision.
     fn set_synced(&mut self, revision: Revision) {
-        self.newest = revision;
+        (self.newest, self.next_op) = (revision, 0);
         self.parts.truncate(1);
         self.parts[0] = Part { range: self.range.clone(), known: revision };
     }
 }
 
 /// Returns the keys of a range that were set or deleted after revision `known`, in key order.
-fn diff(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<Item = Change> {
-    let change = |key: &[u8], revision, stored: Option<&Arc<VersionedValue>>| Change {
-        revision,
-        key: Bytes::copy_from_slice(key),
-        stored: stored.cloned(),
-        prev: None,
-    };
-    let mut present = store.changed_after(known, &range).peekable();
+fn diff<'a>(store: &'a Store, known: Revision, range: &KeyRange) -> impl Iterator<Item = Change> + use<'a> {
     // A client with no keys needs no deletions. A client at the empty store's revision does need them: it may have
     // received part of a diff before its connection broke.
-    let knows_keys = known > UNKNOWN;
-    let mut deleted = store.tombstones().after(known, &range).take_while(move |_| knows_keys).peekable();
-    iter::from_fn(move || match (present.peek(), deleted.peek()) {
-        (Some((key, _)), Some((deleted_key, _))) if deleted_key < key => {
-            deleted.next().map(|(key, revision)| change(key, revision, None))
-        }
-        (None, Some(_)) => deleted.next().map(|(key, revision)| change(key, revision, None)),
-        (Some(_), _) | (None, None) => {
-            present.next().map(|(key, stored)| change(key, stored.mod_revision, Some(stored)))
-        }
+    let changed =
+        store.changed_since(known, range).filter(move |latest| known > UNKNOWN || latest.stored.is_some());
+    changed.map(|latest| Change {
+        revision: latest.revision,
+        key: latest.key.into(),
+        stored: latest.stored.cloned(),
+        prev: None,
     })
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -23,7 +23,7 @@ pub const CA_AS_LEAF: &str = "the certificate is a CA certificate (basicConstrai
 /// any time. A path that is a pipe is read only once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The CA certificates that the client trusts. Required for `https://`.
+    /// The CA certificates that the client trusts. `None`: the system's root certificates.
     pub cacert: Option<PathBuf>,
     /// The client certificate chain, for nodes that request a client certificate.
     pub cert: Option<PathBuf>,
@@ -60,13 +60,14 @@ impl TlsFiles {
 
     /// Reads the certificate and key files, and builds a TLS connector from them.
     pub fn connector(&self) -> Result<TlsConnector, String> {
-        let Some(cacert) = &self.cacert else {
-            return Err("https:// requires a trusted CA certificate (--cacert)".to_owned());
+        let roots = match &self.cacert {
+            Some(cacert) => Arc::new(load_ca_roots(cacert)?),
+            None => system_roots()?,
         };
         let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let config = config
             .expect("the ring crypto provider should support the default TLS versions")
-            .with_root_certificates(load_ca_roots(cacert)?);
+            .with_root_certificates(roots);
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => config
                 .with_client_auth_cert(certificates(cert)?, private_key(key)?)
@@ -77,6 +78,22 @@ impl TlsFiles {
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(TlsConnector::from(Arc::new(config)))
     }
+}
+
+/// Returns the system's root certificates, which are read once. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
+fn system_roots() -> Result<Arc<RootCertStore>, String> {
+    static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        Arc::new(roots)
+    });
+    if ROOTS.is_empty() {
+        return Err(
+            "https:// requires a trusted CA certificate (--cacert): this system has no root certificates"
+                .to_owned(),
+        );
+    }
+    Ok(Arc::clone(&ROOTS))
 }
 
 /// Returns the rustls cryptography provider (ring).

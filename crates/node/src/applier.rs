@@ -9,10 +9,10 @@
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 
-use lograft_kv::{Change, Outcome, RequestMark, Store};
+use lograft_kv::{DecodedEntry, Outcome, RequestMark, Store};
 use lograft_raft::Raft;
 use lograft_storage::snapshot::SnapshotId;
-use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, mark};
+use lograft_types::{Entry, EntryId, EntryKind, LogIndex, mark};
 
 use crate::cache::EntryCache;
 use crate::halt::HaltReason;
@@ -86,9 +86,6 @@ pub(crate) struct AppliedCommand {
     pub(crate) outcome: Outcome,
     /// The number of keys that the command changed or compared.
     pub(crate) keys: usize,
-    /// Whether the command raised the store's revision by more than one. The first entry of a cluster that was restored
-    /// from a backup does this.
-    pub(crate) has_jumped: bool,
 }
 
 /// The store, the commit index, and the apply work in progress. See the [module](self).
@@ -274,30 +271,28 @@ impl Applier {
             return Err(HaltReason::UnreadableLog { first: self.store.applied().next(), why });
         }
         match entry.kind {
-            EntryKind::Normal if self.store.is_long(&entry.payload, long_entry_keys) => {
-                mark!(LargeEntryOffloaded);
-                // The node keeps a clone of the store to serve reads. The other thread gets the original, because a
-                // clone lacks the lookup table of request IDs, which is expensive to rebuild.
-                let clone = self.store.clone();
-                let store = std::mem::replace(&mut self.store, clone);
-                self.long_entry = Some(entry.clone());
-                return Ok(Progress::Long(Box::new(LongEntry { entry: entry.clone(), store })));
-            }
-            EntryKind::Normal => {
-                let before = self.store.revision();
-                let outcome = self.store.apply(index, &entry.payload);
-                let outcome = outcome.map_err(|error| unknown_command(entry.id, error.to_string()))?;
-                return Ok(Progress::Applied(self.applied_command(before, outcome)));
-            }
-            EntryKind::NoOp => self.store.skip(index),
-            EntryKind::Configuration => {
+            EntryKind::Normal => self.apply_command(entry, long_entry_keys),
+            EntryKind::NoOp | EntryKind::Configuration => {
                 self.store.skip(index);
-                // Tombstones (records of deleted keys) are replicated state, so all nodes must start keeping them at
-                // the same log index. They do so when they apply a configuration entry.
-                self.store.enable_tombstones();
+                Ok(Progress::Skipped)
             }
         }
-        Ok(Progress::Skipped)
+    }
+
+    fn apply_command(&mut self, entry: &Entry, long_entry_keys: usize) -> Result<Progress, HaltReason> {
+        let decoded = DecodedEntry::new(entry.id.index, &entry.payload);
+        let decoded = decoded.map_err(|error| unknown_command(entry.id, error.to_string()))?;
+        if !self.store.is_long(decoded.command(), long_entry_keys) {
+            let outcome = self.store.apply_decoded(decoded);
+            return Ok(Progress::Applied(self.applied_command(outcome)));
+        }
+        mark!(LargeEntryOffloaded);
+        // The node keeps a clone of the store to serve reads. The other thread gets the original, because a clone lacks
+        // the lookup table of request IDs, which is expensive to rebuild.
+        let clone = self.store.clone();
+        let store = std::mem::replace(&mut self.store, clone);
+        self.long_entry = Some(entry.clone());
+        Ok(Progress::Long(Box::new(LongEntry { entry: entry.clone(), store })))
     }
 
     /// Returns the entry that another thread has just applied, or `None` if a snapshot was installed meanwhile.
@@ -313,16 +308,11 @@ impl Applier {
     pub(crate) fn adopt(&mut self, applied: AppliedEntry) -> Result<(AppliedCommand, Store), HaltReason> {
         let (store, outcome) = applied.result.map_err(|why| unknown_command(applied.id, why))?;
         let old = std::mem::replace(&mut self.store, *store);
-        Ok((self.applied_command(old.revision(), outcome), old))
+        Ok((self.applied_command(outcome), old))
     }
 
-    fn applied_command(&self, before: Revision, outcome: Outcome) -> AppliedCommand {
-        AppliedCommand { outcome, keys: self.store.work(), has_jumped: self.store.revision() > before.next() }
-    }
-
-    /// Moves the key changes made by the last applied command into the vector `to`, in order.
-    pub(crate) fn move_changes(&mut self, to: &mut Vec<Change>) {
-        self.store.move_changes(to);
+    const fn applied_command(&self, outcome: Outcome) -> AppliedCommand {
+        AppliedCommand { outcome, keys: self.store.work() }
     }
 
     /// Cancels all apply work because snapshot `id` was installed. Returns the old store.

@@ -28,9 +28,6 @@ pub struct NodeConfig {
     pub client_urls: Vec<String>,
     /// Whether the cluster was restored from a backup.
     pub is_restored: bool,
-    /// The wall-clock start time, in microseconds since the Unix epoch. Used only to choose the first revision of a
-    /// restored cluster.
-    pub started_us: u64,
     /// Member names and peer URLs from this node's flags. These URLs are dialed as a fallback, in case the replicated
     /// configuration has a wrong URL for a member.
     pub listed_peers: Vec<(String, String)>,
@@ -62,7 +59,6 @@ impl NodeConfig {
             name: name.to_owned(),
             client_urls: Vec::new(),
             is_restored: false,
-            started_us: 0,
             listed_peers: Vec::new(),
             peers_are_authenticated: true,
             has_peer_tls: true,

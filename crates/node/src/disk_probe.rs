@@ -26,11 +26,11 @@ const PROBE_ELECTION_TIMEOUTS: u64 = 2;
 pub(crate) enum ProbeResult {
     /// The required voters have working disks, so the membership change may begin.
     Passed,
-    /// A probe entry must be appended: there has been none since the membership change was requested.
+    /// The no-op entry must be appended: there has been none since the membership change was requested.
     Due,
-    /// Too few voters have flushed the probe entry so far, but the deadline has not passed.
+    /// Too few voters have flushed the no-op entry so far, but the deadline has not passed.
     Open,
-    /// The membership change needs these voters, but they did not flush the probe entry in time.
+    /// The membership change needs these voters, but they did not flush the no-op entry in time.
     Failed(BTreeSet<NodeId>),
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct DiskProbes {
 
 impl DiskProbes {
     /// Checks whether the voters needed for the joint configuration `next` have proved that their disks work, by
-    /// flushing a probe entry.
+    /// flushing a no-op entry (the disk probe).
     pub(crate) fn result(
         &mut self,
         cause: ChangeCause,
@@ -86,7 +86,7 @@ impl DiskProbes {
         }
     }
 
-    /// Records that a probe entry was appended for the membership change triggered by `cause`.
+    /// Records the no-op entry appended to test the voters' disks before the membership change triggered by `cause`.
     pub(crate) const fn appended(&mut self, cause: ChangeCause, probe: DiskProbe) {
         match cause {
             ChangeCause::Request(request) => self.for_requests = Some((request, probe)),
@@ -102,7 +102,7 @@ impl DiskProbes {
     /// Whether `learner` has by now flushed its log up to the last disk probe that timed out. A learner that has not is
     /// excluded from automatic promotion, so that its slow disk does not delay the promotion of other learners.
     pub(crate) fn has_recovered(&self, view: ClusterView<'_>, learner: NodeId) -> bool {
-        // Cap the index at the commit index, because the probe entry may have been truncated from the log since.
+        // Cap the index at the commit index, because the no-op entry may have been truncated from the log since.
         let failed = self.failed.min(view.commit);
         view.raft.progress(learner).is_some_and(|(flushed, _)| flushed >= failed)
     }

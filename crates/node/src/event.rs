@@ -1,12 +1,12 @@
 //! The node's inputs and outputs: each turn (one pass of the event loop) consumes [`Event`]s and produces [`Effects`].
 
 use bytes::Bytes;
-use lograft_kv::{Change, Outcome, Store};
+use lograft_kv::{Outcome, Store};
 use lograft_raft::{ReplyTo, Response};
 use lograft_storage::LogReport;
 use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{
-    Entry, EntryId, LeaseId, LogIndex, LogWrite, Member, MemberChange, Membership, NodeId, Revision, Term,
+    Entry, EntryId, LeaseId, LogIndex, LogWrite, Member, MemberChange, Membership, NodeId, Term,
 };
 
 use crate::applier::{AppliedEntry, Load, LongEntry};
@@ -295,11 +295,6 @@ pub struct Effects {
     pub long_entry: Option<LongEntry>,
     /// Load this installed snapshot, and return its store as [`Event::SnapshotLoaded`].
     pub load_snapshot: Option<SnapshotId>,
-    /// Set if a snapshot from the leader replaced the store: the revision of that snapshot. The individual changes up
-    /// to this revision are not available for watches. Everything in `changes` happened after the replacement.
-    pub replaced: Option<Revision>,
-    /// The changes applied to the store, in order.
-    pub changes: Vec<Change>,
     /// A store that is no longer needed. Dropping it is slow, so another thread should do that.
     pub discarded: Option<Store>,
     /// Snapshot transfers to start. Each ends with the peer's response or with [`Event::TransferFailed`]. A new

@@ -24,6 +24,9 @@ fn needed_level(command: &Command) -> u32 {
         | Command::Delete { .. }
         | Command::Txn(_)
         | Command::CompactTombstones { .. }
+        | Command::Compact { .. }
+        | Command::EvictHistory { .. }
+        | Command::LimitHistory { .. }
         | Command::Bump { .. }
         | Command::Grant { .. }
         | Command::Revoke { .. }

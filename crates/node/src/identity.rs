@@ -17,7 +17,7 @@ use crate::peers::HandshakeInfo;
 use crate::stale_directory::DiskWatermark;
 
 /// Checks that a message is addressed to this node, that its sender was not removed, and that the sender runs with the
-/// data directory that the configuration records for it.
+/// data directory whose ID the configuration records for it.
 pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result<(), Refusal> {
     envelope.check(view.config.identity)?;
     let from = envelope.from;

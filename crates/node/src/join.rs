@@ -1,8 +1,8 @@
 //! Decides whether a node with a new data directory may join the cluster.
 //!
 //! A node may join only once a committed configuration lists it. But even an uncommitted configuration causes a
-//! rejection if it records another data directory for the same member, because that other directory exists whether or
-//! not the entry commits. A rejected node may retry.
+//! rejection if it records another data directory ID for the same member, because that other directory exists whether
+//! or not the entry commits. A rejected node may retry.
 
 use lograft_types::{ClusterId, LogIndex, Membership};
 
@@ -22,9 +22,9 @@ pub struct Joiner<'a> {
 pub enum JoinVerdict {
     /// The node is an initial member of this cluster, which is still bootstrapping.
     MayBootstrap,
-    /// The configuration already records this data directory for the member.
+    /// The configuration already records the ID of this data directory for the member.
     Known,
-    /// The node was added as a member, and the configuration records no data directory for it yet.
+    /// The node was added as a member, and the configuration records no data directory ID for it yet.
     Awaited,
     /// The node is rejected; the message gives the reason and a remedy.
     Refused(String),

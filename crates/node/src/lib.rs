@@ -51,6 +51,7 @@ mod feature_level;
 mod forwarding;
 mod halt;
 mod handover;
+mod history_eviction;
 mod identity;
 mod join;
 mod leases;

@@ -4,7 +4,7 @@
 //! A node applies its limits to requests from its own clients. Requests from peers were admitted under another node's
 //! limits, so they are checked only against this module's constants, which are the same on every node.
 
-use lograft_kv::Command;
+use lograft_kv::{Command, MAX_TIME_BYTES};
 
 /// Limits of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,11 +41,6 @@ pub struct Limits {
     /// 200,000: a new leader starts the timers of all leases at once, so more leases would block its event loop for too
     /// long.
     pub max_leases: usize,
-    /// The memory limit for the buffer of recent changes, from which slightly lagging watches catch up. Some of the
-    /// counted bytes are shared with the store, and so take no extra memory.
-    ///
-    /// 24 MiB: holds 20,000 changes with 256-byte values, or 50,000 changes with small values.
-    pub watch_window_bytes: usize,
     /// The target size of a watch response in bytes. Whole revisions are added until the response reaches this size.
     ///
     /// 64 KiB: the chunk size of the HTTP library.
@@ -119,17 +114,16 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             max_key_bytes: 4 * KIB,
-            max_value_bytes: MIB,
-            max_request_bytes: MIB + MIB / 2,
+            max_value_bytes: MIB + MIB / 2,
+            max_request_bytes: 2 * MIB,
             max_pending_requests: 4096,
             max_pending_bytes: 64 * MIB,
             request_timeout_ms: 5000,
-            max_lease_ttl_ms: 24 * 3_600_000,
+            max_lease_ttl_ms: 9_000_000_000_000,
             max_segment_bytes: 64 * MIB as u64,
             snapshot_count: 100_000,
             long_entry_keys: 5_000,
             max_leases: 200_000,
-            watch_window_bytes: 24 * MIB,
             watch_response_bytes: 64 * KIB,
             min_snapshot_bytes: 16 * MIB as u64,
             max_log_growth_bytes: 64 * MIB as u64,
@@ -157,10 +151,12 @@ pub use lograft_types::LARGEST_VALUE_BYTES;
 /// The largest command that any node admits to the log. The extra 1 KiB covers the lease, conditions and request ID.
 pub const LARGEST_COMMAND_BYTES: usize =
     Command::max_encoded_bytes(LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES) + KIB;
+/// The largest payload of a log entry: a command with the leader's time.
+pub const LARGEST_ENTRY_BYTES: usize = LARGEST_COMMAND_BYTES + MAX_TIME_BYTES;
 /// The largest message between peers, in bytes on the wire. Any single entry fits, and so does any batch within
 /// `max_append_bytes` and `max_append_entries`. They must fit, because the receiver would reject a larger message on
 /// every retry, which would stall replication.
-pub const MAX_PEER_MESSAGE_BYTES: usize = LARGEST_COMMAND_BYTES + MIB;
+pub const MAX_PEER_MESSAGE_BYTES: usize = LARGEST_ENTRY_BYTES + MIB;
 
 /// 2^10 bytes.
 pub const KIB: usize = 1 << 10;

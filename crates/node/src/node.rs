@@ -44,6 +44,7 @@ use crate::failure::refuse;
 use crate::failure_detector::{FailureDetector, MAX_COALESCED_TICKS};
 use crate::forwarding::Forwarding;
 use crate::handover::Eligibility;
+use crate::history_eviction::HistoryEviction;
 use crate::leases::LeaseClock;
 use crate::memberships::Memberships;
 use crate::operator_log::OperatorLog;
@@ -77,7 +78,10 @@ pub struct Node {
     eligibility: Eligibility,
     lease_clock: LeaseClock,
     tombstone_expiry: TombstoneExpiry,
+    history_eviction: HistoryEviction,
     operator_log: OperatorLog,
+    /// See [`Self::set_wall_clock`].
+    wall_clock_ms: u64,
 }
 
 impl Node {
@@ -99,8 +103,8 @@ impl Node {
         Self {
             cache: EntryCache::new(config.limits.entry_cache_bytes),
             credit: LogCredit::new(report),
+            snapshots: Snapshots::new(files, &store),
             applier: Applier::new(store, recovered.committed, recovered.replay),
-            snapshots: Snapshots::new(files),
             pending: Pending::new(config.tick_ms),
             forwarding: Forwarding::default(),
             memberships,
@@ -111,10 +115,18 @@ impl Node {
             eligibility: Eligibility::default(),
             lease_clock: LeaseClock::default(),
             tombstone_expiry: TombstoneExpiry::default(),
+            history_eviction: HistoryEviction::default(),
             operator_log: OperatorLog::new(&raft),
+            wall_clock_ms: 0,
             config,
             raft,
         }
+    }
+
+    /// Sets the wall-clock time, in milliseconds since the Unix epoch. The leader timestamps commands with it,
+    /// and derives the first revision of a restored cluster from it. No timeout depends on it.
+    pub const fn set_wall_clock(&mut self, time_ms: u64) {
+        self.wall_clock_ms = time_ms;
     }
 
     /// Runs one pass of the event loop: handles `events`, and returns the effects that the caller must carry out.
@@ -237,7 +249,9 @@ impl Node {
             // The node is shutting down, so it hands over leadership.
             Event::Leaving => self.leave(effects),
             // The free space on the disk was measured.
-            Event::Space { unfinished_bytes, free_bytes } => self.on_space(unfinished_bytes, free_bytes),
+            Event::Space { unfinished_bytes, free_bytes } => {
+                self.on_space(unfinished_bytes, free_bytes, effects)
+            }
         }
     }
 
@@ -323,9 +337,9 @@ impl Node {
     ///
     /// # Errors
     /// Fails if:
-    /// - the sender expects this node to have another data directory;
+    /// - the sender expects this node to have another data directory ID;
     /// - the sender was removed, or its feature level is too low;
-    /// - the configuration records another data directory for the sender;
+    /// - the configuration records another data directory ID for the sender;
     /// - another process with the sender's directory is connected, or was active within the last election timeout.
     pub fn check_handshake(
         &self,
@@ -346,8 +360,8 @@ impl Node {
     /// committed entry that it has acknowledged, since this node started. The peer uses this to detect that its data
     /// directory is stale.
     ///
-    /// If no message has arrived from the data directory that the committed configuration records for the peer, the
-    /// result contains only that directory's ID.
+    /// If the peer has sent no message with the data directory ID that the committed configuration records for it, the
+    /// result contains only that ID.
     pub fn watermark_of(&self, node: NodeId) -> DiskWatermark {
         self.peers.watermark(node, self.committed_members())
     }

@@ -10,7 +10,7 @@ use lograft_types::{
     Membership, NodeId, Term,
 };
 
-use crate::limits::LARGEST_COMMAND_BYTES;
+use crate::limits::LARGEST_ENTRY_BYTES;
 use crate::memberships::{configuration, decode};
 use crate::snapshot_file::SnapshotInfo;
 
@@ -162,7 +162,7 @@ pub enum Refusal {
         /// The index of the configuration that excludes the sender.
         index: LogIndex,
     },
-    /// The sender claims to be a member for which the configuration records a different data directory.
+    /// The sender claims to be a member for which the configuration records a different data directory ID.
     #[error(
         "refused: {name} is a member with another data directory. The directory now in use lacks \
          the member's votes and log entries: put the original directory back, or replace the member with `lograft \
@@ -447,7 +447,7 @@ fn plausible(what: &'static str, number: u64) -> Result<(), Refusal> {
 fn check_payload(entry: &Entry) -> Result<(), Refusal> {
     let size_bytes = entry.payload.len();
     let limit_bytes = match entry.kind {
-        EntryKind::Normal => LARGEST_COMMAND_BYTES,
+        EntryKind::Normal => LARGEST_ENTRY_BYTES,
         EntryKind::NoOp => 0,
         EntryKind::Configuration => {
             let membership = Membership::decode(&entry.payload);

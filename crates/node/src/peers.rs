@@ -200,8 +200,8 @@ impl Peers {
     /// Returns the minimum state that peer `id` must have on disk: the highest term that it has sent and the last
     /// committed entry that it has acknowledged. The peer uses this to detect that its data directory is stale.
     ///
-    /// If no message has arrived from the data directory that the committed configuration records for the peer, the
-    /// result contains only that directory's ID.
+    /// If the peer has sent no message with the data directory ID that the committed configuration records for it, the
+    /// result contains only that ID.
     pub(crate) fn watermark(&self, id: NodeId, committed: &Membership) -> DiskWatermark {
         let watermark = self.records.get(&id).map(|known| known.watermark).unwrap_or_default();
         let pinned = committed.member(id).map_or(0, |member| member.incarnation);

@@ -26,15 +26,19 @@ use crate::peer::Refusal;
 /// Normally the new revision is the wall-clock time. The fallback is the backup's revision plus a random gap of one to
 /// two times this constant.
 ///
-/// 2^40: no cluster makes that many writes after its last backup. Even after a thousand restores, revisions remain
-/// exact as floating-point JSON numbers.
-const REVISION_GAP: u64 = 1 << 40;
+/// 2^36: a week of writes at full load. Even after 500 such restores, revisions remain below [`MAX_CLOCK_REVISION`].
+const REVISION_GAP: u64 = 1 << 36;
 
-/// A cluster restored from a backup uses the wall-clock time in microseconds as its first revision, but only if the
-/// time is below this limit. A later time would leave too few revisions that JSON numbers can represent exactly.
-///
-/// 2^52 microseconds since the Unix epoch is in the year 2112.
-const MAX_CLOCK_US: u64 = 1 << 52;
+/// The time from which the first revision of a restored cluster is counted: 2026-01-01, in milliseconds since the Unix
+/// epoch.
+const REVISION_EPOCH_MS: u64 = 1_767_225_600_000;
+
+/// The first revision of a restored cluster advances this much per millisecond, faster than any cluster writes.
+const REVISIONS_PER_MS: u64 = 100;
+
+/// A restored cluster derives its first revision from the clock only if the result is below this limit, which is
+/// reached in 2057. Lua's JSON library keeps only 14 digits, and some clients of etcd's API send revisions through it.
+const MAX_CLOCK_REVISION: u64 = 99_000_000_000_000;
 
 /// The next step for a requested membership change.
 #[derive(Debug)]
@@ -100,16 +104,22 @@ impl Reconfiguration {
     ///
     /// Clients may still hold revisions from the lost cluster: in conditions, as watch positions, and as fencing
     /// tokens. They may also hold revisions from an earlier restore of the same backup. The new revision must exceed
-    /// all of these, so it is the wall-clock time in microseconds: no cluster writes faster than that clock advances.
+    /// all of these, so it is derived from the wall clock: no cluster writes faster than that clock advances.
     /// The revision is replicated through the log so that all members agree.
-    pub(crate) fn revision_bump(&mut self, view: ClusterView<'_>, revision: Revision) -> Option<Command> {
+    pub(crate) fn revision_bump(
+        &mut self,
+        view: ClusterView<'_>,
+        revision: Revision,
+        wall_clock_ms: u64,
+    ) -> Option<Command> {
         self.must_raise_revision(view).then(|| {
-            let now_us = view.config.started_us + view.now_ms * 1000;
-            let is_plausible = (revision.get().max(2 * REVISION_GAP) + 1..MAX_CLOCK_US).contains(&now_us);
+            let by_clock = wall_clock_ms.saturating_sub(REVISION_EPOCH_MS).saturating_mul(REVISIONS_PER_MS);
+            let is_plausible =
+                (revision.get().max(2 * REVISION_GAP) + 1..MAX_CLOCK_REVISION).contains(&by_clock);
             // If the wall clock is implausible, raise the revision by a random amount instead, so that two restores of
             // the same backup still start at different revisions.
             let random_revision = revision.get() + REVISION_GAP + self.rng.next_u64() % REVISION_GAP;
-            Command::Bump { revision: Revision::new(if is_plausible { now_us } else { random_revision }) }
+            Command::Bump { revision: Revision::new(if is_plausible { by_clock } else { random_revision }) }
         })
     }
 

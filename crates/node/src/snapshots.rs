@@ -1,6 +1,7 @@
 //! Decides when to write a snapshot and how far to compact the log, and starts snapshot transfers to peers.
 //!
-//! A snapshot is due once the log has grown by both a fraction of the state size and a number of entries. The node
+//! A snapshot is due once the log has grown by a fraction of the state size, by a multiple of the history in the last
+//! snapshot, and by a number of entries. The node
 //! clones its store at exactly that entry. Replicas whose last snapshots match therefore also write identical next
 //! snapshots, so a transfer can resume under another leader. A separate thread writes the clone once its last entry is
 //! durable locally. Replicas may share a disk, so they stagger their writes, with the leader last. The stagger delay is
@@ -42,6 +43,12 @@ pub const RETAINED_SNAPSHOTS: usize = 2;
 /// A snapshot is due when the log has grown by the state size divided by this constant. With two snapshots retained,
 /// the log then holds about half the state size.
 const STATE_DIVISOR: u64 = 4;
+/// A snapshot is not due until the log has grown by this multiple of the history in the previous snapshot. The history
+/// can be far larger than the keys, and rewriting it then adds at most a fifth to the bytes written.
+const HISTORY_FACTOR: u64 = 5;
+/// The log growth that [`HISTORY_FACTOR`] may require is at most this multiple of `min_snapshot_bytes`: 160 MiB, which
+/// bounds the size of the log and the time to replay it.
+const MAX_HISTORY_FACTOR: u64 = 10;
 /// Limits the extra log entries that compaction keeps for slow peers: their size is at most the state size divided by
 /// this constant.
 ///
@@ -92,6 +99,8 @@ pub struct Transfer {
 pub(crate) struct Snapshots {
     files: Vec<SnapshotInfo>,
     since: Growth,
+    /// The size of the history in the last snapshot that was taken or loaded, in bytes.
+    history_bytes: u64,
     stage: SnapshotStage,
     /// The ticks remaining before a failed snapshot write is retried.
     pause_ticks: u64,
@@ -139,8 +148,14 @@ enum SnapshotStage {
 }
 
 impl Snapshots {
-    pub(crate) fn new(files: Vec<SnapshotInfo>) -> Self {
-        Self { files, compaction_is_due: true, pruning_is_due: true, ..Self::default() }
+    pub(crate) fn new(files: Vec<SnapshotInfo>, store: &Store) -> Self {
+        let history_bytes = store.history_line_bytes();
+        Self { files, history_bytes, compaction_is_due: true, pruning_is_due: true, ..Self::default() }
+    }
+
+    /// Records that an installed snapshot was loaded into `store`.
+    pub(crate) fn loaded(&mut self, store: &Store) {
+        self.history_bytes = store.history_line_bytes();
     }
 
     /// The newest snapshot, if any.
@@ -207,8 +222,10 @@ impl Snapshots {
     fn is_due(&self, state_bytes: u64, limits: &Limits) -> bool {
         let Growth { entries, bytes } = self.since;
         let threshold = growth_threshold_bytes(state_bytes, limits);
-        let by_growth = entries >= limits.snapshot_count && bytes >= threshold;
-        let by_bound = bytes >= threshold.max(limits.max_log_growth_bytes);
+        let for_history = (HISTORY_FACTOR * self.history_bytes)
+            .min(limits.min_snapshot_bytes.saturating_mul(MAX_HISTORY_FACTOR));
+        let by_growth = bytes >= threshold.max(for_history)
+            && (entries >= limits.snapshot_count || bytes >= limits.max_log_growth_bytes);
         // With little space left, a snapshot is worth writing even if it frees only a little of the log.
         let by_space = self.space_is_low && bytes >= threshold / 4;
         // After many deletes, the retained snapshots are much larger than the current state, so replacing them with new
@@ -216,7 +233,7 @@ impl Snapshots {
         let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + limits.min_snapshot_bytes;
         let by_deletes = self.space_is_low && self.files.iter().any(is_outgrown);
         let is_free = matches!(self.stage, SnapshotStage::Idle) && self.pause_ticks == 0;
-        is_free && (self.lacks_snapshot() || entries > 0 && (by_growth || by_bound || by_space || by_deletes))
+        is_free && (self.lacks_snapshot() || entries > 0 && (by_growth || by_space || by_deletes))
     }
 
     /// Adds an applied entry to the log growth since the last snapshot, and clones the store if a snapshot is now due.
@@ -258,6 +275,7 @@ impl Snapshots {
         // Reset the growth counter now, and not when the write finishes, so that all replicas take their next snapshot
         // at the same index however long their writes take.
         let before = std::mem::take(&mut self.since);
+        self.history_bytes = store.history_line_bytes();
         self.stage = SnapshotStage::Taken { order, delay_ticks, before };
         mark!(SnapshotTaken);
     }

@@ -1,4 +1,4 @@
-//! The wall clock. It decides when certificates and tokens expire; consensus never depends on it.
+//! The wall clock. It decides when certificates and tokens expire, and dates the history; consensus never depends on it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,6 +7,11 @@ use humantime::format_rfc3339_seconds;
 /// The current date and time.
 pub fn system_time() -> SystemTime {
     SystemTime::now()
+}
+
+/// The current time, in milliseconds since the Unix epoch; 0 if the clock is set to an earlier date.
+pub fn unix_time_ms() -> u64 {
+    system_time().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 /// Formats seconds since the Unix epoch as a UTC date: `2027-01-21T08:30:00Z`. Clamps to the end of the year 9999.

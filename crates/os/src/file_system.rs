@@ -30,6 +30,12 @@ pub fn usage(dir: &Path) -> Option<Usage> {
     Some(Usage { used_bytes, dir_bytes: sizes.sum() })
 }
 
+/// The space that this process may still use on a directory's file system; `None` if it cannot be read.
+pub fn free_bytes(dir: &Path) -> Option<u64> {
+    let space = if is_simulated() { None } else { statvfs(dir).ok() }?;
+    Some(space.f_bavail.saturating_mul(space.f_frsize))
+}
+
 /// Whether the directory is on a file system that loses its contents when the machine restarts.
 pub fn is_in_memory(dir: &Path) -> bool {
     // The width and signedness of `f_type` depend on the platform; the magic numbers have 32 bits.

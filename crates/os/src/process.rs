@@ -49,8 +49,11 @@ pub fn cpu_time() -> Duration {
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// The resident set size of this process, in bytes.
+/// The resident set size of this process, in bytes; 0 on a simulated machine.
 pub fn resident_bytes() -> u64 {
+    if crate::host::is_simulated() {
+        return 0;
+    }
     let pages = fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = pages.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
     pages.unwrap_or(0) * page_size() as u64

@@ -34,6 +34,27 @@ mod generated {
 #[cfg(test)]
 mod tests;
 
+pub use generated::FIELDS;
+
+/// How a proto field appears in JSON. The OpenAPI description is generated from this.
+#[derive(Debug)]
+pub struct Field {
+    /// The name in the proto, such as `lograft.v1.KeyValue.key_bytes`.
+    pub full_name: &'static str,
+    /// The name in JSON, such as `key64`.
+    pub name: &'static str,
+    /// Whether the field is an id, which is written as text.
+    pub is_id: bool,
+    /// Whether every response has the field.
+    pub is_always_written: bool,
+    /// Whether a request must have the field.
+    pub is_required: bool,
+    /// Whether a request must not have the field.
+    pub is_refused: bool,
+    /// Whether a request may give `null`, which means "absent".
+    pub is_nullable: bool,
+}
+
 /// Formats an id as a decimal string, its JSON representation.
 pub fn id_text(id: u64) -> String {
     id.to_string()
@@ -42,6 +63,16 @@ pub fn id_text(id: u64) -> String {
 /// Serializes a keys-only List response without values. The message cannot distinguish omitted from empty values.
 pub fn keys_only(list: &v1::ListResponse) -> impl Serialize {
     Object(list, Values::Omitted)
+}
+
+/// Serializes a Changes response for which no values were requested.
+pub fn changes_without_values(changes: &v1::ChangesResponse) -> impl Serialize {
+    Object(changes, Values::Omitted)
+}
+
+/// Serializes a keys-only Diff response without values.
+pub fn diff_without_values(diff: &v1::DiffResponse) -> impl Serialize {
+    Object(diff, Values::Omitted)
 }
 
 /// Parses a transaction from JSON.

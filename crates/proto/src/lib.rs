@@ -1,7 +1,7 @@
 //! Lograft's wire format: the generated messages of package `lograft.v1`, their gRPC clients, their JSON form and the
 //! names of headers.
 //!
-//! The feature `server` adds what only a node needs: the peer protocol.
+//! The feature `server` adds what only a node needs: the peer protocol and etcd's API.
 
 #![forbid(unsafe_code)]
 
@@ -15,17 +15,41 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/peers/lograft.v1.rs"));
 }
 
-impl v1::KeyValue {
-    /// Returns the key as bytes, from either `key` or `key_bytes`.
-    pub fn raw_key(&self) -> &[u8] {
-        if self.key_bytes.is_empty() { self.key.as_bytes() } else { &self.key_bytes }
+/// The messages of etcd's v3 API, by package.
+#[cfg(feature = "server")]
+#[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
+pub mod etcd {
+    pub mod mvccpb {
+        tonic::include_proto!("mvccpb");
+    }
+    pub mod etcdserverpb {
+        tonic::include_proto!("etcdserverpb");
+    }
+    pub mod v3lockpb {
+        tonic::include_proto!("v3lockpb");
+    }
+    pub mod v3electionpb {
+        tonic::include_proto!("v3electionpb");
     }
 
-    /// Returns the value as bytes, from either `value` or `value_bytes`.
-    pub fn raw_value(&self) -> &[u8] {
-        if self.value_bytes.is_empty() { self.value.as_bytes() } else { &self.value_bytes }
-    }
+    /// The compiled protos, for server reflection and the JSON gateway.
+    pub const DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/etcd_descriptor.bin"));
 }
+
+/// Defines a method that returns a text field or its `_bytes` counterpart, whichever is set.
+macro_rules! raw_accessor {
+    ($method:ident($text:ident, $bytes:ident) for $($message:ident),+) => {$(
+        impl v1::$message {
+            #[doc = concat!("Returns either `", stringify!($text), "` or `", stringify!($bytes), "`, as bytes.")]
+            pub fn $method(&self) -> &[u8] {
+                if self.$bytes.is_empty() { self.$text.as_bytes() } else { &self.$bytes }
+            }
+        }
+    )+};
+}
+
+raw_accessor!(raw_key(key, key_bytes) for KeyValue, Change, KeyDiff, UndoKey);
+raw_accessor!(raw_value(value, value_bytes) for KeyValue, KeyVersion);
 
 /// The outcome of a failed write, as gRPC metadata and as an HTTP header: `not-applied` or `unknown`.
 pub const OUTCOME: &str = "lograft-outcome";

@@ -1,9 +1,11 @@
 //! The fuzz targets of the server; [`lograft_fuzzing`] defines what a target is.
 
+pub use lograft_api::etcd::fuzzing::etcd;
 use lograft_api::fuzzing::{delete, get, list, set, txn};
 pub use lograft_api::http::fuzzing::http;
 use prost::Message;
 
+pub use crate::backup::etcd::fuzzing::etcd_snapshot;
 use crate::peer::fuzzing::{
     append, append_response, forward, forward_response, handshake, install_request, install_response,
     request_vote, timeout_now, timeout_now_response, vote_response,
@@ -45,6 +47,11 @@ fn read<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Opt
 #[cfg(test)]
 mod corpora {
     use lograft_fuzzing::play;
+
+    #[test]
+    fn etcd_snapshot_corpus() {
+        play("etcd_snapshot", super::etcd_snapshot, &["imported", "warned", "corrupt"]);
+    }
 
     #[test]
     fn wire_corpus() {

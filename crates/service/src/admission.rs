@@ -6,7 +6,7 @@
 //!
 //! | Pool | Holds | When it is exhausted |
 //! |---|---|---|
-//! | requests | the head and the body of a request, a small response, and the messages that a stream has queued | the request is rejected, or the stream ends |
+//! | requests | the head and the body of a request, the encoded copy of a write, a small response, and the messages that a stream has queued | the request is rejected, or the stream ends |
 //! | responses | larger responses, from before they are encoded | the request waits |
 //! | anonymous | all of the above for unauthenticated clients | as above |
 //!
@@ -287,6 +287,12 @@ impl Reservation {
         Ok(())
     }
 
+    /// Grows the reservation to cover both copies of a pending write of `size_bytes`: the command, which is kept for
+    /// the audit log and for a retry, and the node's encoding of it. The fixed overhead covers those of a small write.
+    pub(crate) fn cover_write(&self, size_bytes: usize) -> Result<(), Error> {
+        if size_bytes <= SMALL_BYTES { Ok(()) } else { self.cover_body(2 * size_bytes) }
+    }
+
     /// Releases the request memory of a stream whose caller has lost permission. The client may never read the error,
     /// so the release cannot wait for the stream to close.
     pub(crate) fn revoke(&self) {
@@ -399,6 +405,10 @@ impl Drop for ReservationState {
 }
 
 impl ResponsePermit {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
     fn bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |(_, pooled)| pooled.amount())
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{
-    Access, AccessChange, Command, Effect, MAX_ACCESS_BYTES, Outcome, Refusal, Resources, Store, Token, User,
-    UserRef,
+    Access, AccessChange, Command, Effect, KeyPermission, MAX_ACCESS_BYTES, Outcome, Privilege, Refusal,
+    Resources, Role, Store, Token, User, UserRef,
 };
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
 use lograft_os::clock::date;
@@ -14,6 +14,7 @@ use lograft_types::{Reason, token};
 
 use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
+use crate::kv::PAIR_OVERHEAD_BYTES;
 use crate::principal::{Denial, Principal, now_s};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
@@ -30,7 +31,90 @@ pub struct AuthOverview {
     pub usage: BTreeMap<String, Resources>,
 }
 
+/// The identity and permissions of a request's caller.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    /// The name of the node that serves the request.
+    pub node: String,
+    /// The authenticated user; `None` if auth is disabled.
+    pub user: Option<String>,
+    /// The permissions of all of the user's roles, including those that others imply.
+    pub permissions: Role,
+}
+
 impl Service {
+    /// Returns the caller's user and permissions, according to this node. This works without a majority.
+    ///
+    /// # Errors
+    /// Fails if the client is not authenticated, or the node has stopped.
+    pub async fn who_am_i(&self, context: &RequestContext) -> Result<Reply<Caller>, Error> {
+        self.0.node.catch_up_for(Consistency::Serializable).await;
+        let auth = self.0.node.auth();
+        let user = self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Authenticated)?;
+        let access = auth.as_deref().zip(user);
+        let has = |privilege| access.is_none_or(|(access, user)| access.has(user, &privilege));
+        let keys = match access {
+            Some((access, user)) => access.roles_of(user).flat_map(|role| role.keys.clone()).collect(),
+            None => vec![KeyPermission { read: true, write: true, ..KeyPermission::default() }],
+        };
+        context
+            .reserve_response(keys.iter().map(|keys| PAIR_OVERHEAD_BYTES + keys.prefix.len()).sum())
+            .await?;
+        let permissions = Role {
+            keys,
+            operator: has(Privilege::Operate),
+            observer: has(Privilege::Observe),
+            backup: has(Privilege::Backup),
+            lease: has(Privilege::Lease),
+            quota: Resources::default(),
+        };
+        let status = self.handle().status().await?;
+        let value = Caller { node: status.name, user: user.map(str::to_owned), permissions };
+        Ok(Reply { header: status.header, value })
+    }
+
+    /// Returns whether auth is enabled. This needs no authentication, because any denied request reveals it.
+    /// While auth is enabled, only an authenticated caller gets the header.
+    ///
+    /// # Errors
+    /// Fails if no leader responds in time.
+    pub async fn is_auth_enabled(&self, context: &RequestContext) -> Result<(Option<Header>, bool), Error> {
+        self.0.node.confirm().await?;
+        let auth = self.0.node.auth();
+        let is_trusted = auth.is_none() || context.principal.known_user(auth.as_ref()).is_some();
+        Ok((is_trusted.then(|| self.handle().feed().present()), auth.is_some()))
+    }
+
+    /// Checks that `token` authenticates `user`, whatever credential the request itself has. Returns false, without a
+    /// check, if auth is disabled.
+    ///
+    /// A failure is handled like that of any other request: it is confirmed with a majority, counted and audited.
+    ///
+    /// # Errors
+    /// Fails if the token is not a valid one of this user, was sent without TLS, or no leader responds in time.
+    pub async fn check_token(
+        &self,
+        context: &RequestContext,
+        user: &str,
+        token: &str,
+    ) -> Result<Reply<bool>, Error> {
+        let mut context = context.clone();
+        context.principal = Principal::from_token(token, context.reservation.remote());
+        context.admitted_user = None;
+        let check = || {
+            let Some(access) = self.0.node.auth() else { return Ok(false) };
+            match context.principal.user(&access)? {
+                owner if owner == user => Ok(true),
+                _ => Err(Denial::Unknown("the token belongs to another user")),
+            }
+        };
+        if check() != Ok(true) {
+            self.0.node.confirm().await?;
+        }
+        let value = check().map_err(|denial| self.0.audit.denied(&context, denial.into(), None))?;
+        Ok(Reply { header: self.handle().feed().present(), value })
+    }
+
     /// Returns all roles, users and tokens.
     ///
     /// # Errors
@@ -167,8 +251,16 @@ impl Service {
 fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<(), Error> {
     match Permission::Operate.check(context, Some(access)) {
         Ok(_) => Ok(()),
-        Err(denial @ (Denial::Invalid(_) | Denial::Expired(..))) => Err(Error::from(denial).not_applied()),
-        Err(Denial::NoCredentials | Denial::Unknown(_) | Denial::Forbidden(_) | Denial::LeaseKeys) => {
+        Err(denial @ (Denial::Insecure | Denial::Invalid(_) | Denial::Expired(..))) => {
+            Err(Error::from(denial).not_applied())
+        }
+        Err(
+            Denial::NoCredentials
+            | Denial::Unknown(_)
+            | Denial::UnknownCertificate
+            | Denial::Forbidden(_)
+            | Denial::LeaseKeys,
+        ) => {
             let operators: Vec<_> = access.operators().map(|(name, _)| name.as_str()).collect();
             let advice = match operators.is_empty() {
                 true => "first give a user an operator role".to_owned(),

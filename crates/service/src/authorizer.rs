@@ -219,7 +219,11 @@ impl Authorizer {
             }
             // Return no user, so that the code below does not look up whether this request id was already applied. An
             // unauthenticated client must not learn which requests other clients have sent.
-            Denial::NoCredentials | Denial::Unknown(_) | Denial::Invalid(_) => None,
+            Denial::NoCredentials
+            | Denial::Unknown(_)
+            | Denial::UnknownCertificate
+            | Denial::Insecure
+            | Denial::Invalid(_) => None,
         };
         // If the token expired only recently, the outcome is unknown: an earlier attempt of this write may be in the
         // Raft log and not yet applied.

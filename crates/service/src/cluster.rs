@@ -168,6 +168,28 @@ impl Service {
         context: &RequestContext,
         serializable: bool,
     ) -> Result<Reply<Members>, Error> {
+        self.list_members(context, serializable, Permission::Observe).await
+    }
+
+    /// Like [`Self::members`], for any authenticated user, because client libraries discover nodes this way. The caller
+    /// must send only the ids, names, URLs and roles of the members.
+    ///
+    /// # Errors
+    /// Fails if the client is not authenticated, or no leader responds in time.
+    pub async fn members_for_client(
+        &self,
+        context: &RequestContext,
+        serializable: bool,
+    ) -> Result<Reply<Members>, Error> {
+        self.list_members(context, serializable, Permission::Authenticated).await
+    }
+
+    async fn list_members(
+        &self,
+        context: &RequestContext,
+        serializable: bool,
+        permission: Permission<'_>,
+    ) -> Result<Reply<Members>, Error> {
         self.deny_unauthenticated(context)?;
         let auth = match serializable {
             true => self.0.node.auth(),
@@ -183,7 +205,7 @@ impl Service {
                 response => response?.auth_state,
             },
         };
-        self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Observe)?;
+        self.0.authorizer.authorize_in(context, auth.as_ref(), permission)?;
         let response = self.0.node.request(context, ClientRequest::Members).await?;
         let reply = self.members_reply(response.header, response.body).await?;
         context.reserve_response(reply.value.membership.members.len() * MEMBER_BYTES).await?;
@@ -282,7 +304,7 @@ impl Service {
 
     /// Returns the node's status. If the node is shutting down or its required audit log cannot be written, adds that
     /// to the status's list of reasons for rejecting writes.
-    async fn status_with_blockers(&self) -> Result<Status, Error> {
+    pub(crate) async fn status_with_blockers(&self) -> Result<Status, Error> {
         let mut status = self.handle().status().await?;
         status.write_blockers.extend(self.handle().is_leaving().then_some(WriteBlocker::ShuttingDown));
         status.write_blockers.extend(self.0.audit.write_blocker());

@@ -175,7 +175,8 @@ impl RequestContext {
 
     /// Returns a copy of this context with a fresh `--request-timeout` deadline, for the next operation of a long-lived
     /// stream.
-    pub(crate) fn next_step(&self) -> Self {
+    #[must_use]
+    pub fn next_step(&self) -> Self {
         Self { deadline: Instant::now() + self.request_timeout, trace: None, ..self.clone() }
     }
 
@@ -183,6 +184,11 @@ impl RequestContext {
     pub(crate) async fn reserve_response(&self, bytes: usize) -> Result<(), Error> {
         self.reservation.attach(self.reservation.reserve_response(bytes, self.deadline).await?);
         Ok(())
+    }
+
+    /// Reserves memory for the next part of a response that is sent in parts, waiting without a deadline.
+    pub async fn reserve_part(&self, bytes: usize) {
+        self.reservation.attach(self.await_response_permit(bytes).await);
     }
 
     /// Reserves memory for a response, waiting without a deadline. Memory is eventually freed, because responses that

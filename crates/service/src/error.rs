@@ -36,8 +36,17 @@ impl WriteOutcome {
 pub enum Detail {
     /// With [`Reason::ConditionFailed`]: the key's mod_revision, or 0 if it does not exist.
     ModRevision(Revision),
+    /// With [`Reason::Compacted`]: the revision from which on the requested keys can be read. A watch can start at the
+    /// next one.
+    OldestRevision(Revision),
     /// With [`Reason::WrongCluster`]: the id of the cluster that this node belongs to.
     Cluster(ClusterId),
+    /// With [`Reason::Unauthenticated`]: the request has neither a token nor a client certificate.
+    NoCredentials,
+    /// With [`Reason::Unauthenticated`]: a token was sent without TLS, and was not checked.
+    InsecureToken,
+    /// With [`Reason::Unauthenticated`]: the client certificate is valid, but its common name matches no user.
+    UnknownCertificate,
 }
 
 /// The error of a request. See the [module](self).
@@ -118,6 +127,17 @@ impl Error {
     /// value.
     pub(crate) fn overloaded(what: &'static str, limit: usize) -> Self {
         RequestError::Overloaded { what, limit }.into()
+    }
+
+    /// Creates the error for history that is no longer available. `problem` says what is missing.
+    pub(crate) fn compacted(problem: &str, oldest: Revision, advice: &str) -> Self {
+        let message = format!("{problem}: the oldest available revision is {oldest}{advice}");
+        Self::new(Reason::Compacted, message).with_detail(Detail::OldestRevision(oldest))
+    }
+
+    pub(crate) fn future_revision(present: Revision) -> Self {
+        let message = format!("the requested revision does not exist yet: the current revision is {present}");
+        Self::new(Reason::FutureRevision, message)
     }
 
     pub(crate) fn lease_expired(lease: LeaseId) -> Self {
@@ -243,6 +263,14 @@ impl From<&Refusal> for Error {
                 Reason::AuthStateFull,
                 format!("all roles and users together would take more than {MAX_ACCESS_BYTES} bytes"),
             ),
+            Refusal::Compacted { compacted } => {
+                let message = format!(
+                    "nothing was discarded: the history was already compacted, or the cluster was restored, at \
+                     revision {compacted}; compact at a later revision"
+                );
+                Self::new(Reason::Compacted, message).with_detail(Detail::OldestRevision(*compacted))
+            }
+            Refusal::FutureRevision { present } => Self::future_revision(*present),
             Refusal::OtherRequest => Self::new(
                 Reason::RequestIdReused,
                 "this request_id was already used for a different request: use a new id for each request, and reuse \

@@ -42,6 +42,10 @@ impl Service {
     /// 0.
     pub async fn keep_alive(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         validate::lease(lease)?;
+        self.renew(context, lease).await
+    }
+
+    async fn renew(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::KeepAlive, context.deadline).await?;
         let Reply { header, value } = match self.authorize_keep_alive(context, lease).await? {
@@ -52,6 +56,7 @@ impl Service {
     }
 
     /// Renews each lease that `leases` yields, and responds in the same order. The stream ends with its first error.
+    /// The id 0 counts as a lease that does not exist.
     ///
     /// # Errors
     /// Fails if the client is not authenticated, or the node has just started and no leader responds in time.
@@ -141,7 +146,7 @@ impl KeepAliveStream {
         // reading.
         spawn(async move {
             tokio::select! {
-                result = async { service.keep_alive(&context, lease?).await } => drop(sender.send(result)),
+                result = async { service.renew(&context, lease?).await } => drop(sender.send(result)),
                 () = sender.closed() => {}
             }
         });

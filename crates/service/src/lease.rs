@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use lograft_actor::tenants::{Pool, PoolPermit, is_fair};
 use lograft_kv::{Command, Effect, KeyValue, Label, Lease, Store, VersionedValue, owner_id};
-use lograft_node::{ClientRequest, Consistency, LeaseTime, ResponseBody};
+use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES};
 
 use crate::admission::Work;
@@ -20,6 +20,9 @@ const MAX_LISTED: usize = 1000;
 
 /// The maximum size of one entry in a list of leases: its name, its owner and three numbers.
 const LEASE_INFO_BYTES: usize = MAX_LEASE_NAME_BYTES + 128;
+
+/// The maximum size of one entry in a list of lease ids, as JSON.
+const LEASE_ID_BYTES: usize = 32;
 
 /// One page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +44,8 @@ pub struct LeaseInfo {
     pub owner: Option<String>,
     /// The lease's name and the time of its grant.
     pub label: Option<Label>,
+    /// The number of attached keys; `None` if the lease has no owner, and the user is not an operator.
+    pub keys: Option<usize>,
 }
 
 /// A lease's remaining time according to the leader, and its attached keys.
@@ -50,6 +55,16 @@ pub struct LeaseStatus {
     pub time: LeaseTime,
     /// The attached keys without their values, if they were requested.
     pub keys: Listed<KeyValue>,
+}
+
+/// A lease's remaining time, and a store that is at least as new.
+struct LeaseView {
+    header: Header,
+    store: Store,
+    /// The caller; `None` if auth is disabled.
+    user: Option<String>,
+    /// `None` if the lease does not exist, or the caller may not see it.
+    time: Option<LeaseTime>,
 }
 
 impl Service {
@@ -126,18 +141,8 @@ impl Service {
         keys_after: Option<Bytes>,
     ) -> Result<Reply<LeaseStatus>, Error> {
         validate::lease(lease)?;
-        self.deny_unauthenticated(context)?;
-        let Reply { header, value: time } = self.lease_time(context, lease, false).await?;
-        // A linearizable read, so that the store is at least as new as the TTL that the leader just returned.
-        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let user = self
-            .0
-            .authorizer
-            .authorize_in(context, store.enabled_access(), Permission::Authenticated)?
-            .map(str::to_owned);
-        self.0.audit.foreign_lease(context, &store, lease, None);
-        let time =
-            time.filter(|_| is_visible(context, &store, lease)).ok_or_else(|| Error::lease_expired(lease))?;
+        let LeaseView { header, store, user, time } = self.view_lease(context, lease).await?;
+        let time = time.ok_or_else(|| Error::lease_expired(lease))?;
         let mut keys = Listed { items: Vec::new(), more: false };
         if let Some(after) = keys_after {
             let (cost_bytes, max_bytes) =
@@ -154,6 +159,65 @@ impl Service {
             keys = offload(context, cost_bytes, list).await.ok_or_else(denied)?;
         }
         Ok(Reply { header, value: LeaseStatus { time, keys } })
+    }
+
+    /// Returns the remaining time of a lease, and with `with_keys` all its keys; `None` if the lease does not exist.
+    ///
+    /// # Errors
+    /// Fails if permission is denied, there is no leader, or no memory can be reserved for the keys.
+    pub async fn inspect_lease(
+        &self,
+        context: &RequestContext,
+        lease: LeaseId,
+        with_keys: bool,
+    ) -> Result<Reply<Option<(LeaseTime, Vec<Bytes>)>>, Error> {
+        let LeaseView { header, store, user, time } = self.view_lease(context, lease).await?;
+        if time.is_none() || !with_keys {
+            return Ok(Reply { header, value: time.map(|time| (time, Vec::new())) });
+        }
+        let cost_bytes = KEY_BYTES * store.count_attached(lease);
+        let _work = reserve_scan(context, cost_bytes).await?;
+        let measure = move || {
+            let is_allowed = user.is_none_or(|user| store.can_list_lease_keys(&user, lease));
+            let key_bytes = store.attached_keys(lease).map(<[u8]>::len).sum::<usize>();
+            is_allowed.then_some((cost_bytes + key_bytes, store))
+        };
+        let denied = || self.0.audit.denied(context, Denial::LeaseKeys.into(), None);
+        let (bytes, store) = offload(context, cost_bytes, measure).await.ok_or_else(denied)?;
+        // The keys may exceed the most that a response can reserve, so they also count as request memory.
+        context.reservation.cover_body(bytes)?;
+        context.reserve_response(bytes).await?;
+        let copy = move || store.attached_keys(lease).map(Bytes::copy_from_slice).collect();
+        Ok(Reply { header, value: time.zip(Some(offload(context, bytes, copy).await)) })
+    }
+
+    async fn view_lease(&self, context: &RequestContext, lease: LeaseId) -> Result<LeaseView, Error> {
+        self.deny_unauthenticated(context)?;
+        let Reply { header, value: time } = self.lease_time(context, lease, false).await?;
+        // A linearizable read, so that the store is at least as new as the TTL that the leader just returned.
+        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let user =
+            self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Authenticated)?;
+        let user = user.map(str::to_owned);
+        self.0.audit.foreign_lease(context, &store, lease, None);
+        let time = time.filter(|_| is_visible(context, &store, lease));
+        Ok(LeaseView { header, store, user, time })
+    }
+
+    /// Returns the ids of all leases that [`Self::leases`] would list, in ascending order.
+    ///
+    /// # Errors
+    /// Fails if the client is not authenticated, or no leader responds in time.
+    pub async fn lease_ids(&self, context: &RequestContext) -> Result<Reply<Vec<LeaseId>>, Error> {
+        self.deny_unauthenticated(context)?;
+        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let user =
+            self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Authenticated)?;
+        let (user, cost_bytes) = (user.map(str::to_owned), KEY_BYTES * store.lease_count());
+        let _work = reserve_scan(context, cost_bytes).await?;
+        context.reserve_response(LEASE_ID_BYTES * store.lease_count()).await?;
+        let list = move || store.leases_for(user.as_deref(), LeaseId::NONE).map(|(id, _)| id).collect();
+        Ok(Reply { header, value: offload(context, cost_bytes, list).await })
     }
 
     /// Lists one page of the leases with ids above `start_after`. Operators see every user's leases. A limit of 0 means
@@ -200,6 +264,10 @@ impl Service {
         lease: LeaseId,
         keeps_alive: bool,
     ) -> Result<Reply<Option<LeaseTime>>, Error> {
+        if lease == LeaseId::NONE {
+            let header = self.0.node.request(context, ClientRequest::Barrier).await?.header;
+            return Ok(Reply { header, value: None });
+        }
         let response = self.0.node.request(context, ClientRequest::Lease { lease, keeps_alive }).await?;
         let ResponseBody::Lease(value) = response.body else { return Err(Error::unexpected_response()) };
         Ok(Reply { header: response.header, value })
@@ -244,16 +312,26 @@ pub(crate) async fn reserve_scan(
     context.reservation.reserve_work(Work::Read, context.deadline).await.map(Some)
 }
 
-fn list(store: &Store, user: Option<&str>, after: LeaseId, limit: usize) -> Listed<LeaseInfo> {
+/// Returns a function that describes a lease which is visible to `user`.
+pub(crate) fn describe_leases<'a>(
+    store: &'a Store,
+    user: Option<&str>,
+) -> impl Fn(LeaseId, &Lease) -> LeaseInfo + use<'a> {
     let owners: BTreeMap<_, _> = store.access().users.keys().map(|name| (owner_id(name), name)).collect();
-    let info = |(id, lease): (LeaseId, &Lease)| LeaseInfo {
+    let sees_all = user.is_none_or(|user| store.access().is_operator(user));
+    move |id, lease| LeaseInfo {
         id,
         ttl_ms: lease.ttl_ms,
         owner: owners.get(&lease.owner).map(ToString::to_string),
         label: lease.label.as_ref().map(|label| Label::clone(label)),
-    };
-    let mut rest = store.leases_for(user, after);
-    Listed { items: rest.by_ref().take(limit).map(info).collect(), more: rest.next().is_some() }
+        keys: (sees_all || lease.owner != 0).then(|| store.count_attached(id)),
+    }
+}
+
+fn list(store: &Store, user: Option<&str>, after: LeaseId, limit: usize) -> Listed<LeaseInfo> {
+    let (describe, mut rest) = (describe_leases(store, user), store.leases_for(user, after));
+    let items = rest.by_ref().take(limit).map(|(id, lease)| describe(id, lease)).collect();
+    Listed { items, more: rest.next().is_some() }
 }
 
 fn attached_keys(store: &Store, lease: LeaseId, after: &[u8], max_bytes: usize) -> Listed<KeyValue> {

@@ -22,19 +22,26 @@ pub mod audit;
 mod auth;
 mod authorizer;
 mod backup;
+mod browse;
 mod cluster;
 mod context;
+mod election;
 mod error;
+mod history;
 mod keep_alive;
 mod kv;
 mod lease;
+mod maintenance;
 mod metrics;
+mod monitor;
 mod node;
 mod offload;
 mod principal;
+mod range;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod undo;
 pub mod validate;
 mod watch;
 mod write;
@@ -44,21 +51,30 @@ use std::time::Duration;
 
 use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_actor::tenants::Pool;
 use lograft_node::{Header, Limits};
 pub use lograft_types::Reason;
 use tokio::sync::Semaphore;
 
 pub use admission::{Admission, Connection, Reservation, ResponsePermit};
-pub use auth::AuthOverview;
+pub use auth::{AuthOverview, Caller};
 pub use backup::{Backup, BackupOptions, MAX_BACKUPS};
+pub use browse::{Lock, LockClient, Matches, Tree, TreeQuery};
 pub use cluster::{Environment, Members, NodeStatus, PortStatus};
 pub use context::{MethodPolicy, RequestContext, RequestHead};
+pub use election::Candidate;
 pub use error::{Detail, Error, MAX_QUOTED_BYTES, WriteOutcome, quote};
+pub use history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, MIN_HISTORY_BYTES, Since};
 pub use keep_alive::KeptAlive;
 pub use kv::{DeleteRange, RangeDeleted, WriteOptions};
 pub use lease::{LeaseInfo, LeaseStatus, Listed};
+pub use maintenance::{NodeSummary, PairsHash};
+pub use monitor::{Event, Recording, SAMPLE_INTERVAL_MS, Sample};
 pub use offload::offload;
 pub use principal::Remote;
+pub use range::{Measure, Read, Scan};
+pub use undo::{Undo, UndoAction, UndoKey, UndoProgress};
+pub use watch::set::{WatchCommand, WatchRefusal, WatchUpdate};
 pub use watch::{WatchBatch, WatchOptions, WatchStart};
 
 use audit::{Audit, AuditLog};
@@ -77,8 +93,12 @@ struct Parts {
     files: SnapshotFiles,
     environment: Box<dyn Environment>,
     backups: Arc<Semaphore>,
+    undos: Arc<Pool>,
+    /// Whether campaigns must end because the node is about to stop. Each running campaign holds a receiver.
+    campaigns_end: tokio::sync::watch::Sender<bool>,
     leader_blockers: cluster::LeaderBlockers,
     quota_gauges: metrics::QuotaGauges,
+    monitor: monitor::Monitor,
     version: &'static str,
     timing: Timing,
 }
@@ -138,8 +158,11 @@ impl Service {
             files,
             environment,
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
+            undos: Pool::new(undo::UNDOS_PER_TENANT),
+            campaigns_end: tokio::sync::watch::Sender::default(),
             leader_blockers: cluster::LeaderBlockers::default(),
             quota_gauges,
+            monitor: monitor::Monitor::default(),
             version,
             timing,
         }));

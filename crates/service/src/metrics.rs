@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use lograft_actor::metrics::Metrics;
+use lograft_kv::HistoryStatus;
 use lograft_node::Consistency;
 use lograft_os::process;
 use prometheus::GaugeVec;
@@ -80,6 +81,25 @@ impl Service {
         };
         let watches = Box::new(|parts: &Parts| parts.node.handle().feed().watches() as u64);
         gauge("lograft_watches", "Open watches.", watches);
+        let history = |read: fn(HistoryStatus) -> u64| {
+            Box::new(move |parts: &Parts| read(parts.node.handle().feed().history()))
+        };
+        gauge(
+            "lograft_history_size_bytes",
+            "Estimated memory use of the history.",
+            history(|status| status.size_bytes),
+        );
+        gauge(
+            "lograft_history_limit_bytes",
+            "The current limit of the history.",
+            history(|status| status.limit_bytes),
+        );
+        let help = "The time since which the history is complete, in Unix time; 0 if it is empty.";
+        gauge(
+            "lograft_history_oldest_timestamp_seconds",
+            help,
+            history(|status| status.oldest_time_ms / 1000),
+        );
         let denials = |parts: &Parts| parts.audit.denials();
         counter("lograft_denials_total", "Requests denied by authentication or authorization.", denials);
         let failures = |parts: &Parts| parts.audit.failures();

@@ -83,6 +83,12 @@ pub(crate) fn scan_cost_bytes(store: &Store, range: &KeyRange) -> usize {
     usize::try_from(KEY_BYTES as u64 * keys + bytes).unwrap_or(usize::MAX)
 }
 
+/// The cost of visiting all keys and tombstones of a range, as a read of a past revision or a diff may.
+pub(crate) fn past_cost_bytes(store: &Store, range: &KeyRange) -> usize {
+    let tombstones = usize::try_from(store.tombstones_in(range)).unwrap_or(usize::MAX);
+    scan_cost_bytes(store, range).saturating_add(tombstones.saturating_mul(KEY_BYTES))
+}
+
 /// A permit to run one offloaded job. A caller can acquire it first, to avoid holding the job's input while it waits.
 pub(crate) struct Slot(PoolPermit);
 

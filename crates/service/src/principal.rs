@@ -12,8 +12,8 @@ use lograft_kv::{Access, KeyRange, Privilege, Token, UserRef};
 use lograft_os::clock::{date, system_time};
 use lograft_types::{Reason, token};
 
-use crate::Error;
 use crate::error::{quote, quote_half};
+use crate::{Detail, Error};
 
 /// The client's end of a connection: its address, certificate and transport security.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +36,8 @@ pub(crate) enum Principal {
     Certificate(Arc<str>),
     /// A token's SHA-256.
     Token(Arc<str>),
+    /// A token that was sent over an insecure connection.
+    Insecure,
     /// The credential is unusable, for this reason.
     Invalid(&'static str),
 }
@@ -44,9 +46,12 @@ pub(crate) enum Principal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Denial {
     NoCredentials,
-    /// The credential belongs to no known user.
+    /// The token belongs to no known user.
     Unknown(&'static str),
-    /// The credential is malformed, or is a token that was sent over an insecure connection.
+    UnknownCertificate,
+    /// A token was sent over an insecure connection.
+    Insecure,
+    /// The credential is malformed.
     Invalid(&'static str),
     /// This user's token has expired.
     Expired(String, Token),
@@ -62,12 +67,19 @@ impl Principal {
             return remote.certificate_name.clone().map_or(Self::Anonymous, Self::Certificate);
         };
         if !remote.is_private {
-            return Self::Invalid("tokens are accepted only over TLS or loopback: use https://");
+            return Self::Insecure;
         }
         let parts = str::from_utf8(authorization).ok().and_then(|text| text.split_once(' '));
         let Some((_, secret)) = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
             return Self::Invalid("malformed authorization header: expected `Bearer TOKEN`");
         };
+        Self::from_token(secret, remote)
+    }
+
+    pub(crate) fn from_token(secret: &str, remote: &Remote) -> Self {
+        if !remote.is_private {
+            return Self::Insecure;
+        }
         token::digest(secret.trim()).map_or_else(Self::Invalid, |digest| Self::Token(digest.into()))
     }
 
@@ -76,9 +88,7 @@ impl Principal {
         match self {
             Self::Anonymous => Err(Denial::NoCredentials),
             Self::Certificate(name) if access.users.contains_key(&**name) => Ok(name),
-            Self::Certificate(_) => Err(Denial::Unknown(
-                "the certificate's common name matches no user: add one with `lograft user set NAME ROLE`",
-            )),
+            Self::Certificate(_) => Err(Denial::UnknownCertificate),
             Self::Token(digest) => match access.token(digest) {
                 // The state machine has no clock, so expiry is enforced here.
                 Some((user, token)) if token.end_s() <= now_s() => {
@@ -87,6 +97,7 @@ impl Principal {
                 Some((user, _)) => Ok(user),
                 None => Err(Denial::Unknown("unknown token: it was revoked, or belongs to another cluster")),
             },
+            Self::Insecure => Err(Denial::Insecure),
             Self::Invalid(why) => Err(Denial::Invalid(why)),
         }
     }
@@ -111,7 +122,7 @@ impl Principal {
         let user = user.to_owned();
         match self {
             Self::Token(digest) => UserRef::Token { user, token: digest[..token::ID_CHARS].to_owned() },
-            Self::Anonymous | Self::Certificate(_) | Self::Invalid(_) => UserRef::User(user),
+            Self::Anonymous | Self::Certificate(_) | Self::Insecure | Self::Invalid(_) => UserRef::User(user),
         }
     }
 }
@@ -128,7 +139,18 @@ impl From<Denial> for Error {
             Denial::NoCredentials => Self::new(
                 Reason::Unauthenticated,
                 "authentication required: send a bearer token or a client certificate",
-            ),
+            )
+            .with_detail(Detail::NoCredentials),
+            Denial::UnknownCertificate => Self::new(
+                Reason::Unauthenticated,
+                "the certificate's common name matches no user: add one with `lograft user set NAME ROLE`",
+            )
+            .with_detail(Detail::UnknownCertificate),
+            Denial::Insecure => Self::new(
+                Reason::Unauthenticated,
+                "tokens are accepted only over TLS or loopback: use https://",
+            )
+            .with_detail(Detail::InsecureToken),
             Denial::Unknown(why) | Denial::Invalid(why) => Self::new(Reason::Unauthenticated, why),
             Denial::Expired(_, token) => Self::new(
                 Reason::TokenExpired,

@@ -1,15 +1,15 @@
-//! The permits of writes and keep-alives. Most tests of the service go through a front end, in `lograft-api`.
+//! The permits of writes, keep-alives and watches. Most tests of the service go through a front end, in `lograft-api`.
 
 use std::path::Path;
 
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
 use lograft_actor::RequestOptions;
 use lograft_actor::tenants::{PoolPermit, Tenant};
 use lograft_actor::testing::{CLUSTER, Script, node};
-use lograft_kv::{AccessChange, Attachment, Command, KeyPermission, Role};
+use lograft_kv::{AccessChange, Attachment, Command, EventFilter, KeyPermission, KeyRange, Role};
 use lograft_node::{ClientRequest, MemberStatus, RequestError};
-use lograft_types::LeaseId;
+use lograft_types::{LeaseId, Revision};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -247,4 +247,39 @@ async fn only_work_on_many_bytes_leaves_the_thread() {
     let thread = || std::thread::current().id();
     assert_eq!(offload(&context, 1, thread).await, thread());
     assert_ne!(offload(&context, usize::MAX, thread).await, thread());
+}
+
+#[tokio::test]
+async fn a_watch_set_that_waits_for_memory_ends_when_the_node_stops_or_loses_its_leader() {
+    const VALUE_BYTES: usize = 1 << 16;
+    for reason in [Reason::ShuttingDown, Reason::NoLeader] {
+        let fixture = Fixture::new(LONG_MS).await;
+        fixture.swap(VALUE_BYTES).await.unwrap();
+        let context = fixture.context("").await;
+        let _all: Vec<_> =
+            std::iter::from_fn(|| context.reservation.try_reserve_response(VALUE_BYTES)).collect();
+        let create = WatchCommand::Create {
+            id: None,
+            range: KeyRange::only(&"k".into()),
+            start: Some(Revision::EMPTY_STORE),
+            filter: EventFilter { sets: true, deletes: true, prev_kv: false },
+            progress: false,
+            tag: (),
+        };
+        let mut updates = fixture.service.watch_set(&context, stream::iter([Ok(create)]).boxed(), true);
+        assert!(matches!(updates.next().await, Some(Ok((_, WatchUpdate::Created(_))))));
+        // The set may yield to other tasks before it reaches the wait.
+        for _ in 0..10 {
+            assert!(updates.next().now_or_never().is_none());
+            yield_now().await;
+        }
+        let feed = fixture.service.handle().feed();
+        if reason == Reason::NoLeader {
+            feed.set_leader_lost(true)
+        } else {
+            feed.close()
+        }
+        let end = updates.next().now_or_never().expect("the stream ends at once");
+        assert_eq!(end.unwrap().unwrap_err().reason, reason);
+    }
 }

@@ -9,12 +9,16 @@ use lograft_types::{LeaseId, MemberChange, Reason, check_name, check_peer_urls};
 
 use crate::{Error, MAX_QUOTED_BYTES, quote};
 
-/// The maximum number of comparisons and operations in a transaction, including nested ones. etcd applies the same
-/// limit to each of a transaction's lists.
+/// The maximum length of each list of a transaction: its comparisons and its two branches. As in etcd, a nested
+/// transaction gets this limit minus the longest list of each transaction around it.
 pub const MAX_OPERATIONS: usize = 128;
 
-/// How deeply transactions may be nested, including the outermost.
-const MAX_DEPTH: usize = 4;
+/// The maximum number of comparisons and operations in a transaction, including nested ones. Checking that no key
+/// changes twice takes quadratic time.
+pub const MAX_TOTAL_OPERATIONS: usize = 512;
+
+/// How deeply transactions may be nested, including the outermost. Far below what the JSON parser of the log accepts.
+const MAX_DEPTH: usize = 16;
 
 /// The maximum number of membership changes in one request, which equals the maximum cluster size.
 pub const MAX_MEMBER_CHANGES: usize = 64;
@@ -68,7 +72,11 @@ pub(crate) fn range(range: &KeyRange, limits: &Limits) -> Result<(), Error> {
     range.end.as_deref().map_or(Ok(()), |end| check("end", end))
 }
 
-pub(crate) fn lease(lease: LeaseId) -> Result<(), Error> {
+/// Checks a lease id.
+///
+/// # Errors
+/// [`Reason::InvalidRequest`] for the id 0.
+pub fn lease(lease: LeaseId) -> Result<(), Error> {
     if lease.get() == 0 { Err(Error::invalid("lease id must not be 0")) } else { Ok(()) }
 }
 
@@ -141,17 +149,20 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
 
 /// Validates a List request, and limits its response to `max_bytes`.
 pub(crate) fn selection(selection: &mut Selection, max_bytes: usize, limits: &Limits) -> Result<(), Error> {
-    selection.limit = list_limit(selection.limit.into(), limits)?;
-    selection.max_bytes = max_bytes;
+    if !selection.is_complete {
+        selection.limit = list_limit(selection.limit.into(), limits)?;
+        selection.max_bytes = max_bytes;
+    }
     range(&selection.range, limits)
 }
 
 /// Checks a transaction, and divides the byte limit of one page among its List operations.
 pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
     let (mut operations, mut lists) = (0, 0);
-    count(txn, 1, &mut operations, &mut lists)?;
-    if operations > MAX_OPERATIONS {
-        let message = format!("the transaction has more than {MAX_OPERATIONS} comparisons and operations");
+    count(txn, 1, MAX_OPERATIONS, &mut operations, &mut lists)?;
+    if operations > MAX_TOTAL_OPERATIONS {
+        let message =
+            format!("the transaction has more than {MAX_TOTAL_OPERATIONS} comparisons and operations");
         return Err(Error::rejected(Reason::TooManyOperations, message));
     }
     txn.if_lease.map_or(Ok(()), lease)?;
@@ -185,16 +196,29 @@ pub(crate) fn operation(operation: &mut Op, list_bytes: usize, limits: &Limits) 
     }
 }
 
-fn count(txn: &Txn, depth: usize, operations: &mut usize, lists: &mut usize) -> Result<(), Error> {
+fn count(
+    txn: &Txn,
+    depth: usize,
+    max_len: usize,
+    operations: &mut usize,
+    lists: &mut usize,
+) -> Result<(), Error> {
     if depth > MAX_DEPTH {
         let message = format!("the transaction is nested more than {MAX_DEPTH} levels deep");
+        return Err(Error::rejected(Reason::TooManyOperations, message));
+    }
+    let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    if longest > max_len {
+        let message = format!(
+            "a list of the transaction has {longest} comparisons or operations, the limit is {max_len}"
+        );
         return Err(Error::rejected(Reason::TooManyOperations, message));
     }
     *operations += txn.compare.len() + txn.success.len() + txn.failure.len();
     for operation in txn.success.iter().chain(&txn.failure) {
         *lists += usize::from(matches!(operation, Op::List(_)));
         if let Op::Txn(inner) = operation {
-            count(inner, depth + 1, operations, lists)?;
+            count(inner, depth + 1, max_len - longest, operations, lists)?;
         }
     }
     Ok(())
@@ -204,7 +228,7 @@ fn parts(txn: &mut Txn, list_bytes: usize, limits: &Limits) -> Result<(), Error>
     for compare in &txn.compare {
         match &compare.keys {
             CompareTarget::Key(compared) => key(compared, limits)?,
-            CompareTarget::Prefix(prefix) => bound("prefix", prefix, limits)?,
+            CompareTarget::Range(compared) => range(compared, limits)?,
         }
         if let Operand::Value(operand) = &compare.operand {
             value(operand.len(), limits)?;

@@ -3,12 +3,15 @@
 //! A batch is built only when the client is ready to receive it. So the node keeps no queue for a slow client, only its
 //! position in the change history ([`lograft_kv::Watcher`]), and the next batch continues from there.
 
+pub(crate) mod set;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use lograft_actor::change_feed::{ChangeFeed, FeedError, MAX_WATCHES, Subscription};
-use lograft_kv::{Change, ChangeBatch, KeyRange, Position, Store, Watcher, WindowRead};
+use lograft_actor::change_feed::{ChangeFeed, FeedError, MAX_WATCHES, Subscription, WakeGroup};
+use lograft_kv::{Change, ChangeBatch, EventFilter, HistoryRead, KeyRange, Position, Watcher};
 use lograft_node::limits::KIB;
 use lograft_node::{Consistency, Header};
 use lograft_types::{Reason, Revision};
@@ -16,7 +19,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::authorizer::{Freshness, Permission};
-use crate::offload::{KEY_BYTES, Slot, is_large, scan_cost_bytes};
+use crate::offload::{KEY_BYTES, Slot, is_large, offload, past_cost_bytes};
 use crate::stream::StreamPermission;
 use crate::{Error, RequestContext, ResponsePermit, Service, validate};
 
@@ -46,12 +49,8 @@ pub enum WatchStart {
 /// What a watch reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchOptions {
-    /// Whether to report keys that were set.
-    pub sets: bool,
-    /// Whether to report keys that were deleted.
-    pub deletes: bool,
-    /// Whether to include the previous value with each change.
-    pub prev_kv: bool,
+    /// Which changes to report, and whether with their previous values.
+    pub filter: EventFilter,
     /// Whether to send an empty batch whenever nothing has changed for [`crate::Timing::watch_progress`].
     pub progress: bool,
     /// What to do if the changes that the watch needs were compacted. If true, send a coalesced diff, which has only
@@ -75,25 +74,12 @@ pub struct WatchBatch {
     pub size_bytes: usize,
 }
 
-impl WatchOptions {
-    fn includes(self, change: &Change) -> bool {
-        if change.stored.is_some() { self.sets } else { self.deletes }
-    }
-
-    fn size_bytes(self, batch: &ChangeBatch) -> usize {
-        let bytes = |change: &Change| match &change.prev {
-            _ if !self.includes(change) => 0,
-            Some(prev) if !self.prev_kv => change.encoded_bytes() - prev.value.len(),
-            _ => change.encoded_bytes(),
-        };
-        batch.changes.iter().map(|change| bytes(change)).sum()
-    }
+fn size_bytes(changes: &[Change]) -> usize {
+    changes.iter().map(Change::encoded_bytes).sum()
 }
 
 impl Service {
     /// Starts a watch. The first batch is sent immediately, even if it is empty. The stream ends with its first error.
-    ///
-    /// Response memory is reserved for each batch separately, so a front end may merge many watches into one stream.
     ///
     /// # Errors
     /// Fails if the range is invalid, permission is denied, there are too many watches, the start revision was
@@ -105,6 +91,34 @@ impl Service {
         start: WatchStart,
         options: WatchOptions,
     ) -> Result<BoxStream<'static, Result<WatchBatch, Error>>, Error> {
+        let mut watch = self.open_watch(context, range, start, options, None).await?;
+        let (range, position) =
+            (watch.subscription.watcher.range().clone(), watch.subscription.watcher.position());
+        let history = watch.feed().history();
+        if !options.coalesce && position.is_exact() && position.complete < history.floor.max(history.restored)
+        {
+            // Fail the call rather than the stream, unless the evicted changes did not touch the range.
+            watch.read_behind().await?;
+            watch.subscription.watcher.seek(position);
+        }
+        let batches = stream::unfold(Some(watch), |watch| async {
+            let mut watch = watch?;
+            let next = watch.next().await;
+            let rest = next.is_ok().then_some(watch);
+            Some((next, rest))
+        });
+        Ok(self.while_authorized(context, StreamPermission::Read(range), batches.boxed()))
+    }
+
+    /// Authorizes a watch and subscribes it to the change feed, alone or as a member of `group`.
+    async fn open_watch(
+        &self,
+        context: &RequestContext,
+        range: KeyRange,
+        start: WatchStart,
+        options: WatchOptions,
+        group: Option<&Arc<WakeGroup>>,
+    ) -> Result<Watch, Error> {
         validate::range(&range, self.limits())?;
         // Copy the bounds: a slice would keep the whole request in memory for as long as the watch lasts.
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -131,11 +145,8 @@ impl Service {
             }
             WatchStart::Resume(position) => position,
         };
-        if !options.coalesce && position.is_whole() && position.complete < feed.start() {
-            return Err(compacted(position.complete));
-        }
         let tenant = context.principal.tenant(feed.auth_state().as_ref(), context.reservation.remote());
-        let subscription = feed.subscribe(Watcher::new(range.clone(), position), tenant)?;
+        let subscription = feed.subscribe(Watcher::new(range, options.filter, position), tenant, group)?;
         self.check_watch_quota(context)?;
         let (is_ahead, is_resumed) = (position.newest > present, matches!(start, WatchStart::Resume(_)));
         let watch = Watch {
@@ -148,13 +159,7 @@ impl Service {
             is_ahead: is_ahead && is_resumed,
             starts_later: is_ahead && !is_resumed,
         };
-        let batches = stream::unfold(Some(watch), |watch| async {
-            let mut watch = watch?;
-            let next = watch.next().await;
-            let rest = next.is_ok().then_some(watch);
-            Some((next, rest))
-        });
-        Ok(self.while_authorized(context, StreamPermission::Read(range), batches.boxed()))
+        Ok(watch)
     }
 
     /// Authorizes a watch. A denial is first confirmed with a majority, because a lagging node may not have applied the
@@ -209,7 +214,16 @@ impl Watch {
             Some(_) => {}
         }
         let (changes, permit) = self.next_changes().await?;
-        // Authorize against an auth state that is at least as new as the changes.
+        self.reauthorize().await?;
+        self.sent_at = Some(Instant::now());
+        self.context.reservation.attach(permit);
+        let header = self.feed().present();
+        let is_resumable = !self.starts_later || changes.position.newest <= header.revision;
+        Ok(WatchBatch { header, is_resumable, size_bytes: size_bytes(&changes.changes), changes })
+    }
+
+    /// Authorizes the changes that were just read, against an auth state that is at least as new.
+    async fn reauthorize(&self) -> Result<(), Error> {
         let range = self.subscription.watcher.range();
         if Permission::Read(range).check(&self.context, self.service.0.node.auth().as_ref()).is_err() {
             self.service.authorize_watch(&self.context, range).await?;
@@ -217,11 +231,7 @@ impl Watch {
             // End the stream with a retryable error, so that the client resumes the watch.
             return Err(lagging());
         }
-        self.sent_at = Some(Instant::now());
-        self.context.reservation.attach(permit);
-        let header = self.feed().present();
-        let is_resumable = !self.starts_later || changes.position.newest <= header.revision;
-        Ok(WatchBatch { header, is_resumable, size_bytes: self.options.size_bytes(&changes), changes })
+        Ok(())
     }
 
     async fn next_changes(&mut self) -> Result<(ChangeBatch, ResponsePermit), Error> {
@@ -232,20 +242,20 @@ impl Watch {
                 self.check_history().await?;
             }
             let before = self.subscription.watcher.position();
-            let mut batch = match self.read_window().await? {
-                WindowRead::ChangeBatch(batch) => {
+            let batch = match self.read_feed().await? {
+                HistoryRead::ChangeBatch(batch) => {
                     self.is_caught_up = batch.position.complete >= self.feed().present().revision;
                     batch
                 }
-                WindowRead::Behind => match self.read_diff().await? {
+                HistoryRead::Behind => match self.read_behind().await? {
                     Some(batch) => batch,
                     None => continue,
                 },
-                WindowRead::Unfinished => {
+                HistoryRead::Unfinished => {
                     yield_now().await;
                     continue;
                 }
-                WindowRead::Nothing | WindowRead::Early(_) => {
+                HistoryRead::Nothing | HistoryRead::Early(_) => {
                     permit = ResponsePermit::default();
                     if self.sent_at.is_none() || is_confirmed {
                         let position = self.subscription.watcher.position();
@@ -263,13 +273,7 @@ impl Watch {
                     continue;
                 }
             };
-            batch.changes.retain(|change| self.options.includes(change));
-            // Skip an empty batch, unless it is part of a coalesced diff (a summary of compacted changes). The client
-            // needs even an empty diff batch to learn that the diff is complete.
-            if batch.changes.is_empty() && !batch.is_diff {
-                continue;
-            }
-            let (bytes, reservation) = (self.options.size_bytes(&batch), &self.context.reservation);
+            let (bytes, reservation) = (size_bytes(&batch.changes), &self.context.reservation);
             if reservation.covers(&permit, bytes) {
                 return Ok((batch, permit));
             }
@@ -283,31 +287,30 @@ impl Watch {
             // Drop the batch and read it again later, so that thousands of waiting watches do not keep changes in
             // memory.
             drop(batch);
-            self.subscription.watcher = Watcher::new(self.subscription.watcher.range().clone(), before);
+            self.subscription.watcher.seek(before);
             permit = self.context.await_response_permit(bytes).await;
         }
     }
 
-    /// Reads the next batch from the buffer of recent changes. First waits in the queue that all watches of this user
+    /// Reads the next batch from the feed. First waits in the queue that all watches of this user
     /// share, so that one user's watches cannot monopolize the thread.
-    async fn read_window(&mut self) -> Result<WindowRead, Error> {
+    async fn read_feed(&mut self) -> Result<HistoryRead, Error> {
         let batch_bytes = self.service.limits().watch_response_bytes;
         self.subscription.queue.turn().await;
         let read = self.subscription.read(batch_bytes)?;
         let work_bytes = match &read {
-            WindowRead::ChangeBatch(batch) => {
-                KEY_BYTES * batch.changes.len() + self.options.size_bytes(batch)
-            }
-            WindowRead::Unfinished | WindowRead::Behind => batch_bytes,
-            WindowRead::Nothing | WindowRead::Early(_) => 0,
+            HistoryRead::ChangeBatch(batch) => KEY_BYTES * batch.changes.len() + size_bytes(&batch.changes),
+            HistoryRead::Unfinished | HistoryRead::Behind => batch_bytes,
+            HistoryRead::Nothing | HistoryRead::Early(_) => 0,
         };
         self.subscription.queue.spend(POLL_COST_BYTES + work_bytes);
         Ok(read)
     }
 
-    /// Catches up a watch that has fallen behind the buffer of recent changes. Scans the store for keys that changed
-    /// since the watch's position, and returns the next batch of that coalesced diff.
-    async fn read_diff(&mut self) -> Result<Option<ChangeBatch>, Error> {
+    /// Reads the next batch from a view of the store, for a watch that the feed cannot serve. If the history lacks what
+    /// the watch needs, scans the store for keys that changed since the watch's position, and returns the next batch of
+    /// that coalesced diff.
+    async fn read_behind(&mut self) -> Result<Option<ChangeBatch>, Error> {
         let (before, batch_bytes) =
             (self.subscription.watcher.position(), self.service.limits().watch_response_bytes);
         let mut slot = None;
@@ -315,7 +318,7 @@ impl Watch {
             match self.service.0.node.view(&self.context.next_step(), Consistency::Serializable).await {
                 Ok((_, store))
                     if slot.is_some()
-                        || !is_large(diff_cost_bytes(&store, self.subscription.watcher.range())) =>
+                        || !is_large(past_cost_bytes(&store, self.subscription.watcher.range())) =>
                 {
                     break store;
                 }
@@ -334,17 +337,29 @@ impl Watch {
             }
         };
         let mut watcher = self.subscription.watcher.clone();
-        let diff = move || (watcher.catch_up(&store, batch_bytes), watcher);
-        let batch;
-        (batch, self.subscription.watcher) = match slot {
-            Some(slot) => slot.run(diff).await,
-            None => diff(),
+        let read = move || {
+            let batch = match watcher.read(&store, batch_bytes) {
+                HistoryRead::ChangeBatch(batch) => Some(batch),
+                HistoryRead::Behind => watcher.catch_up(&store, batch_bytes),
+                HistoryRead::Nothing | HistoryRead::Early(_) | HistoryRead::Unfinished => None,
+            };
+            (batch, watcher, store)
         };
+        let (batch, watcher, store) = match slot {
+            Some(slot) => slot.run(read).await,
+            None => read(),
+        };
+        self.subscription.watcher = watcher;
         // If the client did not opt in to coalesced diffs, fail with "compacted" instead of sending one. The exception
         // is a client that is still receiving a listing of the range, such as the initial contents: that listing is
         // always completed.
-        if batch.is_some() && before.is_whole() && !self.options.coalesce {
-            return Err(compacted(before.complete));
+        if batch.as_ref().is_some_and(|batch| batch.is_diff) && before.is_exact() && !self.options.coalesce {
+            let range = self.subscription.watcher.range().clone();
+            let oldest = offload(&self.context, usize::MAX, move || {
+                store.oldest_revision(&range).max(store.history_status().restored)
+            })
+            .await;
+            return Err(compacted(before.complete, oldest));
         }
         Ok(batch)
     }
@@ -360,9 +375,9 @@ impl Watch {
             }
             if position.newest > self.feed().present().revision {
                 if !self.options.coalesce {
-                    return Err(compacted(position.complete));
+                    return Err(compacted(position.complete, self.feed().present().revision));
                 }
-                self.subscription.watcher.start_over();
+                self.subscription.watcher.seek(Position::default());
             }
         }
         self.is_ahead = false;
@@ -392,24 +407,16 @@ impl Watch {
     }
 }
 
-/// The cost of computing a coalesced diff, which visits all keys and tombstones in the range.
-fn diff_cost_bytes(store: &Store, range: &KeyRange) -> usize {
-    let tombstones = usize::try_from(store.tombstones_in(range)).unwrap_or(usize::MAX);
-    scan_cost_bytes(store, range).saturating_add(tombstones.saturating_mul(KEY_BYTES))
-}
-
 fn lagging() -> Error {
     let message =
         "watch canceled: the node has no leader or is lagging, and may miss changes; resume on another node";
     Error::new(Reason::NodeLagging, message)
 }
 
-fn compacted(after: Revision) -> Error {
-    let message = format!(
-        "the changes after revision {after} have been compacted: read the current state and watch from the next \
-         revision, or omit no_coalesce to receive a coalesced diff"
-    );
-    Error::new(Reason::Compacted, message)
+fn compacted(after: Revision, oldest: Revision) -> Error {
+    let advice = "; read the current state and watch from the next revision, or omit no_coalesce to receive a \
+                  coalesced diff";
+    Error::compacted(&format!("the changes after revision {after} have been compacted"), oldest, advice)
 }
 
 impl From<FeedError> for Error {
@@ -418,7 +425,7 @@ impl From<FeedError> for Error {
             FeedError::Full => Self::new(
                 Reason::TooManyWatches,
                 format!(
-                    "this node is at its limit of {MAX_WATCHES} watches: use another node, or cancel a watch"
+                    "too many watches (the limit is {MAX_WATCHES} per user and node): cancel a watch, or use another node"
                 ),
             ),
             FeedError::Closed => Self::new(

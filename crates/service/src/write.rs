@@ -90,6 +90,7 @@ impl Service {
     }
 
     async fn submit(&self, context: &RequestContext, command: &Command) -> Result<Reply<Effect>, Error> {
+        context.reservation.cover_write(command.size_bytes())?;
         let worst = Cost::worst_case(command, self.limits().max_value_bytes);
         let is_cheap =
             worst.keys == 0 && context.reservation.covers(&ResponsePermit::default(), worst.response_bytes);

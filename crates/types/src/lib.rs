@@ -30,6 +30,9 @@ pub use names::{MAX_PEER_URLS, check_name, check_peer_urls, parse_advertised_url
 pub use reason::Reason;
 pub use url::HttpUrl;
 
+/// The etcd release whose behavior Lograft's implementation of etcd's API follows, and which it reports by default.
+pub const ETCD_VERSION: &str = "3.5.30";
+
 /// The maximum length of a lease name, in bytes.
 ///
 /// 128 bytes fit a lock name, a host name and a process id.

@@ -67,8 +67,11 @@ reasons! {
     ConditionFailed = "CONDITION_FAILED",
     /// A transaction would touch too many keys or return too many bytes.
     TxnTooLarge = "TXN_TOO_LARGE",
-    /// The requested revisions were compacted, so their changes are no longer available.
+    /// The history no longer has a change or value that the request needs. The error's `oldest_revision` is the
+    /// revision from which on the requested keys can be read.
     Compacted = "COMPACTED",
+    /// The requested revision does not exist yet.
+    FutureRevision = "FUTURE_REVISION",
     /// A different request has used this request id.
     RequestIdReused = "REQUEST_ID_REUSED",
     /// The request id has expired, so the cluster cannot determine whether it applied the request.

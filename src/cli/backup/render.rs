@@ -11,8 +11,9 @@ use crate::cli::output::visible;
 use crate::cli::render::{line, table};
 use lograft_proto::json::id_text;
 use lograft_proto::v1;
+use lograft_server::backup::etcd::{EtcdError, EtcdFacts};
 use lograft_server::backup::restore::RestoreReport;
-use lograft_server::backup::verify::{FileFacts, FileFindings, Findings, LogFindings};
+use lograft_server::backup::verify::{EtcdFindings, FileFacts, FileFindings, Findings, LogFindings};
 
 #[cfg(test)]
 mod tests;
@@ -42,14 +43,18 @@ pub(super) fn restored(format: Format, dir: &Path, restored: &RestoreReport) -> 
     let (meta, header) = (&restored.meta, &restored.header);
     match format {
         Format::Simple => format!(
-            "{}: node {} of the new cluster {}, index {}, revision {}, keys {}{}\n",
+            "{}: node {} of the new cluster {}, index {}, revision {}, keys {}{}{}\n",
             shown(dir),
             meta.name,
             meta.cluster_id,
             header.last.index,
             header.revision,
             header.keys,
-            origin(restored.stamp.as_ref())
+            origin(restored.stamp.as_ref()),
+            restored
+                .etcd
+                .as_ref()
+                .map_or_else(String::new, |etcd| format!(", leases {}, from etcd", etcd.leases))
         ),
         Format::Json => line(&with_origin(
             restored.stamp.as_ref(),
@@ -118,6 +123,7 @@ fn parts(path: &Path, findings: &Findings) -> Vec<Part> {
         if file.is_newer() { Part { state: "NEWER", ..part } } else { part }
     };
     let mut parts: Vec<Part> = findings.files.iter().map(render_file).collect();
+    parts.extend(findings.etcd.as_ref().map(etcd_part));
     parts.extend(findings.log.as_ref().map(|log| part("log", path, log_summary(log))));
     parts.extend(
         findings.refusal.as_ref().map(|error| Part {
@@ -126,6 +132,36 @@ fn parts(path: &Path, findings: &Findings) -> Vec<Part> {
         }),
     );
     parts
+}
+
+fn etcd_part(etcd: &EtcdFindings) -> Part {
+    let result = etcd.result.as_ref().map(etcd_summary).map_err(|error| visible(&error.to_string(), ""));
+    let part = part("etcd snapshot", &etcd.path, result);
+    if matches!(etcd.result, Err(EtcdError::TooLarge(_))) { Part { state: "REFUSED", ..part } } else { part }
+}
+
+fn etcd_summary(facts: &EtcdFacts) -> String {
+    let EtcdFacts { revision, keys, leases, size_bytes, .. } = facts;
+    let checksum = if facts.has_sha256 { "SHA-256 verified" } else { "no checksum" };
+    format!("revision {revision}, keys {keys}, leases {leases}, bytes {size_bytes}, {checksum}")
+}
+
+fn etcd_document(etcd: &EtcdFindings) -> Value {
+    let file = etcd.path.display().to_string();
+    match &etcd.result {
+        Ok(facts) => json!({
+            "file": file,
+            "format": "etcd",
+            "revision": facts.revision.get(),
+            "keys": facts.keys,
+            "leases": facts.leases,
+            "size_bytes": facts.size_bytes,
+            "has_sha256": facts.has_sha256,
+            "auth_enabled": facts.auth_enabled,
+            "warnings": facts.warnings,
+        }),
+        Err(error) => json!({"file": file, "format": "etcd", "error": error.to_string()}),
+    }
 }
 
 fn parts_table(parts: &[Part]) -> String {
@@ -184,7 +220,7 @@ fn document(path: &Path, findings: &Findings) -> Value {
     let mut document = json!({
         "path": path.display().to_string(),
         "whole": corrupt == 0,
-        "files": findings.files.iter().map(render_file).collect::<Vec<_>>(),
+        "files": findings.files.iter().map(render_file).chain(findings.etcd.iter().map(etcd_document)).collect::<Vec<_>>(),
     });
     if let Some(meta) = &findings.meta {
         document["name"] = json!(meta.name);

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::{self, MissedTickBehavior};
 
-use lograft_client::{Client, Error, Options, TlsFiles};
+use lograft_client::{Error, Options, RawClient, TlsFiles};
 use lograft_proto::v1;
 
 use crate::cli::events::{EventReporter, Observation};
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Polls the nodes forever and reports what has changed.
 pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
-    let clients: Vec<Client> =
+    let clients: Vec<RawClient> =
         plan.nodes.iter().filter_map(|node| client(plan.endpoint(node), plan.client_tls())).collect();
     let mut reporter = EventReporter::new(plan.nodes.iter().map(|node| node.name.clone()).collect());
     let mut ready = false;
@@ -30,7 +30,7 @@ pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        let statuses = join_all(clients.iter().map(Client::status)).await;
+        let statuses = join_all(clients.iter().map(RawClient::status)).await;
         // With auth enabled, an unauthenticated client can only find out whether a node is serving.
         let needs_token = statuses.iter().any(is_denied);
         if !needs_token {
@@ -51,7 +51,7 @@ pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
     }
 }
 
-fn client(endpoint: String, tls: TlsFiles) -> Option<Client> {
+fn client(endpoint: String, tls: TlsFiles) -> Option<RawClient> {
     let options = Options {
         endpoints: vec![endpoint],
         tls,
@@ -59,7 +59,7 @@ fn client(endpoint: String, tls: TlsFiles) -> Option<Client> {
         command_timeout: TIMEOUT,
         ..Options::default()
     };
-    Client::new(&options).ok()
+    RawClient::new(&options).ok()
 }
 
 /// Whether the node is up but rejected the request for lack of credentials or permissions.
@@ -68,8 +68,8 @@ fn is_denied<T>(answer: &Result<T, Error>) -> bool {
 }
 
 /// Whether each node serves a linearizable read.
-async fn all_serve(clients: &[Client]) -> bool {
-    let read = async |client: &Client| {
+async fn all_serve(clients: &[RawClient]) -> bool {
+    let read = async |client: &RawClient| {
         let request = v1::GetRequest { key: "ready?".to_owned(), ..Default::default() };
         let read = client.get(request).await;
         // A denial counts as serving, because the node performs the linearizable read before the permission check.

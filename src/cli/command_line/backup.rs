@@ -24,6 +24,8 @@ Examples:
       restore one node of three; repeat for the other two
   zstd -dc monday.db.zst | lograft restore - --name n1 --data-dir d1
       restore a single-node cluster
+  lograft restore etcd.db --name n1 --data-dir d1
+      import the keys and leases in a file from `etcdctl snapshot save`
 
 Restore the same file for every node of the new cluster, with the same --initial-cluster and
 --initial-cluster-token, then start them with `lograft serve` and these flags. This creates a new
@@ -33,6 +35,7 @@ values and revisions. The flags have the same meaning as for `serve`.";
 pub(super) const VERIFY_NOTES: &str = "\
 Examples:
   lograft verify monday.db
+  lograft verify etcd.db                     a file from `etcdctl snapshot save`
   lograft verify /var/lib/lograft            the data directory of a stopped node
   zstd -dc monday.db.zst | lograft verify -
 
@@ -52,8 +55,11 @@ pub struct BackupArgs {
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// Backup file ("-" for stdin)
+    /// Backup file or etcd snapshot ("-" for stdin)
     pub file: PathBuf,
+    /// Restore an etcd snapshot that has authentication enabled; the new cluster has it disabled
+    #[arg(long)]
+    pub drop_etcd_auth: bool,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
     pub write_out: Format,

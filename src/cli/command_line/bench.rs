@@ -12,7 +12,7 @@ use lograft_config::parse_duration;
 pub(super) const BENCH_NOTES: &str = "\
 Examples:
   lograft bench                                        write in a closed loop for 10 s
-  lograft bench --fill 1000000                         write a million keys, each once
+  lograft bench --fill 1000000 --keep                  write a million keys, each once, and keep them
   lograft bench --fill 1000 --duration 5s --check      then read everything back
   lograft bench --rate 2000 --reads 90 --duration 1m   2000 operations per second
   lograft bench --distribution zipf --endpoints n1:2379,n2:2379,n3:2379 -w json
@@ -20,8 +20,11 @@ Examples:
 With --rate, operations are scheduled at fixed times and latency is measured from the scheduled time, so it
 includes queueing delay. Without --rate, each client sends its next operation when the previous one
 completes. Errors are counted by outcome: writes not applied, writes with an unknown outcome, and others
-(reads without a response). Requests are retried only with --request-ids. Keys have the prefix bench/ and are
-not deleted afterwards. Ctrl-C stops the run early and prints the results so far.";
+(reads without a response). Requests are retried only with --request-ids. Ctrl-C stops the run early and prints
+the results so far.
+
+Keys have the prefix bench/. Those that the run creates are deleted afterwards, also after Ctrl-C, unless --keep
+is given. Concurrent runs share their keys, so they need --keep.";
 
 /// The workload and the target cluster.
 #[derive(Debug, Args)]
@@ -74,6 +77,9 @@ pub struct BenchArgs {
     /// Read back the written keys, and fail if a value is wrong
     #[arg(long)]
     check: bool,
+    /// Do not delete the created keys afterwards
+    #[arg(long)]
+    pub keep: bool,
     #[command(flatten)]
     pub client: ClientArgs,
 }

@@ -89,7 +89,7 @@ fn subcommands(parent: &Command, path: &str, client: &[String]) -> String {
     let mut text = String::new();
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
         let path = format!("{path} {}", command.get_name());
-        if command.has_subcommands() {
+        if command.is_subcommand_required_set() {
             text += &subcommands(command, &path, client);
             continue;
         }
@@ -105,6 +105,7 @@ fn subcommands(parent: &Command, path: &str, client: &[String]) -> String {
         if !args.is_empty() {
             text += &format!("\n{args}");
         }
+        text += &subcommands(command, &path, client);
     }
     text
 }

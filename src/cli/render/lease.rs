@@ -1,5 +1,10 @@
 //! Renders lease responses.
 
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::undo::count_keys;
 use super::{Format, cell, id_text, line, number, number_table, table, visible};
 use lograft_client::v1;
 use lograft_os::clock::date;
@@ -48,30 +53,66 @@ pub(in super::super) fn time_to_live(format: Format, answer: v1::TimeToLiveRespo
     }
 }
 
+/// An entry of the lease list.
+#[derive(Debug, Serialize)]
+pub(in super::super) struct LeaseStatus {
+    #[serde(flatten)]
+    pub(in super::super) info: v1::LeaseInfo,
+    pub(in super::super) left_ms: u64,
+}
+
+/// The JSON document of the lease list.
+#[derive(Serialize)]
+struct LeaseListDoc {
+    header: Option<v1::Header>,
+    leases: Vec<LeaseStatus>,
+}
+
 /// Renders the lease list.
-pub(in super::super) fn list(format: Format, answer: v1::LeaseListResponse) -> String {
+pub(in super::super) fn list(format: Format, header: Option<v1::Header>, leases: Vec<LeaseStatus>) -> String {
     match format {
-        Format::Simple => answer.leases.iter().map(lease_line).collect(),
-        Format::Json => line(&answer),
+        Format::Simple => leases.iter().map(lease_line).collect(),
+        Format::Json => line(&LeaseListDoc { header, leases }),
         Format::Table => {
-            let row = |v1::LeaseInfo { id, ttl_ms, owner, name, granted_s }| {
+            let row = |LeaseStatus { info, left_ms }| {
+                let v1::LeaseInfo { id, ttl_ms, owner, name, granted_s, keys } = info;
                 let granted = if granted_s == 0 { String::new() } else { date(granted_s) };
-                [id_text(id), ttl_ms.to_string(), owner, visible(&name, ""), granted]
+                let keys = keys.map(|keys| keys.to_string()).unwrap_or_default();
+                [
+                    id_text(id),
+                    ttl_ms.to_string(),
+                    left_ms.to_string(),
+                    keys,
+                    owner,
+                    visible(&name, ""),
+                    granted,
+                ]
             };
-            table(&["LEASE", "TTL MS", "OWNER", "NAME", "GRANTED"], answer.leases.into_iter().map(row))
+            table(
+                &["LEASE", "TTL MS", "LEFT MS", "KEYS", "OWNER", "NAME", "GRANTED"],
+                leases.into_iter().map(row),
+            )
         }
     }
 }
 
-/// Renders a lease's ID, followed by its owner, name and grant time where known.
-fn lease_line(lease: &v1::LeaseInfo) -> String {
+/// Renders a lease's ID and time left, followed by its key count, owner, name and grant time where known.
+fn lease_line(LeaseStatus { info, left_ms }: &LeaseStatus) -> String {
+    let [left, ttl] = [left_ms, &info.ttl_ms].map(|time_ms| seconds(time_ms.div_ceil(1000)));
     let known = [
-        (!lease.owner.is_empty()).then(|| format!("of {}", lease.owner)),
-        (!lease.name.is_empty()).then(|| visible(&lease.name, "")),
-        (lease.granted_s > 0).then(|| format!("since {}", date(lease.granted_s))),
+        Some(id_text(info.id)),
+        Some(format!("{left} left of {ttl}")),
+        info.keys.map(|keys| count_keys(usize::try_from(keys).unwrap_or(usize::MAX))),
+        (!info.owner.is_empty()).then(|| format!("of {}", info.owner)),
+        (!info.name.is_empty()).then(|| visible(&info.name, "")),
+        (info.granted_s > 0).then(|| format!("since {}", date(info.granted_s))),
     ];
-    let known: Vec<_> = [id_text(lease.id)].into_iter().chain(known.into_iter().flatten()).collect();
-    known.join(", ") + "\n"
+    known.into_iter().flatten().collect::<Vec<_>>().join(", ") + "\n"
+}
+
+/// Formats a number of seconds, such as `1m 30s`.
+pub(super) fn seconds(seconds: u64) -> String {
+    humantime::format_duration(Duration::from_secs(seconds)).to_string()
 }
 
 fn lease_table(id: u64, ttl_ms: u64) -> String {

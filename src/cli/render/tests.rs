@@ -26,9 +26,8 @@ fn parse(line: impl AsRef<[u8]>) -> Value {
 #[test]
 fn a_get_prints_the_key_line_then_the_value_line() {
     let answer = v1::GetResponse { header: header_3(), kv: Some(kv("greeting", "hello")) };
-    assert_eq!(get(Format::Simple, answer.clone(), false), b"greeting\nhello\n");
-    assert_eq!(get(Format::Simple, answer.clone(), true), b"hello\n");
-    let document = parse(get(Format::Json, answer, false));
+    assert_eq!(get(Format::Simple, answer.clone()), b"greeting\nhello\n");
+    let document = parse(get(Format::Json, answer));
     assert_eq!(
         document,
         json!({
@@ -41,10 +40,9 @@ fn a_get_prints_the_key_line_then_the_value_line() {
 #[test]
 fn a_missing_key_prints_nothing() {
     let answer = v1::GetResponse { header: header_3(), kv: None };
-    assert_eq!(get(Format::Simple, answer.clone(), false), b"");
-    assert_eq!(get(Format::Simple, answer.clone(), true), b"");
-    assert_eq!(get(Format::Table, answer.clone(), false), b"");
-    assert!(parse(get(Format::Json, answer, false)).get("kv").is_none());
+    assert_eq!(get(Format::Simple, answer.clone()), b"");
+    assert_eq!(get(Format::Table, answer.clone()), b"");
+    assert!(parse(get(Format::Json, answer)).get("kv").is_none());
 }
 
 #[test]
@@ -80,9 +78,8 @@ fn what_is_not_text_is_printed_as_it_is_and_as_base64_in_json() {
     let bytes = |bytes: &'static [u8]| bytes::Bytes::from_static(bytes);
     let kv = v1::KeyValue { key_bytes: bytes(b"k\xff"), value_bytes: bytes(b"\0\xfe"), ..Default::default() };
     let answer = v1::GetResponse { header: header_3(), kv: Some(kv) };
-    assert_eq!(get(Format::Simple, answer.clone(), false), b"k\xff\n\0\xfe\n");
-    assert_eq!(get(Format::Simple, answer.clone(), true), b"\0\xfe\n");
-    let document = parse(get(Format::Json, answer, false));
+    assert_eq!(get(Format::Simple, answer.clone()), b"k\xff\n\0\xfe\n");
+    let document = parse(get(Format::Json, answer));
     assert_eq!((&document["kv"]["key64"], &document["kv"]["value64"]), (&json!("a/8="), &json!("AP4=")));
     assert!(document["kv"].get("key").is_none() && document["kv"].get("value").is_none());
 }

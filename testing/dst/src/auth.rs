@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::join3;
 use lograft::client::v1::change_auth_request::Change;
-use lograft::client::{Client, Error, Options, token, v1};
+use lograft::client::{Error, Options, RawClient, token, v1};
 use lograft_fuzzing::chance::Chance;
 use tokio::time::timeout;
 
@@ -57,13 +57,13 @@ struct Seen {
 type Shared = Arc<Mutex<Seen>>;
 
 /// Retries an auth change until it succeeds. Returns whether an earlier attempt may still be in flight.
-async fn change(operator: &Client, change: Change) -> bool {
+async fn change(operator: &RawClient, change: Change) -> bool {
     let mut may_follow = false;
     loop {
         match operator.change_auth(change.clone()).await {
             Ok(_) => return may_follow,
             // An earlier attempt already performed the removal.
-            Err(Error::Failed(_))
+            Err(Error::Rejected(_))
                 if let Change::RemoveToken(token) = &change
                     && is_removed(operator, token).await =>
             {
@@ -75,12 +75,12 @@ async fn change(operator: &Client, change: Change) -> bool {
     }
 }
 
-async fn is_removed(operator: &Client, token: &v1::Token) -> bool {
+async fn is_removed(operator: &RawClient, token: &v1::Token) -> bool {
     retry(|| operator.show_auth()).await.tokens.iter().all(|known| known.sha256 != token.sha256)
 }
 
 /// Writes a marker key and returns its revision. Auth changes consume no revision, so markers order them.
-async fn mark(operator: &Client) -> u64 {
+async fn mark(operator: &RawClient) -> u64 {
     revision_of(retry(|| operator.set(set_request(OWN, "mark"))).await.header)
 }
 
@@ -106,7 +106,7 @@ fn token_of(user: &str, token: &str) -> v1::Token {
 }
 
 /// Enables auth. Returns a revision from which permissions are enforced.
-async fn enable(operator: Client, [operators, users, expired]: [String; 3]) -> u64 {
+async fn enable(operator: RawClient, [operators, users, expired]: [String; 3]) -> u64 {
     for first in [
         role("all", "", "rw"),
         role("app", "app/", "rw"),
@@ -132,7 +132,7 @@ async fn enable(operator: Client, [operators, users, expired]: [String; 3]) -> u
 }
 
 /// Repeatedly revokes and restores the user's permissions or token.
-async fn operate(operator: Client, own: v1::Token, seen: Shared, mut chance: Chance) {
+async fn operate(operator: RawClient, own: v1::Token, seen: Shared, mut chance: Chance) {
     while !locked(&seen).has_ended {
         sleep_ms(chance.below(1_500)).await;
         let (taken, given) = match chance.below(3) {
@@ -185,7 +185,7 @@ async fn use_permissions(caller: Caller, seen: Shared, mut chance: Chance) {
 }
 
 /// Keeps the user's lease alive at one node. This must fail after the token is revoked, even if the node lags.
-async fn keep_alive(client: Client, seen: Shared, verdict: Verdict) {
+async fn keep_alive(client: RawClient, seen: Shared, verdict: Verdict) {
     let lease = retry(|| client.grant(v1::GrantRequest { ttl_ms: 3_600_000, ..Default::default() })).await.id;
     loop {
         let revoked = locked(&seen).revoked_since;
@@ -217,7 +217,7 @@ async fn repeat(caller: Caller, verdict: Verdict, seed: u64) {
 }
 
 /// Keeps a watch open until the server cancels it, and records the revisions that it receives.
-async fn watch(client: Client, seen: Shared) {
+async fn watch(client: RawClient, seen: Shared) {
     loop {
         let mut watch = client.watch(v1::WatchRequest { key: OWN.to_owned(), ..Default::default() });
         while let Ok(Ok(response)) = timeout(Duration::from_secs(3), watch.next()).await {
@@ -271,7 +271,7 @@ fn revoke_behind_a_node(
     let leader = cluster.until("a leader is elected", Cluster::leader)?;
     let (node, token) = ((leader + 1) % 3, token::new());
     let [operator, client] = [(leader, operators), (node, &token)].map(|(node, token)| {
-        Client::new(&Options { token: Some(token.to_owned()), ..cluster.options(&[node]) })
+        RawClient::new(&Options { token: Some(token.to_owned()), ..cluster.options(&[node]) })
             .expect("the endpoints are valid")
     });
     let (admin, user, given) = (operator.clone(), client.clone(), token_of("user", &token));
@@ -312,7 +312,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let seen = Shared::default();
     let [operators, users, expired, unknown] = [(); 4].map(|()| token::new());
     let caller = |cluster: &Cluster, nodes: &[usize], name, token: Option<&String>| {
-        let client = Client::new(&Options { token: token.cloned(), ..cluster.options(nodes) })
+        let client = RawClient::new(&Options { token: token.cloned(), ..cluster.options(nodes) })
             .expect("the endpoints are valid");
         Caller { name, client, endpoint: cluster.endpoint(nodes[0]), token: token.cloned() }
     };

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
-use lograft::client::{Client, Options, TlsFiles, tls};
+use lograft::client::{Options, RawClient, TlsFiles, tls};
 use lograft::net::{self, Duplex};
 use lograft::proto::v1;
 use lograft::proto::v1::raft_client::RaftClient;
@@ -98,7 +98,7 @@ fn write(path: &str, text: &str) {
 
 /// Spawns a client that keeps reading and watching, and counts its successful responses in `served`.
 fn linger(cluster: &mut Cluster, node: usize, tls: TlsFiles, served: &Arc<Mutex<u64>>) {
-    let client = Client::new(&Options { tls, ..cluster.options(&[node]) }).expect("the TLS files exist");
+    let client = RawClient::new(&Options { tls, ..cluster.options(&[node]) }).expect("the TLS files exist");
     let (mut watch, watched) = (
         client.watch(v1::WatchRequest { prefix: "register/".to_owned(), ..Default::default() }),
         Arc::clone(served),

@@ -7,13 +7,14 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft::actor::{ActorEnd, NodeHandle};
-use lograft::client::{Client, Options, TlsFiles};
+use lograft::actor::{ActorEnd, NodeHandle, RequestOptions};
+use lograft::client::{Options, RawClient, TlsFiles};
 use lograft::config::{Layers, ServerConfig};
 use lograft::server::{Server, StartError};
 use lograft_fuzzing::chance::Chance;
+use lograft_kv::Command;
 use lograft_mem_os::MemOs;
-use lograft_node::{HaltReason, Limits, RoleName, Status};
+use lograft_node::{ClientRequest, HaltReason, Limits, RoleName, Status};
 use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
 use tokio::sync::oneshot;
 
@@ -52,6 +53,8 @@ pub struct Cluster {
     network: [u8; 2],
     /// The limits of each node, set low so that little data is needed to reach them.
     pub limits: Limits,
+    /// The limit of the history that each node proposes when it starts; `None` keeps the default, which no run fills.
+    pub history_limit_bytes: Option<u64>,
     /// The clients' TLS files, if all ports use TLS.
     pub tls: Option<TlsFiles>,
     /// The faults injected so far.
@@ -143,7 +146,12 @@ fn dns_name(node: &str) -> String {
 }
 
 /// Runs a server from startup to exit.
-async fn serve(config: ServerConfig, stopped: oneshot::Receiver<()>, seen: Arc<Mutex<Seen>>) -> End {
+async fn serve(
+    config: ServerConfig,
+    history_limit_bytes: Option<u64>,
+    stopped: oneshot::Receiver<()>,
+    seen: Arc<Mutex<Seen>>,
+) -> End {
     let mut stop = pin!(async {
         // Dropping the sender also requests a shutdown.
         let _ = stopped.await;
@@ -164,6 +172,9 @@ async fn serve(config: ServerConfig, stopped: oneshot::Receiver<()>, seen: Arc<M
         },
     };
     tokio::spawn(look(server.handle().clone(), feature_level, Arc::clone(&seen)));
+    if let Some(limit_bytes) = history_limit_bytes {
+        tokio::spawn(limit_history(server.handle().clone(), limit_bytes));
+    }
     match server.run(stop).await {
         ActorEnd::ShutDown => End::Stopped,
         ActorEnd::Removed(index) => End::GoneForGood(format!("removed by entry {index}")),
@@ -180,6 +191,12 @@ async fn serve(config: ServerConfig, stopped: oneshot::Receiver<()>, seen: Arc<M
             End::Failed(reason.to_string())
         }
     }
+}
+
+/// Sets the limit of the history. Bypasses the API, whose minimum is too large for a short run to reach.
+async fn limit_history(node: NodeHandle, limit_bytes: u64) {
+    let request = ClientRequest::Write(Command::LimitHistory { limit_bytes });
+    retry(|| node.request(request.clone(), RequestOptions::default())).await;
 }
 
 /// Polls a node's status while it runs, and checks invariants.
@@ -212,14 +229,25 @@ impl Cluster {
             tombstone_retention_ms: TOMBSTONE_AGE_MS,
             long_entry_keys: chance.pick(&[2, 5_000]),
             entry_cache_bytes: chance.pick(&[1 << 10, 1 << 20]),
-            watch_window_bytes: chance.pick(&[4 << 10, 64 << 10, 8 << 20]),
             watch_response_bytes: chance.pick(&[1, 200, 64 << 10]),
             ..Limits::default()
         };
         let verdict = Verdict::default();
         let seen = Arc::new(Mutex::new(Seen { verdict: verdict.clone(), ..Seen::default() }));
         let (nodes, client_machines, faults) = (Vec::new(), vec![clients], Faults::default());
-        Self { simulation, nodes, client_machines, network, limits, tls: None, faults, verdict, seen, chance }
+        Self {
+            simulation,
+            nodes,
+            client_machines,
+            network,
+            limits,
+            history_limit_bytes: None,
+            tls: None,
+            faults,
+            verdict,
+            seen,
+            chance,
+        }
     }
 
     /// The properties of the network.
@@ -337,8 +365,8 @@ impl Cluster {
     }
 
     /// Creates a client that tries `nodes` in the given order.
-    pub fn client(&self, nodes: &[usize]) -> Client {
-        Client::new(&self.options(nodes)).expect("the endpoints are valid")
+    pub fn client(&self, nodes: &[usize]) -> RawClient {
+        RawClient::new(&self.options(nodes)).expect("the endpoints are valid")
     }
 
     /// The settings of a node.
@@ -369,7 +397,7 @@ impl Cluster {
             return;
         }
         let (stop, stopped) = oneshot::channel();
-        let process = serve(self.config(node), stopped, Arc::clone(&self.seen));
+        let process = serve(self.config(node), self.history_limit_bytes, stopped, Arc::clone(&self.seen));
         let node = &mut self.nodes[node];
         tracing::info!(node = node.name, "starting");
         node.starts_at = None;

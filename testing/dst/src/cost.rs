@@ -7,7 +7,7 @@ use std::thread;
 
 use clap::ValueEnum;
 use futures_util::future::join_all;
-use lograft::client::Client;
+use lograft::client::RawClient;
 use lograft_node::Limits;
 use tracing::Level;
 
@@ -61,7 +61,7 @@ fn begin_counting() {
     std::hint::black_box("the counters are zeroed");
 }
 
-fn load(cluster: &mut Cluster, connections: &[Client], operation: Operation) -> Result<(), Violation> {
+fn load(cluster: &mut Cluster, connections: &[RawClient], operation: Operation) -> Result<(), Violation> {
     let client = |number: usize| {
         let connection = connections[number % connections.len()].clone();
         async move {

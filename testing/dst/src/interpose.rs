@@ -9,8 +9,8 @@ use std::cell::Cell;
 use std::ffi::{c_int, c_uint, c_void};
 use std::time::Duration;
 
-/// The wall-clock time at which every simulation starts: 2026-01-01.
-const EPOCH: Duration = Duration::from_secs(1_767_225_600);
+/// The wall-clock time at which every simulation starts: 2027-01-01.
+const EPOCH: Duration = Duration::from_secs(1_798_761_600);
 
 thread_local! {
     /// Simulated time since the start, without drift; `None` outside a simulation thread.

@@ -1,10 +1,17 @@
-//! Workload: clients write, read and watch a few keys through all nodes, with the client library and over HTTP.
+//! Workload: clients write, read and watch a few keys through all nodes, with the client library, over HTTP and
+//! through etcd's API.
 //!
 //! Writes to the shared keys carry a request id and are retried until answered. Other writes are sent once, each to a
 //! unique key, so a final read reveals their outcome. Every revision is thus accounted for and the full history is
 //! known. `model` replays it, and each response must match the model at the response's revision. That revision must not
 //! be older than any that was observed before the request was sent. Together, these checks establish linearizability.
+//! A read of a past revision must match the model there, unless a small history limit has compacted it.
+//!
+//! etcd's API has no request ids. Its writes to the shared keys are sent once, in a transaction that also sets a unique
+//! key.
 
+mod changes;
+mod etcd;
 mod execution;
 pub(crate) mod model;
 pub(crate) mod requests;
@@ -16,16 +23,18 @@ use std::time::Duration;
 
 use lograft::client::v1::op::Op;
 use lograft::client::v1::op_result::Result as OpResult;
-use lograft::client::{Client, Options, v1};
+use lograft::client::{Options, RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 
 use crate::cluster::Cluster;
 use crate::{Map, Verdict, Violation, locked, require, retry, set_request, sleep_ms};
 use model::{Answer, Call, History, Known};
-use requests::{Generator, KEYS, Operation};
+use requests::{Generator, KEYS, Operation, branch};
 use transport::{Failure, Transport};
 
 const WRITERS: u64 = 4;
+/// Additional writers, which use etcd's API.
+const ETCD_WRITERS: u64 = 2;
 const WATCHERS: u64 = 5;
 /// Clients that open one short watch after another.
 const VISITORS: u64 = 2;
@@ -38,8 +47,8 @@ const FAULTS: Duration = Duration::from_secs(20);
 #[derive(Debug, Default)]
 struct Seen {
     calls: Vec<Call>,
-    /// The writes that were sent once and not answered, by their keys.
-    unanswered: Vec<(String, Failure)>,
+    /// The writes that were sent once and not answered, by their unique keys.
+    unanswered: Vec<(String, Operation, Failure)>,
     /// The highest revision observed so far. Later requests must return at least this revision.
     newest: u64,
     has_ended: bool,
@@ -78,6 +87,7 @@ impl Writer {
             }
             let id = format!("{}.{count}", self.name);
             match self.requests.chance.below(10) {
+                0..5 if self.uses_etcd() => self.write_marked(&id).await,
                 0..5 => {
                     let operation = self.requests.write();
                     self.write_until_answered(operation, &id).await;
@@ -87,6 +97,10 @@ impl Writer {
             }
             sleep_ms(self.requests.chance.below(50)).await;
         }
+    }
+
+    fn uses_etcd(&self) -> bool {
+        matches!(self.transports[0], Transport::Etcd(_))
     }
 
     /// Writes values of up to `max_bytes` to keys that only watches read.
@@ -147,17 +161,43 @@ impl Writer {
     }
 
     async fn write_once(&mut self, id: &str) {
-        let (key, known) = (format!("once/{id}"), locked(&self.seen).known());
-        let operation = Operation::set(&key);
+        let key = format!("once/{id}");
+        self.send_once(Operation::set(&key), key).await;
+    }
+
+    /// Writes to the shared keys once, in a transaction that sets a unique key in both branches.
+    async fn write_marked(&mut self, id: &str) {
+        let (key, mut op) = (format!("once/{id}"), self.requests.write().op);
+        etcd::restrict(&mut op);
+        let mut txn = match op {
+            Op::Txn(txn) => txn,
+            op => v1::TxnRequest { success: branch([op]), ..Default::default() },
+        };
+        for ops in [&mut txn.success, &mut txn.failure] {
+            ops.extend(branch([Operation::set(&key).op]));
+        }
+        self.send_once(Op::Txn(txn).into(), key).await;
+    }
+
+    async fn send_once(&mut self, operation: Operation, key: String) {
+        let known = locked(&self.seen).known();
         match self.send(&operation, "", false).await {
             Ok(answer) => self.note(operation, known, answer),
-            Err(failure) => locked(&self.seen).unanswered.push((key, failure)),
+            Err(failure) => locked(&self.seen).unanswered.push((key, operation, failure)),
         }
     }
 
-    /// Reads once, or all pages of a list that is sorted by key.
+    /// Reads once, or all pages of a list that is sorted by key. Some reads are of a past revision.
     async fn read(&mut self) {
-        let mut operation = self.requests.read();
+        let newest = locked(&self.seen).newest;
+        let mut operation = if self.requests.chance.percent(40) {
+            self.requests.past_read(newest)
+        } else {
+            self.requests.read()
+        };
+        if self.uses_etcd() {
+            etcd::restrict(&mut operation.op);
+        }
         loop {
             let known = if operation.may_be_stale() { Known::default() } else { locked(&self.seen).known() };
             let Ok(answer) = self.send(&operation, "", false).await else { return };
@@ -177,7 +217,7 @@ impl Writer {
 /// Sends a DeleteRange with a `limit` twice under one request id. The retry must delete nothing more.
 async fn delete_a_page(
     transports: [Transport; 2],
-    client: Client,
+    client: RawClient,
     keys: Map,
     limit: u32,
 ) -> Result<(), Violation> {
@@ -199,6 +239,27 @@ async fn delete_a_page(
         left.len(),
         keys.len()
     );
+    Ok(())
+}
+
+/// Sends Puts and DeleteRanges through etcd's API, outside of transactions. Nothing could reveal the outcome of one
+/// that is not answered, so this runs when no other client writes, and ends at the first failure.
+async fn write_unmarked(transport: Transport, mut keys: Map, seed: u64) -> Result<(), Violation> {
+    let mut requests = Generator::new(seed, "k/", LEASE);
+    for _ in 0..20 {
+        let operation = requests.change().0.into();
+        let Ok(answer) = transport.send(&operation, "").await else { break };
+        let at = match answer {
+            Answer::Done(revision, _) => revision - u64::from(answer.changed_at().is_some()),
+            _ => 0,
+        };
+        let (expected, changes) = execution::execute(&operation, &keys, at);
+        require!(answer == expected, "{operation:?} got {answer:?}, expected {expected:?}");
+        for (key, kv) in changes {
+            keys.remove(&key);
+            keys.extend(kv.map(|kv| (key, kv)));
+        }
+    }
     Ok(())
 }
 
@@ -227,6 +288,7 @@ fn stop_leader_with_uncommitted_write(cluster: &mut Cluster) -> Result<(), Viola
 /// # Errors
 /// Fails if an invariant is violated.
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
+    cluster.history_limit_bytes = chance.pick(&[Some(4 << 10), Some(64 << 10), None]);
     let mut nodes = cluster.bootstrap(chance.pick(&[3, 3, 3, 3, 5]));
     let seen = Shared::default();
     cluster.wait("a lease is granted", crate::grant(cluster.client(&nodes), LEASE))?;
@@ -234,14 +296,14 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let affordable = cluster.profile().nodes.bytes_per_second.map_or(u64::MAX, |bandwidth| bandwidth / 50);
     let large_bytes = chance.pick(&[4_000, 30_000, 150_000]).min(affordable);
     let mut writers = Vec::new();
-    for number in 0..=WRITERS {
+    for number in 0..=WRITERS + ETCD_WRITERS {
         chance.shuffle(&mut nodes);
         // Even the shortest client timeout must allow for connecting and for a forwarded write.
         let round_trip = cluster.profile().nodes.round_trip();
         let command_timeout = Duration::from_millis(chance.pick(&[300, 1_500, 5_000])).max(6 * round_trip);
         let library = |nodes: &[usize], request_ids| {
             Transport::Library(
-                Client::new(&Options { request_ids, command_timeout, ..cluster.options(nodes) })
+                RawClient::new(&Options { request_ids, command_timeout, ..cluster.options(nodes) })
                     .expect("the endpoints are valid"),
             )
         };
@@ -251,7 +313,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             0 | 1 => vec![library(&nodes, true), library(&nodes, true), library(&nodes, false)],
             2 => nodes.iter().map(|node| library(&[*node], true)).collect(),
             3 => http().chain([library(&nodes, true)]).collect(),
-            _ => http().take(1).chain([Transport::Library(cluster.client(&nodes))]).collect(),
+            WRITERS => http().take(1).chain([Transport::Library(cluster.client(&nodes))]).collect(),
+            _ => cluster.endpoints().into_iter().map(Transport::Etcd).collect(),
         };
         let writer = Writer {
             name: format!("w{number}"),
@@ -268,6 +331,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     }
     let watchers =
         (0..WATCHERS + VISITORS).map(|number| watchers::spawn(cluster, number, &seen, chance)).collect();
+    let etcd_watcher =
+        etcd::watcher::run(cluster.endpoints(), Arc::clone(&seen), Chance::new(chance.seed(), 0));
+    let etcd_watcher = cluster.spawn(etcd_watcher);
     cluster.disturb(FAULTS, chance)?;
     cluster.calm()?;
     for node in cluster.all() {
@@ -294,28 +360,31 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     locked(&seen).calls.push(last);
     let watched: Vec<_> =
         cluster.join("all watchers have received all events", watchers)?.into_iter().flatten().collect();
+    let etcd_watches = cluster.join("etcd's watches have received all events", vec![etcd_watcher])?.remove(0);
     let (client, unanswered) = (cluster.client(&nodes), std::mem::take(&mut locked(&seen).unanswered));
     let found = cluster.wait("the last read", crate::read_all(client, "once/"))?;
     let mut calls = std::mem::take(&mut locked(&seen).calls);
-    for (key, failure) in unanswered {
+    let answered = calls.len();
+    for (key, operation, failure) in unanswered {
         let Some(v1::KeyValue { mod_revision, .. }) = found.get(&key) else { continue };
         require!(
             failure == Failure::Unknown,
             "{key} was reported as not applied, but exists at revision {mod_revision}"
         );
-        calls.push(Call {
-            operation: Operation::set(&key),
-            known: Known::default(),
-            answer: Answer::stored(*mod_revision),
-        });
+        calls.push(Call { operation, known: Known::default(), answer: Answer::stored(*mod_revision) });
     }
-    let history = History::from_calls(&calls)?;
-    calls.iter().enumerate().try_for_each(|(position, call)| history.verify(position, call))?;
+    let history = History::from_calls(&calls, cluster.history_limit_bytes.is_some())?;
+    calls[..answered].iter().enumerate().try_for_each(|(position, call)| history.verify(position, call))?;
     require!(
         found == history.keys_at(&("once/".to_owned().."once0".to_owned()), u64::MAX),
         "the keys that were written once differ from the responses to their writes"
     );
     watched.iter().try_for_each(|watched| watched.verify(&history))?;
+    etcd_watches.iter().try_for_each(|watch| watch.verify(&history))?;
+    changes::verify(cluster, &history)?;
+    let keys = history.keys_at(&(key(0)..key(KEYS)), u64::MAX);
+    let writes = write_unmarked(Transport::Etcd(cluster.endpoint(nodes[0])), keys, chance.seed());
+    cluster.wait("etcd's writes are answered", writes)??;
     let mut transports =
         [Transport::Library(cluster.client(&nodes)), Transport::Http(cluster.endpoint(nodes[0]), None)];
     chance.shuffle(&mut transports);
@@ -327,5 +396,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         1 => watchers::wait_through_an_install(cluster)?,
         _ => {}
     }
-    Ok((calls.len() + watched.iter().map(|watched| watched.responses.len()).sum::<usize>()) as u64)
+    let responses = watched.iter().map(|watched| watched.responses.len());
+    let responses = responses.chain(etcd_watches.iter().map(|watch| watch.responses.len()));
+    Ok((calls.len() + responses.sum::<usize>()) as u64)
 }

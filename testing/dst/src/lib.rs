@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lograft::client::{Client, v1};
+use lograft::client::{RawClient, v1};
 
 /// How long the cluster may take to recover after the faults have ended.
 const RECOVERY: Duration = Duration::from_secs(60);
@@ -87,7 +87,7 @@ async fn retry<T, E, F: Future<Output = Result<T, E>>>(mut attempt: impl FnMut()
 type Map = BTreeMap<String, v1::KeyValue>;
 
 /// Reads all keys with a prefix, page by page.
-async fn read_all(client: Client, prefix: &str) -> Map {
+async fn read_all(client: RawClient, prefix: &str) -> Map {
     let mut all = Map::new();
     loop {
         let start_after = all.keys().next_back().cloned().unwrap_or_default();
@@ -101,7 +101,7 @@ async fn read_all(client: Client, prefix: &str) -> Map {
 }
 
 /// Grants the lease with this id for an hour.
-async fn grant(client: Client, id: u64) {
+async fn grant(client: RawClient, id: u64) {
     while retry(|| client.keep_alive(id)).await.ttl_ms == 0 {
         drop(client.grant(v1::GrantRequest { id, ttl_ms: 3_600_000, ..Default::default() }).await);
     }

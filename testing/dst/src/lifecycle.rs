@@ -74,6 +74,11 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         lifecycle.disturb(Duration::from_secs(3), 1_000)?;
         lifecycle.recover()?;
     }
+    // The history must then come from the disks.
+    if lifecycle.chance.percent(50) && lifecycle.cluster.faults.strikes(Fault::PowerCut, "all nodes") {
+        lifecycle.all().into_iter().for_each(|node| lifecycle.cluster.kill(node, false));
+        lifecycle.recover()?;
+    }
     Ok(lifecycle.ledger.settle(lifecycle.cluster)?.len() as u64)
 }
 

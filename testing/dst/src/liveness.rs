@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use lograft::client::{Client, Options};
+use lograft::client::{Options, RawClient};
 use lograft_fuzzing::chance::Chance;
 use lograft_node::{Limits, RoleName};
 use lograft_types::Term;
@@ -55,7 +55,7 @@ struct Run<'a> {
     cluster: &'a mut Cluster,
     chance: Chance,
     /// A client of each node.
-    clients: Vec<Client>,
+    clients: Vec<RawClient>,
     round_trip: Duration,
     /// The leader and its term when the cluster last settled.
     leader: usize,
@@ -100,7 +100,7 @@ fn play(
     let nodes = cluster.bootstrap(chance.pick(&[3, 5]));
     let client = |node: &usize| {
         let options = Options { command_timeout: Duration::from_secs(20), ..cluster.options(&[*node]) };
-        Client::new(&options).expect("the endpoint is valid")
+        RawClient::new(&options).expect("the endpoint is valid")
     };
     let clients: Vec<_> = nodes.iter().map(client).collect();
     // Traffic changes how soon TCP recovers, and whose log is ahead in an election.

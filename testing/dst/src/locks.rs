@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft::client::{Client, Error, Lock, v1};
+use lograft::client::{Client, Error, Lock, RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 use tokio::time::{Instant, timeout};
 
@@ -77,7 +77,7 @@ impl Held {
 
 struct Contender {
     number: usize,
-    client: Client,
+    client: RawClient,
     endpoints: Vec<String>,
     held: Shared,
     chance: Chance,
@@ -90,7 +90,9 @@ impl Contender {
                 (Duration::from_millis(self.chance.between(1_000, 4_000)), self.number.to_string());
             // Some contenders time out quickly. The others wait longer than the test does.
             let wait_limit = Duration::from_millis(self.chance.pick(&[300, 600_000, 600_000, 600_000]));
-            let Ok(Ok(lock)) = timeout(wait_limit, self.client.campaign(LOCK, name.into(), ttl)).await else {
+            let Ok(Ok(lock)) =
+                timeout(wait_limit, Client::from(self.client.clone()).campaign(LOCK, name).ttl(ttl)).await
+            else {
                 sleep_ms(self.chance.below(200)).await;
                 continue;
             };
@@ -98,9 +100,11 @@ impl Contender {
             locked(&self.held).take(self.number, &lock);
             for _ in 0..self.chance.below(8) {
                 // Write even if the lock may be lost: the cluster must reject late writes.
-                if let Some(revision) =
-                    self.write(lock.lease().id()).await.and_then(|answer| answer.changed_at())
-                {
+                let written = match self.chance.percent(30) {
+                    true => self.write_fenced(&lock).await,
+                    false => self.write(lock.lease().id()).await.and_then(|answer| answer.changed_at()),
+                };
+                if let Some(revision) = written {
                     locked(&self.held).write(revision, lock.revision());
                 }
                 self.look(&lock).await;
@@ -109,7 +113,10 @@ impl Contender {
             locked(&self.held).leave(self.number);
             let lease = lock.lease().id();
             // If unlocking fails, the lease expires on its own.
-            if let Some(lock) = Arc::into_inner(lock).filter(|_| self.chance.percent(80))
+            let Some(lock) = Arc::into_inner(lock) else { continue };
+            if self.chance.percent(10) {
+                lock.abandon();
+            } else if self.chance.percent(90)
                 && lock.unlock().await.is_ok()
                 && let Some(answer) = self.write(lease).await
                 && answer != Answer::NoLease
@@ -119,6 +126,14 @@ impl Contender {
                     .violate(format!("a write fenced by a revoked lease got {answer:?}"));
             }
         }
+    }
+
+    /// Sends a write that is fenced by the lock's lease and key. Returns its revision.
+    async fn write_fenced(&mut self, lock: &Lock) -> Option<u64> {
+        let set = Client::from(self.client.clone()).set("holder", lock.key()).fenced_by(lock);
+        // The lock may be lost in between, which only the cluster can detect.
+        sleep_ms(self.chance.below(300)).await;
+        set.await.ok()
     }
 
     /// Sends a random write that is fenced by this lease, sometimes twice under one id.
@@ -143,7 +158,7 @@ impl Contender {
     /// Checks that the election reports this contender as leader while it holds the lock.
     async fn look(&mut self, lock: &Lock) {
         if self.chance.percent(20) {
-            drop(lock.proclaim(self.number.to_string().into()).await);
+            drop(lock.proclaim(self.number.to_string()).await);
         }
         let Ok(leader) = self.client.leader(LOCK).await else { return };
         let is_own = |kv: &v1::KeyValue| kv.key == lock.key() && kv.value == self.number.to_string();
@@ -158,7 +173,7 @@ impl Contender {
 }
 
 /// Holds one lease after another, and renews each manually, at random nodes and ever closer to expiry.
-async fn rely_on_leases(clients: Vec<Client>, verdict: Verdict, mut chance: Chance) {
+async fn rely_on_leases(clients: Vec<RawClient>, verdict: Verdict, mut chance: Chance) {
     loop {
         let (sent, ttl_ms) = (Instant::now(), chance.between(500, 3_000));
         let grant = v1::GrantRequest { ttl_ms, ..Default::default() };
@@ -184,11 +199,11 @@ async fn rely_on_leases(clients: Vec<Client>, verdict: Verdict, mut chance: Chan
 
 /// Checks, without faults, that a client whose key is deleted loses the lock at once, and that the next waiter gets it.
 async fn check_lock_loss(
-    client: Client,
+    client: RawClient,
     by_setting: bool,
     delay_ms: u64,
 ) -> Result<Result<(), Violation>, Error> {
-    let queue = || client.queue("taken", Default::default(), Duration::from_secs(600));
+    let queue = || Client::from(client.clone()).lock("taken").ttl(Duration::from_secs(600)).join();
     let (first, second, third) = (queue().await?, queue().await?, queue().await?);
     first.turn().await?;
     let remove = async |key: String| match by_setting {
@@ -208,7 +223,7 @@ async fn check_lock_loss(
     let has_overtaken = timeout(Duration::from_millis(300), &mut turn).await.is_ok();
     remove(first.key().to_owned()).await?;
     let (is_notified, lease) = (timeout(SOON, first.lost()).await.is_ok(), first.lease().id());
-    drop(first);
+    first.abandon();
     Ok(async {
         require!(!has_overtaken, "a waiter acquired a held lock when its predecessor left the queue");
         require!(is_notified, "a holder was not notified that its key was deleted");
@@ -225,15 +240,15 @@ async fn check_lock_loss(
 }
 
 /// Whether a lease that the library keeps alive lasts longer than its time to live.
-async fn is_renewed(client: Client) -> Result<bool, Error> {
-    let lease = client.lease(SOON / 2).await?;
+async fn is_renewed(client: RawClient) -> Result<bool, Error> {
+    let lease = Client::from(client.clone()).lease(SOON / 2).await?;
     tokio::time::sleep(SOON).await;
     Ok(lease.is_held())
 }
 
 /// Grants a lease for [`SOON`] and returns how long its key survives while a client only polls the TTL. Returns `None`
 /// if the leader changed meanwhile, which extends the lease.
-async fn outlive(client: Client) -> Result<Option<Duration>, Error> {
+async fn outlive(client: RawClient) -> Result<Option<Duration>, Error> {
     let lease =
         client.grant(v1::GrantRequest { ttl_ms: SOON.as_secs() * 1000, ..Default::default() }).await?;
     let granted = Instant::now();
@@ -253,6 +268,8 @@ async fn outlive(client: Client) -> Result<Option<Duration>, Error> {
 /// # Errors
 /// Fails if an invariant is violated.
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
+    // With a small history, the watches of waiting clients also receive diffs.
+    cluster.history_limit_bytes = chance.pick(&[Some(512), None]);
     let mut nodes = cluster.bootstrap(3);
     cluster.calm()?;
     chance.shuffle(&mut nodes);

@@ -25,8 +25,10 @@ use super::clients::Clients;
 use super::disk::Disk;
 use super::ledger::Image;
 use super::model::Model;
+use super::past::Reader;
 use super::scenario::Scenario;
 use super::{Violation, ensure};
+use lograft_fuzzing::chance::Chance;
 use lograft_kv::{Command, KeyRange, Store};
 use lograft_node::{Node, SnapshotOrder};
 use lograft_raft::NoTerm;
@@ -96,6 +98,8 @@ pub(super) struct Checks {
     files: BTreeMap<LogIndex, SnapshotHeader>,
     last_seen: BTreeMap<NodeId, LastSeen>,
     bounds: Bounds,
+    /// The number of keys that clients write.
+    keys: u64,
     pub(super) model: Model,
 }
 
@@ -117,6 +121,7 @@ impl Checks {
             files: BTreeMap::new(),
             last_seen: BTreeMap::new(),
             bounds,
+            keys: scenario.keys,
             model: Model::new(),
         }
     }
@@ -145,7 +150,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Checks a store's contents against the committed entries. `whose` names the store in the error.
+    /// Checks a store's contents and history against the committed entries. `whose` names the store in the error.
     pub(super) fn map(&self, whose: impl Display, store: &Store) -> Result<(), Violation> {
         let revision = store.revision();
         let all: Vec<_> = store.range(&KeyRange::default()).collect();
@@ -153,7 +158,9 @@ impl Checks {
         ensure!(differs.is_none(), "{whose} holds the wrong item at {revision}: {differs:?}");
         let keys = self.model.keys_at(revision);
         ensure!(all.len() as u64 == keys, "{whose} has {} keys at {revision}, not {keys}", all.len());
-        Ok(())
+        let chance = &mut Chance::new(store.applied().get(), 13);
+        let mut reader = Reader { store, model: &self.model, chance, keys: self.keys };
+        reader.check_all().map_err(|violation| Violation::new(format!("{whose}: {violation}")))
     }
 
     /// The number of committed entries.
@@ -372,7 +379,7 @@ impl Checks {
             let command = Command::decode(&entry.payload)
                 .map_err(|error| Violation::new(format!("{entry:?} is not a command: {error}")))?;
             clients.committed(&command)?;
-            self.model.apply(index, &command);
+            self.model.apply(index, &command, time_in(&entry.payload));
         }
         if entry.kind == EntryKind::Configuration {
             self.pins_are_valid(entry.id)?;
@@ -380,4 +387,10 @@ impl Checks {
         self.committed.push(Committed { entry: entry.clone(), reported_in: term });
         Ok(())
     }
+}
+
+/// Returns the leader's time in an entry, if it has one.
+fn time_in(payload: &[u8]) -> Option<u64> {
+    let (_, last_field) = str::from_utf8(payload).ok()?.rsplit_once(',')?;
+    last_field.strip_prefix(r#""time_ms":"#)?.strip_suffix('}')?.parse().ok()
 }

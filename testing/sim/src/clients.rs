@@ -16,6 +16,7 @@ use lograft_types::{LeaseId, Revision};
 
 use super::history::{Action, History, actions};
 use super::model::Model;
+use super::past;
 use super::scenario::Scenario;
 use super::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
@@ -220,6 +221,9 @@ impl Clients {
             let pos = self.chance.index(self.again.len());
             return ClientRequest::Write(self.again.swap_remove(pos));
         }
+        if let Some(command) = past::draw_command(&mut self.chance, model, scenario) {
+            return ClientRequest::Write(command);
+        }
         let key = key_of(self.chance.below(scenario.keys));
         let consistency =
             if self.chance.percent(70) { Consistency::Linearizable } else { Consistency::Serializable };
@@ -236,7 +240,10 @@ impl Clients {
                 ClientRequest::Write(Command::Delete { key, if_mod_revision: Some(condition) })
             }
             62..88 => ClientRequest::Get { key, consistency },
-            88..93 => ClientRequest::List { selection: Box::new(self.draw_selection(&key)), consistency },
+            88..93 => ClientRequest::List {
+                selection: Box::new(draw_selection(&mut self.chance, &key)),
+                consistency,
+            },
             93..96 => ClientRequest::View { consistency },
             // An unprivileged user tries to revoke a lease that another client may rely on.
             96 if model.auth().enabled => {
@@ -244,19 +251,6 @@ impl Clients {
                 ClientRequest::Write(authenticated(Command::Revoke { lease, granted: None }, "some"))
             }
             _ => ClientRequest::Barrier,
-        }
-    }
-
-    fn draw_selection(&mut self, key: &Bytes) -> Selection {
-        let start_after = if self.chance.percent(50) { key.clone() } else { Bytes::new() };
-        Selection {
-            range: KeyRange::after(&Bytes::from_static(b"k"), &start_after),
-            limit: u32::try_from(self.chance.between(1, 8)).expect("the limit is at most 8"),
-            max_bytes: usize::MAX,
-            keys_only: self.chance.percent(30),
-            reverse: self.chance.percent(30),
-            sort: self.chance.pick(&[Sort::Key, Sort::Key, Sort::Version, Sort::ModRevision]),
-            ..Selection::default()
         }
     }
 
@@ -283,7 +277,7 @@ impl Clients {
                 set
             });
         }
-        let failure = vec![Op::Get { key: key.clone() }, Op::List(self.draw_selection(&key))];
+        let failure = vec![Op::Get { key: key.clone() }, Op::List(draw_selection(&mut self.chance, &key))];
         let txn = Txn { compare, success, failure, if_lease: None };
         assert_eq!(txn.check(), Ok(()), "clients change each key once");
         let command = Command::Txn(txn);
@@ -550,7 +544,21 @@ pub(super) fn authenticated(command: Command, user: &str) -> Command {
     Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command))
 }
 
-fn key_of(pos: u64) -> Bytes {
+/// Generates a random selection, which may start after `key`.
+pub(super) fn draw_selection(chance: &mut Chance, key: &Bytes) -> Selection {
+    let start_after = if chance.percent(50) { key.clone() } else { Bytes::new() };
+    Selection {
+        range: KeyRange::after(&Bytes::from_static(b"k"), &start_after),
+        limit: u32::try_from(chance.between(1, 8)).expect("the limit is at most 8"),
+        max_bytes: usize::MAX,
+        keys_only: chance.percent(30),
+        reverse: chance.percent(30),
+        sort: chance.pick(&[Sort::Key, Sort::Key, Sort::Version, Sort::ModRevision]),
+        ..Selection::default()
+    }
+}
+
+pub(super) fn key_of(pos: u64) -> Bytes {
     Bytes::from(format!("k{pos}"))
 }
 
@@ -569,6 +577,9 @@ fn writes(command: &Command, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
         Command::Txn(txn) => writes_of(txn, keys),
         Command::Idempotent(_, command) | Command::Authenticated(_, command) => writes(command, keys),
         Command::CompactTombstones { .. }
+        | Command::Compact { .. }
+        | Command::LimitHistory { .. }
+        | Command::EvictHistory { .. }
         | Command::Bump { .. }
         | Command::Grant { .. }
         | Command::Revoke { .. }

@@ -10,6 +10,7 @@
 //! - `world`: the event loop, and the execution of a node's effects
 //! - `network`, `disk`, `clients`, `watchers`, `holders`: the simulated environment
 //! - `checks`, `model`, `history`: invariants, the reference model and the linearizability checker
+//! - `past`: reads of past revisions
 //! - `campaign`, `command`: runs of many seeds, and the command line
 //!
 //! Two modules test the log alone, more thoroughly: [`images`] recovers the disk states that a power cut could leave,
@@ -33,6 +34,7 @@ mod jobs;
 mod ledger;
 mod model;
 mod network;
+mod past;
 mod replay;
 mod scenario;
 mod trace;

@@ -8,11 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lograft_kv::{
-    Access, AccessChange, Attachment, Command, Compare, CompareTarget, Effect, KeyPermission, KeyRange,
-    KeyValue, Op, OpEffect, Operand, Ordering, Outcome, Page, Refusal, Selection, Sort, Txn, TxnEffect,
-    UserRef, VersionedValue,
+    Access, AccessChange, Attachment, Author, Command, Compare, CompareTarget, Effect, KeyPermission,
+    KeyRange, KeyValue, Op, OpEffect, Operand, Ordering, Outcome, Page, Refusal, Selection, Sort, Txn,
+    TxnEffect, UserRef, VersionedValue,
 };
 use lograft_types::{LeaseId, LogIndex, Revision};
+
+/// The state that bounds and dates the history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Retention {
+    /// The revision of the last explicit compaction; 0 if there was none.
+    pub(super) compacted: Revision,
+    /// Whether the limit of the history was ever set.
+    pub(super) was_limited: bool,
+    /// The latest time in any entry, in milliseconds since the Unix epoch.
+    pub(super) time_ms: u64,
+}
 
 /// The store at every revision.
 #[derive(Debug)]
@@ -20,6 +31,10 @@ pub(super) struct Model {
     revision: Revision,
     /// The versions of each key, in revision order; `None` is a deletion.
     versions: BTreeMap<Bytes, Vec<(Revision, Option<VersionedValue>)>>,
+    /// The author of each revision, and its changed keys in the order of their operations.
+    changesets: BTreeMap<Revision, (Author, Vec<Bytes>)>,
+    /// The retention state after each command, by log index.
+    retention: BTreeMap<LogIndex, Retention>,
     /// Every command and its effect, by the revision in its outcome.
     effects: BTreeMap<Revision, Vec<(Command, Effect)>>,
     /// The leases, each with the entry that granted it.
@@ -41,6 +56,8 @@ impl Model {
         Self {
             revision: Revision::EMPTY_STORE,
             versions: BTreeMap::new(),
+            changesets: BTreeMap::new(),
+            retention: BTreeMap::new(),
             effects: BTreeMap::new(),
             leases: BTreeMap::new(),
             owners: BTreeMap::new(),
@@ -69,27 +86,39 @@ impl Model {
 
     /// What the keys of a range held at a revision.
     pub(super) fn range(&self, range: &KeyRange, at: Revision) -> BTreeMap<Bytes, VersionedValue> {
-        let keys = self.versions.keys().filter(|key| range.contains(key));
-        keys.filter_map(|key| Some((key.clone(), self.get(key, at)?.clone()))).collect()
+        self.keys_in(range).filter_map(|key| Some((key.clone(), self.get(key, at)?.clone()))).collect()
     }
 
-    /// Returns the changes to a key range in revisions `(after, through]`, as revision, key and new value.
+    /// Returns the keys of a range that have ever existed, in order.
+    pub(super) fn keys_in(&self, range: &KeyRange) -> impl Iterator<Item = &Bytes> {
+        self.versions.keys().filter(|key| range.contains(key))
+    }
+
+    /// Returns the revision and key of each change to a range in revisions `(after, through]`, in operation order.
     pub(super) fn changes(
         &self,
         range: &KeyRange,
         after: Revision,
         through: Revision,
-    ) -> Vec<(Revision, &Bytes, Option<&VersionedValue>)> {
-        let of_key = |(key, versions)| {
-            let versions: &Vec<(Revision, Option<VersionedValue>)> = versions;
-            let first = versions.partition_point(|(revision, _)| *revision <= after);
-            let due = versions[first..].iter().take_while(|(revision, _)| *revision <= through);
-            due.map(move |(revision, left)| (*revision, key, left.as_ref())).collect::<Vec<_>>()
-        };
-        let in_range = self.versions.iter().filter(|(key, _)| range.contains(key));
-        let mut changes: Vec<_> = in_range.flat_map(of_key).collect();
-        changes.sort_by_key(|(revision, key, _)| (*revision, *key));
-        changes
+    ) -> Vec<(Revision, &Bytes)> {
+        let due = self.changesets.range(after.next()..).take_while(|(revision, _)| **revision <= through);
+        let changes = due.flat_map(|(revision, (_, keys))| keys.iter().map(|key| (*revision, key)));
+        changes.filter(|(_, key)| range.contains(key)).collect()
+    }
+
+    /// Returns who wrote a revision, and when.
+    pub(super) fn author(&self, revision: Revision) -> Option<&Author> {
+        self.changesets.get(&revision).map(|(author, _)| author)
+    }
+
+    /// Returns the current retention state.
+    pub(super) fn retention(&self) -> Retention {
+        self.retention.values().next_back().copied().unwrap_or_default()
+    }
+
+    /// Returns the retention state after the entry at `index`.
+    pub(super) fn retention_at(&self, index: LogIndex) -> Retention {
+        self.retention.range(..=index).next_back().map(|(_, retention)| *retention).unwrap_or_default()
     }
 
     /// The page of a list at a revision.
@@ -134,6 +163,7 @@ impl Model {
         let is_of_leader = matches!(
             command,
             Command::CompactTombstones { .. }
+                | Command::EvictHistory { .. }
                 | Command::Bump { .. }
                 | Command::Checkpoint(_)
                 | Command::Revoke { granted: Some(_), .. }
@@ -155,7 +185,7 @@ impl Model {
             Command::Set { key, .. } | Command::Delete { key, .. } => may(key, false, true),
             // Simulated transactions list and delete key ranges, which only the operator role covers.
             Command::Txn(_) => may_all,
-            Command::Access(_) => may_all,
+            Command::Access(_) | Command::Compact { .. } | Command::LimitHistory { .. } => may_all,
             Command::Grant { .. } => {
                 let writes = roles.iter().flat_map(|role| &role.keys).any(|permission| permission.write);
                 may_all || writes
@@ -172,6 +202,7 @@ impl Model {
                 attached.all(|item| may(&item.key, false, true))
             }
             Command::CompactTombstones { .. }
+            | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Checkpoint(_)
             | Command::Authenticated(..)
@@ -180,8 +211,11 @@ impl Model {
         (!is_allowed).then_some(Refusal::Forbidden)
     }
 
-    /// Applies the next committed command.
-    pub(super) fn apply(&mut self, index: LogIndex, command: &Command) {
+    /// Applies the next committed command. `time_ms` is the time in its entry, if any.
+    pub(super) fn apply(&mut self, index: LogIndex, command: &Command, time_ms: Option<u64>) {
+        let before = self.retention();
+        self.retention
+            .insert(index, Retention { time_ms: before.time_ms.max(time_ms.unwrap_or(0)), ..before });
         if let Some(refusal) = self.forbids(command) {
             let effects = self.effects.entry(self.revision).or_default();
             effects.push((command.clone(), Effect::Refused(refusal)));
@@ -216,9 +250,15 @@ impl Model {
     fn apply_new(&mut self, index: LogIndex, user: Option<&str>, command: &Command) -> Outcome {
         let mut trial = Trial::at(self, self.revision);
         let effect = trial.run(command);
-        let (next, left) = (trial.next, trial.left);
+        let Trial { next, left, order, .. } = trial;
+        let retention = self.retention.entry(index).or_default();
+        let time_ms = retention.time_ms;
         match (command, &effect) {
             (Command::Access(change), Effect::Noted) => self.change_auth(change),
+            (Command::Compact { revision }, Effect::Noted) => retention.compacted = *revision,
+            (Command::LimitHistory { .. } | Command::EvictHistory { .. }, Effect::Noted) => {
+                retention.was_limited = true
+            }
             (_, Effect::Granted { lease }) => {
                 self.leases.insert(*lease, index);
                 let owner = user.filter(|_| self.auth().enabled);
@@ -233,6 +273,7 @@ impl Model {
         }
         if !left.is_empty() {
             self.revision = next;
+            self.changesets.insert(next, (Author { time_ms, user: user.map(Into::into) }, order));
             for (key, left) in left {
                 self.versions.entry(key).or_default().push((next, left));
             }
@@ -273,11 +314,13 @@ struct Trial<'m> {
     next: Revision,
     /// The new value of each key that the command changed; `None` if deleted.
     left: BTreeMap<Bytes, Option<VersionedValue>>,
+    /// The changed keys, in the order of their operations.
+    order: Vec<Bytes>,
 }
 
 impl<'m> Trial<'m> {
     fn at(model: &'m Model, at: Revision) -> Self {
-        Self { model, at, next: at.next(), left: BTreeMap::new() }
+        Self { model, at, next: at.next(), left: BTreeMap::new(), order: Vec::new() }
     }
 
     fn get(&self, key: &[u8]) -> Option<VersionedValue> {
@@ -292,11 +335,17 @@ impl<'m> Trial<'m> {
 
     fn page(&self, selection: &Selection) -> Page {
         let mut selected: Vec<_> = self.all().filter(|item| selection.range.contains(&item.key)).collect();
-        // Simulated clients use no other order, and no bounds on revisions.
+        // The sorts are stable, so reversing before and after them leaves ties in ascending key order.
+        if selection.reverse && selection.sort != Sort::Key {
+            selected.reverse();
+        }
+        // Simulated clients use no bounds on revisions.
         match selection.sort {
             Sort::Version => selected.sort_by_key(|item| item.stored.version),
             Sort::ModRevision => selected.sort_by_key(|item| item.stored.mod_revision),
-            Sort::Key | Sort::CreateRevision => {}
+            Sort::CreateRevision => selected.sort_by_key(|item| item.stored.create_revision),
+            Sort::Value => selected.sort_by_key(|item| item.stored.value.clone()),
+            Sort::Key => {}
         }
         if selection.reverse {
             selected.reverse();
@@ -331,7 +380,16 @@ impl<'m> Trial<'m> {
                 Some(lease) => Effect::Refused(Refusal::NoLease(lease)),
                 None => Effect::Txn(self.run_txn(txn)),
             },
-            Command::CompactTombstones { .. } | Command::Checkpoint(_) | Command::Access(_) => Effect::Noted,
+            Command::Compact { revision } => match self.model.retention().compacted {
+                compacted if *revision <= compacted => Effect::Refused(Refusal::Compacted { compacted }),
+                _ if *revision > self.at => Effect::Refused(Refusal::FutureRevision { present: self.at }),
+                _ => Effect::Noted,
+            },
+            Command::CompactTombstones { .. }
+            | Command::EvictHistory { .. }
+            | Command::LimitHistory { .. }
+            | Command::Checkpoint(_)
+            | Command::Access(_) => Effect::Noted,
             Command::Bump { .. } => unreachable!("the simulator never restores a cluster"),
             Command::Grant { lease, .. } if self.model.leases.contains_key(lease) => {
                 Effect::Refused(Refusal::LeaseExists(*lease))
@@ -411,6 +469,7 @@ impl<'m> Trial<'m> {
             },
         };
         self.left.insert(key.clone(), Some(versioned));
+        self.order.push(key.clone());
         prev
     }
 
@@ -418,6 +477,7 @@ impl<'m> Trial<'m> {
         let prev = self.get(key);
         if prev.is_some() {
             self.left.insert(key.clone(), None);
+            self.order.push(key.clone());
         }
         prev
     }

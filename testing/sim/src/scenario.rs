@@ -119,8 +119,12 @@ pub struct Scenario {
     pub promote_after_ms: u64,
     /// How long tombstones are kept before they are compacted.
     pub tombstone_retention_ms: u64,
-    /// The size of each node's window of recent changes, which serves watches.
-    pub window_bytes: usize,
+    /// The typical limit that clients set on the history; 0: they keep the default, which no run fills.
+    pub history_bytes: u64,
+    /// The share of client requests that compact the history.
+    pub compact_percent: u64,
+    /// The largest difference between two wall clocks. Each clock occasionally jumps, in either direction.
+    pub wall_clock_skew_ms: u64,
     /// The maximum size of a watch response.
     pub batch_bytes: usize,
     /// The maximum number of watch responses that a node queues ahead of the client.
@@ -240,7 +244,9 @@ impl Scenario {
             spare_machines: 2,
             promote_after_ms: 100,
             tombstone_retention_ms: 500,
-            window_bytes: 5_000,
+            history_bytes: 5_000,
+            compact_percent: u64::from(seed.is_multiple_of(4)),
+            wall_clock_skew_ms: 500,
             batch_bytes: 100,
             batches_ahead: 2,
             duration_us: 2_000_000,
@@ -389,7 +395,7 @@ impl Scenario {
             spare_machines: chance.pick(&[0, 1, 2, 3]),
             promote_after_ms: chance.pick(&[20, 100, 150]),
             tombstone_retention_ms: chance.pick(&[0, 200, 1_000, 1 << 40]),
-            window_bytes: chance.pick(&[0, 2_000, 50_000, 10 << 20]),
+            history_bytes: chance.pick(&[0, 1, 2_000, 20_000]),
             fault_gap_us: chance.pick(&[40_000, 150_000, 500_000]),
             downtime_us: chance.pick(&[1_000, 50_000, 400_000]),
             faults,
@@ -431,6 +437,8 @@ impl Scenario {
             max_segment_bytes: chance.pick(&[1 << 15, 1 << 17]),
             batch_bytes: chance.pick(&[1, 100, 10_000]),
             batches_ahead: chance.pick(&[0, 2, 8]),
+            compact_percent: chance.pick(&[0, 0, 1, 5]),
+            wall_clock_skew_ms: chance.pick(&[0, 20, 3_600_000]),
             ..uniform
         }
     }

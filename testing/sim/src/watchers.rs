@@ -2,13 +2,13 @@
 //!
 //! Each client reads now and then from a node that may be slow, lag or crash. It resumes on another node from the
 //! position of the last response that it received, in text form like a real client; queued responses are lost. It must
-//! receive every change once and in order, or a diff, and never a change older than one already received. Whenever its
-//! position is a complete revision, its copy must equal the store at that revision.
+//! receive every change once and in order, or a diff if the history lacks something, and never a change older than one
+//! already received. Whenever its position is a complete revision, its copy must equal the store at that revision.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use lograft_kv::{ChangeBatch, KeyRange, Position, Store, VersionedValue, Watcher, WindowRead};
+use lograft_kv::{ChangeBatch, EventFilter, HistoryRead, KeyRange, Position, Store, VersionedValue, Watcher};
 use lograft_types::Revision;
 
 use super::model::Model;
@@ -31,6 +31,7 @@ pub(super) struct Watchers {
 #[derive(Debug)]
 struct Client {
     range: KeyRange,
+    filter: EventFilter,
     copy: BTreeMap<Bytes, VersionedValue>,
     /// The resume position from the last response.
     position: String,
@@ -45,6 +46,8 @@ struct Served {
     /// The serving machine and its process generation.
     at: (usize, u64),
     watcher: Watcher,
+    /// Whether events include the previous values.
+    prev_kv: bool,
     /// Responses that the client has not received yet.
     waiting: VecDeque<ChangeBatch>,
 }
@@ -58,6 +61,7 @@ impl Watchers {
             let position = chance.pick(&["0", "1"]).to_owned();
             Client {
                 range: KeyRange::prefix(&prefix),
+                filter: EventFilter { prev_kv: chance.percent(50), ..EventFilter::ALL },
                 copy: BTreeMap::new(),
                 position,
                 seen: BTreeMap::new(),
@@ -125,11 +129,16 @@ impl Client {
         };
         if self.served_by(machines) != Some(at) {
             let position = Position::parse(&self.position).expect("the position came from a response");
-            let watcher = Watcher::new(self.range.clone(), position);
-            self.served = Some(Served { at: (at, machine.generation), watcher, waiting: VecDeque::new() });
+            let watcher = Watcher::new(self.range.clone(), self.filter, position);
+            self.served = Some(Served {
+                at: (at, machine.generation),
+                watcher,
+                prev_kv: self.filter.prev_kv,
+                waiting: VecDeque::new(),
+            });
         }
         let served = self.served.as_mut().expect("the watch was set up above");
-        while served.waiting.len() <= ahead && served.respond(machine, store, max_bytes, model)? {}
+        while served.waiting.len() <= ahead && served.respond(store, max_bytes, model)? {}
         let Some(batch) = served.waiting.pop_front() else { return Ok(false) };
         self.take(batch, model)?;
         Ok(true)
@@ -141,12 +150,13 @@ impl Client {
             self.copy.clear();
         }
         for change in batch.changes {
-            let seen = self.seen.insert(change.key.clone(), change.revision).unwrap_or_default();
+            let key = Bytes::copy_from_slice(&change.key);
+            let seen = self.seen.insert(key.clone(), change.revision).unwrap_or_default();
             let is_new = seen < change.revision || batch.is_diff && seen == change.revision;
             ensure!(is_new, "{change:?} was sent to a watcher that had already seen revision {seen}");
             match change.stored.as_deref() {
-                Some(stored) => drop(self.copy.insert(change.key.clone(), stored.clone())),
-                None => drop(self.copy.remove(&change.key)),
+                Some(stored) => drop(self.copy.insert(key, stored.clone())),
+                None => drop(self.copy.remove(&key)),
             }
         }
         self.position = batch.position.to_string();
@@ -162,36 +172,41 @@ impl Client {
 
 impl Served {
     /// Produces, checks and queues the next watch response. Returns whether there was one.
-    fn respond(
-        &mut self,
-        machine: &Machine,
-        store: &Store,
-        max_bytes: usize,
-        model: &Model,
-    ) -> Result<bool, Violation> {
-        let before = self.watcher.position();
-        let batch = match self.watcher.read(&machine.window, max_bytes) {
-            WindowRead::ChangeBatch(batch) => Some(batch),
-            WindowRead::Nothing | WindowRead::Early(_) => None,
-            WindowRead::Behind => self.watcher.catch_up(store, max_bytes),
-            WindowRead::Unfinished => return self.respond(machine, store, max_bytes, model),
+    fn respond(&mut self, store: &Store, max_bytes: usize, model: &Model) -> Result<bool, Violation> {
+        let (batch, before) = loop {
+            let position = self.watcher.position();
+            match self.watcher.read(store, max_bytes) {
+                HistoryRead::ChangeBatch(batch) => break (batch, position),
+                HistoryRead::Nothing | HistoryRead::Early(_) => return Ok(false),
+                HistoryRead::Unfinished => {}
+                HistoryRead::Behind => {
+                    let oldest = store.oldest_revision(self.watcher.range());
+                    ensure!(
+                        !position.is_whole() || position.complete < oldest,
+                        "a watch at {position} is behind a history that is complete from {oldest} on"
+                    );
+                    if let Some(batch) = self.watcher.catch_up(store, max_bytes) {
+                        break (batch, position);
+                    }
+                }
+            }
+            ensure!(self.watcher.position() != position, "a watch is stuck at {position}");
         };
-        let Some(batch) = batch else { return Ok(false) };
-        self.check(&batch, before, store.revision(), model)?;
+        self.check(&batch, before, store, model)?;
         self.waiting.push_back(batch);
         Ok(true)
     }
 
-    /// Checks a watch response against the committed entries. `before` is the watch's previous position, and `present`
-    /// the node's revision.
+    /// Checks a watch response against the committed entries. `before` is the watch's previous position.
     fn check(
         &self,
         batch: &ChangeBatch,
         before: Position,
-        present: Revision,
+        store: &Store,
         model: &Model,
     ) -> Result<(), Violation> {
-        let Position { complete, newest } = batch.position;
+        let (Position { complete, newest, next_op }, present) = (batch.position, store.revision());
+        ensure!(next_op == 0, "a small revision was split: {batch:?}");
         ensure!(
             newest <= present.max(before.newest),
             "watch progress reported too early: {batch:?} at {present}"
@@ -206,18 +221,23 @@ impl Served {
             ensure!(wrong.is_none(), "a diff does not match the store at {present}: {wrong:?}");
             return Ok(());
         }
-        let is_ordered = batch.changes.is_sorted_by_key(|change| change.revision);
-        let mut reported: Vec<_> = batch
+        let reported = batch
             .changes
             .iter()
-            .map(|change| (change.revision, &change.key, change.stored.as_deref()))
-            .collect();
-        reported.sort_by_key(|(revision, key, _)| (*revision, *key));
-        let expected = model.changes(self.watcher.range(), before.complete, complete);
-        ensure!(
-            is_ordered && reported == expected,
-            "after {before}, {reported:?} was sent instead of {expected:?}"
-        );
+            .map(|change| (change.revision, &*change.key, change.stored.as_deref(), change.prev.as_deref()));
+        let compacted = store.history_status().compacted;
+        let changes = model.changes(self.watcher.range(), before.complete, complete);
+        let expected = changes.into_iter().map(|(revision, key)| {
+            let prev = model.get(key, Revision::new(revision.get() - 1));
+            (
+                revision,
+                &key[..],
+                model.get(key, revision),
+                prev.filter(|_| self.prev_kv && revision > compacted),
+            )
+        });
+        let (reported, expected): (Vec<_>, Vec<_>) = (reported.collect(), expected.collect());
+        ensure!(reported == expected, "after {before}, {reported:?} was sent instead of {expected:?}");
         Ok(())
     }
 }

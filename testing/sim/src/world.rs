@@ -23,6 +23,7 @@ use super::clients::{self, Clients};
 use super::disk::Disk;
 use super::holders::Holders;
 use super::network::{Network, Requester};
+use super::past::Reader;
 use super::scenario::{ELECTION_TICKS, ELECTION_US, Fault, Scenario, TICK_MS};
 use super::trace::Trace;
 use super::watchers::Watchers;
@@ -45,6 +46,9 @@ use members::Change;
 
 /// A request timeout that is longer than any run.
 const LONG_TIMEOUT_MS: u64 = 3_600_000;
+
+/// The wall-clock time at the start of a run: 2027-01-01, in milliseconds since the Unix epoch.
+const START_TIME_MS: u64 = 1_798_761_600_000;
 
 #[derive(Debug)]
 pub(super) struct World<'t> {
@@ -313,6 +317,9 @@ impl<'t> World<'t> {
         if !is_late {
             self.plan_turn(at);
         }
+        if self.timing.percent(1) {
+            self.step_wall_clock(at);
+        }
         if self.timing.percent(5) {
             let free_bytes = self.machines[at].disk.free_bytes();
             self.post(at, Event::Space { unfinished_bytes: 0, free_bytes });
@@ -367,6 +374,7 @@ impl<'t> World<'t> {
         self.trace.note(self.now_us, || format!("n{} handles {}", at + 1, show_events(&events)));
         let node = machine.node.as_mut().expect("only a running node takes a turn");
         let term_before = node.raft().term();
+        node.set_wall_clock(START_TIME_MS + self.now_us / 1000 + machine.wall_clock_offset_ms);
         let mut effects = node.turn(events);
         match effects.halt.take() {
             // A turn that halts carries out no effects, as in the actor.
@@ -478,7 +486,19 @@ impl<'t> World<'t> {
         }
         let gap_us = self.clients.chance().between(1, self.scenario.request_gap_us);
         self.plan(gap_us, SimEvent::Ask);
+        self.read_history()?;
         self.watchers.listen(&self.machines, &self.checks.model)
+    }
+
+    /// Reads a past revision at a random node.
+    fn read_history(&mut self) -> Result<(), Violation> {
+        let chance = self.clients.chance();
+        let at = chance.index(self.machines.len());
+        let Some(store) = self.machines[at].node.as_ref().and_then(|node| node.loaded_store()) else {
+            return Ok(());
+        };
+        let mut reader = Reader { store, model: &self.checks.model, chance, keys: self.scenario.keys };
+        reader.check_sample().map_err(|violation| Violation::new(format!("n{}: {violation}", at + 1)))
     }
 
     /// Sends a client request to a node.
@@ -527,7 +547,6 @@ impl<'t> World<'t> {
             name: self.machines[at].name.clone(),
             client_urls: Vec::new(),
             is_restored: false,
-            started_us: 0,
             // The operator configures each node with the current addresses of all machines.
             listed_peers: self
                 .machines

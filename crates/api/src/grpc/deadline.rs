@@ -14,7 +14,7 @@ const MAX_MARGIN: Duration = Duration::from_millis(250);
 ///
 /// This is the client's timeout minus a margin of one fifth (at most 250 ms). The margin lets the response arrive
 /// before the client gives up, so that the client learns the outcome of its write.
-pub(super) fn timeout(headers: &HeaderMap) -> Option<Duration> {
+pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let timeout = parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?)?;
     Some(timeout.saturating_sub((timeout / 5).min(MAX_MARGIN)))
 }

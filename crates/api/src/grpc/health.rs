@@ -54,9 +54,18 @@ impl HealthService {
         const SERVICES: &[ServiceHealth] = &[
             ServiceHealth { name: "", needs_leader: true },
             ServiceHealth { name: "lograft.v1.Kv", needs_leader: true },
+            ServiceHealth { name: "lograft.v1.History", needs_leader: true },
             ServiceHealth { name: "lograft.v1.Lease", needs_leader: true },
             ServiceHealth { name: "lograft.v1.Auth", needs_leader: true },
             ServiceHealth { name: "lograft.v1.Cluster", needs_leader: false },
+            ServiceHealth { name: "etcdserverpb.KV", needs_leader: true },
+            ServiceHealth { name: "etcdserverpb.Watch", needs_leader: true },
+            ServiceHealth { name: "etcdserverpb.Lease", needs_leader: true },
+            ServiceHealth { name: "etcdserverpb.Auth", needs_leader: true },
+            ServiceHealth { name: "etcdserverpb.Cluster", needs_leader: false },
+            ServiceHealth { name: "etcdserverpb.Maintenance", needs_leader: false },
+            ServiceHealth { name: "v3lockpb.Lock", needs_leader: true },
+            ServiceHealth { name: "v3electionpb.Election", needs_leader: true },
         ];
         Self { handle, services: SERVICES, last: SingleFlight::default() }
     }

@@ -27,7 +27,14 @@ const COMMON: [&str; 3] = [
 pub(super) fn for_clients() -> Routes {
     // Build the routes only once, because parsing the descriptors is slow.
     static ROUTES: LazyLock<Routes> = LazyLock::new(|| {
-        routes(&["lograft.v1.Kv", "lograft.v1.Lease", "lograft.v1.Cluster", "lograft.v1.Auth"])
+        let own = [
+            "lograft.v1.Kv",
+            "lograft.v1.History",
+            "lograft.v1.Lease",
+            "lograft.v1.Cluster",
+            "lograft.v1.Auth",
+        ];
+        routes(&[&own[..], &crate::etcd::SERVICES].concat())
     });
     ROUTES.clone()
 }
@@ -42,6 +49,7 @@ fn routes(services: &[&str]) -> Routes {
         let builder = Builder::configure().include_reflection_service(false);
         let builder =
             DESCRIPTOR_SETS.into_iter().fold(builder, Builder::register_encoded_file_descriptor_set);
+        let builder = builder.register_encoded_file_descriptor_set(lograft_proto::etcd::DESCRIPTOR_SET);
         services.iter().chain(&COMMON).fold(builder, |builder, name| builder.with_service_name(*name))
     };
     let compiled = "the embedded descriptors should be valid";

@@ -39,7 +39,7 @@ use crate::error::{from_status, shorten, status};
 use crate::{Served, Session};
 
 /// The size of the gRPC message prefix: a compression flag and a big-endian length.
-const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// tonic's buffers start at this size. Its default of 8 KiB is far more than most messages need.
 const BUFFER_BYTES: usize = 512;
@@ -57,7 +57,7 @@ const REFLECTION_BYTES: usize = 200 * KIB;
 /// How long a reflection stream may last. Tools keep one open while they work.
 const REFLECTION_TIMEOUT: Duration = Duration::from_secs(300);
 
-type Messages<T> = BoxStream<'static, Result<T, Error>>;
+pub(crate) type Messages<T> = BoxStream<'static, Result<T, Error>>;
 
 /// An incoming gRPC request, with the description of the method that it calls.
 pub(super) struct Incoming {
@@ -78,7 +78,7 @@ impl Incoming {
     {
         let method = self.method;
         self.exchange(0, move |mut call, parts, body| async move {
-            let (request, max_bytes) = read_message(&mut call, method, parts, body).await?;
+            let (request, max_bytes) = read_message(&mut call, method.limit, parts, body).await?;
             let handler = Handler { call: Some(call), handler };
             let grpc = Grpc::new(Codec::new(method)).accept_compressed(CompressionEncoding::Gzip);
             with_reason(grpc.max_decoding_message_size(max_bytes).unary(handler, request).await)
@@ -96,7 +96,7 @@ impl Incoming {
     {
         let method = self.method;
         self.exchange(0, move |mut call, parts, body| async move {
-            let (request, max_bytes) = read_message(&mut call, method, parts, body).await?;
+            let (request, max_bytes) = read_message(&mut call, method.limit, parts, body).await?;
             let request = decode(method, request, max_bytes)?.try_next().await?;
             Ok(stream_response(
                 handler(call, request.expect("the body should have exactly one message")).await?,
@@ -125,7 +125,7 @@ impl Incoming {
     pub(super) fn standard(self) -> impl Future<Output = Served> + Send {
         let method = self.method;
         self.exchange(0, move |mut call, parts, body| async move {
-            let (request, _) = read_message(&mut call, method, parts, body).await?;
+            let (request, _) = read_message(&mut call, method.limit, parts, body).await?;
             Ok(call_standard_service(&call, request).await)
         })
     }
@@ -177,11 +177,12 @@ fn encoding(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Error> {
     match headers.get("grpc-encoding").map(HeaderValue::as_bytes) {
         None | Some(b"identity") => Ok(None),
         Some(b"gzip") => Ok(Some(CompressionEncoding::Gzip)),
-        Some(_) => Err(Error::rejected(
-            Reason::UnsupportedEncoding,
-            "unsupported grpc-encoding: use gzip or identity",
-        )),
+        Some(_) => Err(unsupported_encoding()),
     }
+}
+
+pub(super) fn unsupported_encoding() -> Error {
+    Error::rejected(Reason::UnsupportedEncoding, "unsupported grpc-encoding: use gzip or identity")
 }
 
 fn decode<Req: Message + Default + 'static>(
@@ -192,6 +193,28 @@ fn decode<Req: Message + Default + 'static>(
     let (codec, encoding) = (Codec::<Req, ()>::new(method), encoding(request.headers())?);
     let messages = Streaming::new_request(codec, request.into_body(), encoding, Some(max_bytes));
     Ok(messages.map_err(|status| from_status(&status)).boxed())
+}
+
+/// Splits a request body into its messages and decompresses them, without decoding them.
+pub(crate) fn split_messages(request: Request<Body>, max_bytes: usize) -> Result<Messages<Bytes>, Error> {
+    let encoding = encoding(request.headers())?;
+    let messages = Streaming::new_request(RawDecoder, request.into_body(), encoding, Some(max_bytes));
+    Ok(messages.map_err(|status| from_status(&status)).boxed())
+}
+
+struct RawDecoder;
+
+impl tonic::codec::Decoder for RawDecoder {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, BATCH_BYTES)
+    }
 }
 
 /// Frames the messages of a response stream. tonic's encoder would keep its largest buffer until the stream ends, so
@@ -230,15 +253,15 @@ fn stream_response<Resp: Message + 'static>(mut messages: Messages<Resp>) -> Res
 }
 
 /// Reads the only message of a request. Also returns its size after decompression.
-async fn read_message(
+pub(crate) async fn read_message(
     call: &mut Call,
-    method: &Method,
+    size_limit: SizeLimit,
     parts: Parts,
     body: Body,
 ) -> Result<(Request<Body>, usize), Error> {
-    let limit = method.limit.bytes(call.limits());
+    let limit = size_limit.bytes(call.limits());
     let check_size = |bytes| {
-        let flag = if matches!(method.limit, SizeLimit::Request) { " (--max-request-bytes)" } else { "" };
+        let flag = if matches!(size_limit, SizeLimit::Request) { " (--max-request-bytes)" } else { "" };
         let message = || format!("request is {bytes} bytes, the limit is {limit}{flag}");
         if bytes > limit { Err(Error::rejected(Reason::RequestTooLarge, message())) } else { Ok(()) }
     };
@@ -279,7 +302,7 @@ fn split_prefix(bytes: &[u8]) -> Option<(bool, usize, &[u8])> {
 /// If the client stops reading responses, the handler stops reading requests. Those requests would then queue up in the
 /// HTTP library, outside any memory limit. So this function moves them to its own queue, and reserves memory for every
 /// queued frame except the first. It fails the stream if no memory is available.
-fn read_ahead(body: Body, reservation: Reservation) -> Body {
+pub(crate) fn read_ahead(body: Body, reservation: Reservation) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
     spawn(async move {
         // Each queued frame holds a clone of `queued`, so its reference count shows whether the queue is empty.

@@ -27,7 +27,7 @@ const MAX_DOCUMENT_BYTES: usize = 256 << 10;
 
 /// How large the body of a route may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BodyLimit {
+pub(crate) enum BodyLimit {
     /// The body is not read.
     Empty,
     /// The limit is `--max-value-bytes`.
@@ -36,6 +36,8 @@ pub(super) enum BodyLimit {
     Request,
     /// The limit is [`MAX_DOCUMENT_BYTES`], for auth and membership changes.
     Document,
+    /// The limit is this many bytes.
+    Bytes(usize),
 }
 
 impl BodyLimit {
@@ -45,13 +47,14 @@ impl BodyLimit {
             Self::Value => return validate::value(bytes, limits),
             Self::Request => limits.max_request_bytes,
             Self::Document => MAX_DOCUMENT_BYTES,
+            Self::Bytes(limit) => limit,
         };
         let message = || format!("the body is {bytes} bytes, the limit is {limit}");
         if bytes > limit { Err(Error::rejected(Reason::RequestTooLarge, message())) } else { Ok(()) }
     }
 }
 
-pub(super) async fn read(
+pub(crate) async fn read(
     call: &mut Call,
     limit: BodyLimit,
     parts: &Parts,
@@ -69,6 +72,8 @@ pub(super) async fn read(
         }
         Err(error) => error,
         Ok(()) => match call.read_body(&mut body, |received| limit.check(received.len(), &limits)).await {
+            // A value stays in memory while its write waits. Copy it out of its buffer, which may be much larger.
+            Ok(body) if limit == BodyLimit::Value => return Ok(Bytes::copy_from_slice(&body)),
             Ok(body) => return Ok(body),
             Err(error) => error,
         },

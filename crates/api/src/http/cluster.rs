@@ -1,4 +1,4 @@
-//! Auth, membership, leadership, snapshots and backups.
+//! Auth, samples, membership, leadership, snapshots and backups.
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH};
@@ -12,44 +12,49 @@ use super::query::Query;
 use super::{HandlerResult, body, respond};
 use crate::call::Call;
 
-pub(super) async fn show_auth(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn show_auth(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
     Ok(respond::long(&call, call.clone().show_auth().await?).await)
 }
 
-pub(super) async fn change_auth(call: Call, parts: Parts, body: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn who_am_i(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
+    Ok(respond::long(&call, call.clone().who_am_i(v1::WhoAmIRequest {}).await?).await)
+}
+
+pub(super) async fn samples(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let since_time_ms = query.number("since_time_ms")?.unwrap_or_default();
+    Ok(respond::long(&call, call.clone().samples(v1::SamplesRequest { since_time_ms }).await?).await)
+}
+
+pub(super) async fn change_auth(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
     let example = r#"{"set_user":{"name":"ann","roles":["app"]}}"#;
     let change = body::document(&call, body, "a valid auth change", example).await?;
     Ok(respond::json(StatusCode::OK, &call.change_auth(change).await?))
 }
 
-pub(super) async fn members(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let serializable = Query::parse(parts.uri.query(), &["serializable"])?.flag("serializable")?;
+pub(super) async fn members(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let serializable = query.flag("serializable")?;
     Ok(respond::json(StatusCode::OK, &call.member_list(v1::MemberListRequest { serializable }).await?))
 }
 
-pub(super) async fn change_members(call: Call, parts: Parts, body: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn change_members(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
     let example = r#"{"changes":[{"remove":{"member":"n4"}}]}"#;
     let changes = body::document(&call, body, "a list of membership changes", example).await?;
     Ok(respond::json(StatusCode::OK, &call.member_change(changes).await?))
 }
 
-pub(super) async fn transfer_leadership(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let to = Query::parse(parts.uri.query(), &["to"])?.text("to").unwrap_or_default().into_owned();
+pub(super) async fn transfer_leadership(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let to = query.text("to").unwrap_or_default().into_owned();
     Ok(respond::json(StatusCode::OK, &call.transfer_leadership(v1::TransferLeadershipRequest { to }).await?))
 }
 
 /// Takes a snapshot and responds once it is durable, without a timeout.
-pub(super) async fn snapshot(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn snapshot(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
     Ok(respond::json(StatusCode::OK, &call.snapshot().await?))
 }
 
 /// Streams a backup. If it fails midway, the connection is aborted, so the body is shorter than its `Content-Length`.
-pub(super) async fn backup(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let serializable = Query::parse(parts.uri.query(), &["serializable"])?.flag("serializable")?;
+pub(super) async fn backup(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let serializable = query.flag("serializable")?;
     let backup = call.service().backup(&call.context, BackupOptions { serializable, stamped: true }).await?;
     let (cluster, index) = (backup.header.cluster.get(), backup.index.get());
     let disposition = format!("attachment; filename=\"lograft-{cluster:016x}-{index:016x}.db\"");

@@ -9,6 +9,9 @@
 //! | `If-Match: *` | the key must exist |
 //!
 //! Any other condition on a write is refused, so that none is silently ignored.
+//!
+//! Contrary to the RFC, `If-Match` also accepts a weak tag (`W/"5"`). A proxy weakens the tag when it compresses a
+//! response, but the tag still identifies exactly one stored value.
 
 use axum::body::Body;
 use axum::http::header::{ETAG, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
@@ -138,8 +141,10 @@ fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a st
     Ok(Some(value.trim()))
 }
 
-/// Parses the mod_revision from an entity tag in the format of [`etag`]. Rejects 0, because no key has that revision.
+/// Parses the mod_revision from an entity tag in the format of [`etag`], which may be weak. Rejects 0, because no key
+/// has that revision.
 fn revision(tag: &str) -> Option<u64> {
+    let tag = tag.strip_prefix("W/").unwrap_or(tag);
     let digits = tag.strip_prefix('"')?.strip_suffix('"')?;
     digits.parse().ok().filter(|revision| *revision > 0 && quoted(*revision) == tag)
 }
@@ -172,14 +177,10 @@ impl ReadCondition {
 
     /// Evaluates the conditions for a key with this mod_revision.
     pub(super) fn verdict(&self, mod_revision: u64) -> Verdict {
-        // `If-None-Match` accepts weak tags (`W/`), but `If-Match` requires a strong comparison.
-        let matches = |tags: &String, weak: bool| {
-            tags.split(',').map(str::trim).any(|tag| {
-                let strong = if weak { tag.strip_prefix("W/").unwrap_or(tag) } else { tag };
-                strong == "*" || revision(strong) == Some(mod_revision)
-            })
+        let matches = |tags: &String| {
+            tags.split(',').map(str::trim).any(|tag| tag == "*" || revision(tag) == Some(mod_revision))
         };
-        if let Some(wanted) = self.if_match.as_ref().filter(|wanted| !matches(wanted, false)) {
+        if let Some(wanted) = self.if_match.as_ref().filter(|wanted| !matches(wanted)) {
             let message = format!(
                 "the condition does not hold: If-Match is {}, but the key's ETag is {}",
                 shown(wanted),
@@ -189,7 +190,7 @@ impl ReadCondition {
             return Verdict::Failed(Error::new(Reason::ConditionFailed, message).with_detail(found));
         }
         match &self.if_none_match {
-            Some(known) if matches(known, true) => Verdict::NotModified,
+            Some(known) if matches(known) => Verdict::NotModified,
             Some(_) | None => Verdict::Respond,
         }
     }

@@ -9,7 +9,7 @@ use tokio_stream::StreamExt;
 
 use super::keys::PREFIX;
 use super::query::decode;
-use super::watch::EVENT_STREAM;
+use super::respond::EVENT_STREAM;
 use crate::Session;
 use crate::fuzzing::{keeps_to, run};
 
@@ -66,9 +66,9 @@ struct Answer {
 async fn send(session: &Session, request: Request<Vec<u8>>) -> Answer {
     let (parts, body) = session.serve(request.map(Body::from)).await.response.into_parts();
     let body = if parts.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == EVENT_STREAM) {
-        // An event stream never ends, so read only its first event.
+        // A watch never ends, so read only the first event of a stream.
         let first = body.into_data_stream().next().await;
-        first.expect("a watch begins at once").expect("the first event is not an error").to_vec()
+        first.expect("a stream begins at once").expect("the first event is not an error").to_vec()
     } else {
         axum::body::to_bytes(body, 64 * KIB).await.expect("a short response").to_vec()
     };

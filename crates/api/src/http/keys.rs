@@ -18,9 +18,8 @@ use lograft_proto::v1::list_request::Sort;
 /// The part of a path before the key.
 pub(super) const PREFIX: &str = "/v1/kv/";
 
-fn key_and_query(uri: &Uri, known: &[&str]) -> Result<(Bytes, Query), Error> {
-    let key = decode("key", uri.path().strip_prefix(PREFIX).unwrap_or_default())?;
-    Ok((key, Query::parse(uri.query(), known)?))
+fn key(uri: &Uri) -> Result<Bytes, Error> {
+    decode("key", uri.path().strip_prefix(PREFIX).unwrap_or_default())
 }
 
 /// Returns the value of the `Idempotency-Key` header without surrounding quotes, or an empty string if the header is
@@ -38,10 +37,15 @@ pub(super) fn request_id(headers: &HeaderMap) -> Result<String, Error> {
 }
 
 /// Reads one key, as a raw value or as JSON.
-pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let (key_bytes, query) = key_and_query(&parts.uri, &["serializable"])?;
+pub(super) async fn get(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let key_bytes = key(&parts.uri)?;
     let condition = ReadCondition::from_headers(&parts.headers);
-    let get = v1::GetRequest { serializable: query.flag("serializable")?, key_bytes, ..Default::default() };
+    let get = v1::GetRequest {
+        serializable: query.flag("serializable")?,
+        revision: query.number("revision")?.unwrap_or_default(),
+        key_bytes,
+        ..Default::default()
+    };
     let found = call.clone().get(get).await?;
     let header = found.header.unwrap_or_default();
     let Some(kv) = &found.kv else {
@@ -70,8 +74,8 @@ pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
 }
 
 /// Stores the request body as the key's value.
-pub(super) async fn put(call: Call, parts: Parts, value_bytes: Bytes) -> HandlerResult {
-    let (key_bytes, query) = key_and_query(&parts.uri, &PUT_PARAMETERS)?;
+pub(super) async fn put(call: Call, parts: Parts, query: Query, value_bytes: Bytes) -> HandlerResult {
+    let key_bytes = key(&parts.uri)?;
     let condition = WriteCondition::from_headers(&parts.headers, query.number("if_mod_revision")?)?;
     let set = v1::SetRequest {
         key_bytes,
@@ -129,9 +133,8 @@ async fn set_existing(call: Call, mut set: v1::SetRequest) -> Result<v1::SetResp
 }
 
 /// Deletes a key. A missing key is not an error: the response reports 0 deleted keys.
-pub(super) async fn delete(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let known = ["if_mod_revision", "prev_kv", "if_lease", "issued_revision"];
-    let (key_bytes, query) = key_and_query(&parts.uri, &known)?;
+pub(super) async fn delete(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let key_bytes = key(&parts.uri)?;
     let condition = WriteCondition::from_headers(&parts.headers, query.number("if_mod_revision")?)?;
     let delete = v1::DeleteRequest {
         key_bytes,
@@ -155,28 +158,6 @@ pub(super) async fn delete(call: Call, parts: Parts, _: Bytes) -> HandlerResult 
     }
 }
 
-/// The parameters of a PUT: the fields of `SetRequest`.
-const PUT_PARAMETERS: [&str; 7] =
-    ["if_mod_revision", "prev_kv", "lease", "if_lease", "keep_lease", "keep_value", "issued_revision"];
-
-/// The parameters of a list: the fields of `ListRequest`.
-const LIST_PARAMETERS: [&str; 14] = [
-    "prefix",
-    "start",
-    "end",
-    "start_after",
-    "sort",
-    "reverse",
-    "limit",
-    "keys_only",
-    "count_only",
-    "serializable",
-    "min_mod_revision",
-    "max_mod_revision",
-    "min_create_revision",
-    "max_create_revision",
-];
-
 /// Parses the `sort` parameter of a list.
 fn sort(query: &Query) -> Result<Sort, Error> {
     Ok(match query.text("sort").as_deref() {
@@ -192,8 +173,7 @@ fn sort(query: &Query) -> Result<Sort, Error> {
 }
 
 /// Lists keys in order, or counts them.
-pub(super) async fn list(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let query = Query::parse(parts.uri.query(), &LIST_PARAMETERS)?;
+pub(super) async fn list(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let limit = validate::list_limit(query.number("limit")?.unwrap_or(0), call.limits())?;
     let keys_only = query.flag("keys_only")?;
     let revision = |name| query.number(name).map(Option::unwrap_or_default);
@@ -212,6 +192,7 @@ pub(super) async fn list(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
         max_mod_revision: revision("max_mod_revision")?,
         min_create_revision: revision("min_create_revision")?,
         max_create_revision: revision("max_create_revision")?,
+        revision: revision("revision")?,
         ..Default::default()
     };
     let answer = call.clone().list(list).await?;

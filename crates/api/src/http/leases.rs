@@ -26,8 +26,7 @@ fn id(parts: &Parts) -> Result<u64, Error> {
 }
 
 /// Grants a lease.
-pub(super) async fn grant(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let query = Query::parse(parts.uri.query(), &["ttl_ms", "id", "name"])?;
+pub(super) async fn grant(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let number = |name| query.number(name).map(Option::unwrap_or_default);
     let name = query.text("name").unwrap_or_default().into_owned();
     let grant = v1::GrantRequest { ttl_ms: number("ttl_ms")?, id: number("id")?, name };
@@ -35,8 +34,7 @@ pub(super) async fn grant(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
 }
 
 /// Renews a lease to its full TTL.
-pub(super) async fn keep_alive(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn keep_alive(call: Call, parts: Parts, _: Query, _: Bytes) -> HandlerResult {
     let kept = call.keep_alive(v1::KeepAliveRequest { id: id(&parts)? }).await?;
     if kept.ttl_ms == 0 {
         return Err(Error::new(
@@ -48,15 +46,13 @@ pub(super) async fn keep_alive(call: Call, parts: Parts, _: Bytes) -> HandlerRes
 }
 
 /// Revokes a lease.
-pub(super) async fn revoke(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn revoke(call: Call, parts: Parts, _: Query, _: Bytes) -> HandlerResult {
     let revoked = call.revoke(v1::RevokeRequest { id: id(&parts)? }).await?;
     Ok(respond::json(StatusCode::OK, &revoked))
 }
 
 /// Returns a lease's remaining TTL.
-pub(super) async fn time_to_live(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let query = Query::parse(parts.uri.query(), &["keys", "start_after"])?;
+pub(super) async fn time_to_live(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
     let (keys, start_after) = (query.flag("keys")?, query.bytes("start_after"));
     let time =
         call.clone().time_to_live(v1::TimeToLiveRequest { id: id(&parts)?, keys, start_after }).await?;
@@ -64,8 +60,7 @@ pub(super) async fn time_to_live(call: Call, parts: Parts, _: Bytes) -> HandlerR
 }
 
 /// Lists the leases.
-pub(super) async fn list(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let query = Query::parse(parts.uri.query(), &["start_after", "limit"])?;
+pub(super) async fn list(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let limit = u32::try_from(query.number("limit")?.unwrap_or_default()).unwrap_or(u32::MAX);
     let start_after = query.number("start_after")?.unwrap_or_default();
     let list = call.clone().leases(v1::LeaseListRequest { start_after, limit }).await?;

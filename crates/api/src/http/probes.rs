@@ -12,8 +12,9 @@ use serde::Serialize;
 
 use super::query::Query;
 use super::respond;
-use lograft_diagnosis::{Finding, Grade, Inquiry, diagnose, leader};
+use lograft_diagnosis::{Finding, Grade, Health, Inquiry, diagnose, leader};
 use lograft_proto::v1;
+use lograft_service::Error;
 
 /// How long the liveness probe waits for the node's actor to respond.
 const LIVE_WITHIN: Duration = Duration::from_secs(2);
@@ -23,15 +24,13 @@ const LIVE_WITHIN: Duration = Duration::from_secs(2);
 const READY_WITHIN: Duration = Duration::from_millis(800);
 
 /// Returns this node's status, including its view of the cluster.
-pub(super) async fn status(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn status(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
     let status = call.status(v1::StatusRequest::default()).await?;
     Ok(respond::json(StatusCode::OK, &status))
 }
 
 /// Returns the status of every reachable member, and any problems found.
-pub(super) async fn cluster(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn cluster(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
     let status = call.status(v1::StatusRequest { others: true }).await?;
     Ok(respond::json(StatusCode::OK, &ClusterDoc::new(status)))
 }
@@ -42,6 +41,7 @@ struct ClusterDoc {
     /// The leader's name; absent if no leader is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     leader: Option<String>,
+    health: Health,
     /// The problems found, most severe first.
     findings: Vec<Finding>,
     nodes: Vec<v1::OtherMember>,
@@ -53,10 +53,11 @@ impl ClusterDoc {
         let asked = Inquiry::named(&answers);
         let mut findings = diagnose(&asked);
         findings.retain(|finding| finding.grade > Grade::Ok);
+        let health = Health::new(&asked, &findings);
         let mut nodes = std::mem::take(&mut own.others);
         nodes.push(v1::OtherMember { name: own.name.clone(), status: Some(own), error: String::new() });
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
-        Self { leader: leader(&asked).map(|(name, _)| name), findings, nodes }
+        Self { leader: leader(&asked).map(|(name, _)| name), health, findings, nodes }
     }
 }
 
@@ -64,39 +65,54 @@ impl ClusterDoc {
 struct VersionDoc {
     lograft: &'static str,
     api: &'static str,
+    etcdserver: String,
+    /// The version of `etcdserver` with a patch level of 0, as in etcd.
+    etcdcluster: String,
 }
 
 /// The response to `/health` in etcd's format, in which `health` is a string and not a boolean.
 #[derive(Serialize)]
 struct HealthDoc {
     health: &'static str,
-    #[serde(skip_serializing_if = "String::is_empty")]
     reason: String,
 }
 
-/// The versions of the program and of the API.
-pub(super) async fn version(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
-    let document = VersionDoc { lograft: call.service().version(), api: "v1" };
+/// The versions of the program and of its two APIs.
+pub(super) async fn version(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
+    let etcdserver = call.front_end.etcd_version.clone();
+    let etcdcluster = format!("{}.0", etcdserver.rsplit_once('.').map_or("", |(release, _)| release));
+    let document = VersionDoc { lograft: call.service().version(), api: "v1", etcdserver, etcdcluster };
     Ok(respond::json(StatusCode::OK, &document))
 }
 
 /// Whether this process is alive: its actor responds. A node without a leader is alive.
-pub(super) async fn livez(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
-    Ok(match tokio::time::timeout(LIVE_WITHIN, call.service().handle().status()).await {
-        Ok(Ok(_)) => respond::text(StatusCode::OK, "ok\n".to_owned()),
-        Ok(Err(error)) => respond::text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
-        Err(_) => {
-            let message = format!("the node did not answer within {} ms\n", LIVE_WITHIN.as_millis());
-            respond::text(StatusCode::SERVICE_UNAVAILABLE, message)
-        }
+pub(super) async fn livez(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    check_flags(&query)?;
+    Ok(match check_alive(&call).await {
+        Ok(()) => respond::text(StatusCode::OK, "ok\n".to_owned()),
+        Err(reason) => respond::text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     })
 }
 
+/// Rejects a malformed flag, even if it does not apply to this probe.
+fn check_flags(query: &Query) -> Result<(), Error> {
+    query.flag("serializable").and(query.flag("verbose")).map(drop)
+}
+
+async fn check_alive(call: &Call) -> Result<(), String> {
+    match tokio::time::timeout(LIVE_WITHIN, call.service().handle().status()).await {
+        Ok(status) => status.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err(format!("the node did not answer within {} ms", LIVE_WITHIN.as_millis())),
+    }
+}
+
 /// Whether this node can serve a linearizable read now. With `verbose`, also lists the individual checks.
-pub(super) async fn readyz(mut call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let verbose = Query::parse(parts.uri.query(), &["verbose"])?.flag("verbose")?;
+pub(super) async fn readyz(mut call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
+    check_flags(&query)?;
+    if query.has("exclude", "linearizable_read") {
+        return livez(call, parts, query, Bytes::new()).await;
+    }
+    let verbose = query.flag("verbose")?;
     let status = if verbose { Some(call.clone().status(v1::StatusRequest::default()).await?) } else { None };
     call.context.shorten_timeout(READY_WITHIN);
     let barrier = call.service().ready(&call.context).await.map_err(|error| error.to_string());
@@ -117,22 +133,26 @@ pub(super) async fn readyz(mut call: Call, parts: Parts, _: Bytes) -> HandlerRes
     Ok(respond::text(code, lines))
 }
 
-/// Whether this node is ready and accepts writes, in etcd's format.
-pub(super) async fn health(mut call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+/// Whether this node is ready and accepts writes, in etcd's format. Liveness probes use `serializable`, which must
+/// succeed without a leader, and `exclude=NOSPACE`, which must succeed although writes are rejected.
+pub(super) async fn health(mut call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    check_flags(&query)?;
     call.context.shorten_timeout(READY_WITHIN);
-    Ok(match call.health().await {
-        Ok(_) => respond::json(StatusCode::OK, &HealthDoc { health: "true", reason: String::new() }),
-        Err(error) => {
-            let document = HealthDoc { health: "false", reason: error.to_string() };
-            respond::json(StatusCode::SERVICE_UNAVAILABLE, &document)
-        }
+    let health = if query.flag("serializable")? {
+        check_alive(&call).await
+    } else if query.has("exclude", "NOSPACE") {
+        call.service().ready(&call.context).await.map_err(|error| error.to_string())
+    } else {
+        call.health().await.map(drop).map_err(|error| error.to_string())
+    };
+    Ok(match health {
+        Ok(()) => respond::json(StatusCode::OK, &HealthDoc { health: "true", reason: String::new() }),
+        Err(reason) => respond::json(StatusCode::SERVICE_UNAVAILABLE, &HealthDoc { health: "false", reason }),
     })
 }
 
 /// All metrics, for Prometheus.
-pub(super) async fn metrics(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn metrics(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
     let text = call.service().metrics(&call.context).await?;
     Ok(respond::with_type(StatusCode::OK, prometheus::TEXT_FORMAT, text.into()))
 }

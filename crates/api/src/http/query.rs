@@ -34,6 +34,9 @@ fn text(field: &'static str, raw: &str) -> Result<String, Error> {
     String::from_utf8(decode(field, raw)?.into()).map_err(|error| not_utf8(field, &error.utf8_error()))
 }
 
+/// The only parameter that may be given more than once, as in etcd's probes.
+const REPEATABLE: &str = "exclude";
+
 /// A request's query parameters. Unknown and duplicate parameters are rejected.
 #[derive(Debug, Default)]
 pub(super) struct Query {
@@ -55,7 +58,7 @@ impl Query {
                     quote(name)
                 )));
             }
-            if parameters.iter().any(|(earlier, _)| *earlier == name) {
+            if name != REPEATABLE && parameters.iter().any(|(earlier, _)| *earlier == name) {
                 return Err(Error::invalid(format!("parameter {name:?} is given twice")));
             }
             parameters.push((name, value));
@@ -65,6 +68,11 @@ impl Query {
 
     fn get(&self, name: &str) -> Option<&Bytes> {
         self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| value)
+    }
+
+    /// Whether any occurrence of a parameter has this value.
+    pub(super) fn has(&self, name: &str, value: &str) -> bool {
+        self.parameters.iter().any(|(known, given)| known == name && given == value)
     }
 
     /// Returns a parameter as raw bytes; empty if it is absent.

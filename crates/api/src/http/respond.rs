@@ -1,16 +1,20 @@
 //! Responses: JSON documents, plain text, and errors with the matching HTTP status.
 
 use crate::call::Call;
-use crate::error::{code, code_name, metadata};
+use crate::error::{code, code_name, metadata, oldest_revision};
 use axum::body::{Body, HttpBody};
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, Response, StatusCode};
+use bytes::Bytes;
 use lograft_service::{Error, Reason};
 use prost::Message;
 use serde::Serialize;
 use tonic::Code;
 
 use lograft_proto::v1;
+
+/// The content type of Server-Sent Events.
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
 
 /// A JSON response with a trailing newline, for terminals.
 pub(super) fn json(status: StatusCode, document: &impl Serialize) -> Response<Body> {
@@ -62,13 +66,13 @@ pub(super) fn without_body(response: Response<Body>) -> Response<Body> {
 
 /// Builds a streaming response. It sets `X-Accel-Buffering: no`, because an nginx proxy would otherwise delay the data
 /// until its buffer is full.
-pub(super) fn stream(content_type: &'static str, body: Body) -> Response<Body> {
+pub(crate) fn stream(content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = with_type(StatusCode::OK, content_type, body);
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 
-pub(super) fn with_type(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+pub(crate) fn with_type(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -80,25 +84,45 @@ struct ErrorDoc<'a> {
     code: &'a str,
     reason: &'a str,
     message: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    oldest_revision: Option<u64>,
 }
 
 fn document(error: &Error) -> ErrorDoc<'_> {
-    ErrorDoc { code: code_name(code(error)), reason: error.reason.as_str(), message: error.message() }
+    ErrorDoc {
+        code: code_name(code(error)),
+        reason: error.reason.as_str(),
+        message: error.message(),
+        oldest_revision: oldest_revision(error),
+    }
 }
 
-/// Serializes an error as single-line JSON, for a stream whose headers were already sent.
-pub(super) fn error_document(error: &Error) -> String {
-    serde_json::to_string(&document(error)).expect("an error should serialize to JSON")
+/// Encodes a Server-Sent Event with a JSON document as its data. `fields` holds the event's other lines.
+pub(super) fn data_event(fields: &str, document: &impl Serialize) -> Bytes {
+    let mut event = format!("{fields}data: ").into_bytes();
+    serde_json::to_writer(&mut event, document).expect("an event should serialize to JSON");
+    event.extend(b"\n\n");
+    // Free the spare capacity, because a slow client may keep this buffer alive for a long time.
+    event.shrink_to_fit();
+    event.into()
+}
+
+/// Encodes an error as a Server-Sent Event, for a stream whose headers were already sent.
+pub(super) fn error_event(error: &Error) -> Bytes {
+    data_event("event: error\n", &document(error))
 }
 
 /// The error as a JSON document, with the outcome of a write in the headers.
 pub fn error_response(error: &Error) -> Response<Body> {
     let mut response = json(http_status(error), &document(error));
     response.headers_mut().extend(metadata(error).into_headers());
+    if response.status() == StatusCode::UNAUTHORIZED {
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
     response
 }
 
-fn http_status(error: &Error) -> StatusCode {
+pub(super) fn http_status(error: &Error) -> StatusCode {
     match code(error) {
         Code::Ok => StatusCode::OK,
         Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,

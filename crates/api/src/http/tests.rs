@@ -20,6 +20,8 @@ use crate::Session;
 use crate::tests::Client;
 
 mod conditions;
+mod history;
+mod openapi;
 mod operators;
 mod quoting;
 mod watch;
@@ -258,13 +260,13 @@ async fn keys_and_values_outside_the_limits_are_invalid_with_both_numbers() {
     }
     // With every byte percent-encoded, a key of exactly the limit still fits.
     let longest = format!("/v1/kv/{}", "%6b".repeat(4096));
-    assert_eq!(edge.send("PUT", &longest, "v".repeat(MIB)).await.status(), 200);
-    assert_eq!(edge.get(&longest).await.body.len(), MIB);
-    let message = "value is 1048577 bytes, the limit is 1048576 (--max-value-bytes)";
-    let too_large = edge.send("PUT", "/v1/kv/k", "v".repeat(MIB + 1)).await;
+    assert_eq!(edge.send("PUT", &longest, "v".repeat(3 * MIB / 2)).await.status(), 200);
+    assert_eq!(edge.get(&longest).await.body.len(), 3 * MIB / 2);
+    let message = "value is 1572865 bytes, the limit is 1572864 (--max-value-bytes)";
+    let too_large = edge.send("PUT", "/v1/kv/k", "v".repeat(3 * MIB / 2 + 1)).await;
     too_large.assert_error(413, Reason::ValueTooLarge, message);
     let declared =
-        Request::put("/v1/kv/k").header("content-length", MIB + 1).header("expect", "100-continue");
+        Request::put("/v1/kv/k").header("content-length", 3 * MIB / 2 + 1).header("expect", "100-continue");
     let untouched =
         Body::from_stream(futures_util::stream::pending::<Result<bytes::Bytes, std::io::Error>>());
     let at_once = edge.request(declared.body(untouched).unwrap()).await;
@@ -326,7 +328,7 @@ async fn parameters_are_known_unambiguous_and_of_their_kind() {
         (
             "GET",
             "/v1/kv/k?linearizable=1",
-            r#"unknown parameter "linearizable"; supported parameters: serializable"#,
+            r#"unknown parameter "linearizable"; supported parameters: serializable, revision"#,
         ),
         (
             "PUT",
@@ -335,6 +337,7 @@ async fn parameters_are_known_unambiguous_and_of_their_kind() {
              keep_value, issued_revision",
         ),
         ("GET", "/v1/status?x", r#"unknown parameter "x"; supported parameters: none"#),
+        ("GET", "/livez?verbose=x", r#"parameter verbose is "x", but must be true or false"#),
         ("GET", "/v1/kv?limit=1&limit=2", r#"parameter "limit" is given twice"#),
         (
             "GET",
@@ -446,7 +449,7 @@ async fn unknown_methods_and_paths_get_a_helpful_error() {
     for (method, path) in [("HEAD", "/v1/backup"), ("GET", "/v1/snapshot"), ("HEAD", "/v1/snapshot")] {
         assert_eq!(edge.send(method, path, "").await.status(), 405, "{method} {path} would write a file");
     }
-    for path in ["/", "/v1", "/v1/kvs", "/v2/kv/k", "/readyz/"] {
+    for path in ["/v1", "/v1/kvs", "/v2/kv/k", "/readyz/"] {
         edge.get(path).await.assert_reason(404, Reason::NotFound);
     }
 }

@@ -15,8 +15,7 @@ use lograft_proto::json::parse_txn;
 use lograft_proto::v1;
 
 /// Executes the transaction in the request body.
-pub(super) async fn txn(call: Call, parts: Parts, body: Bytes) -> HandlerResult {
-    Query::parse(parts.uri.query(), &[])?;
+pub(super) async fn txn(call: Call, parts: Parts, _: Query, body: Bytes) -> HandlerResult {
     let request_id = request_id(&parts.headers)?;
     let mut txn = body::decode(&call, body, |text| parse_txn(text).map_err(|error| shorten(&error))).await?;
     if !request_id.is_empty() {
@@ -30,11 +29,7 @@ pub(super) async fn txn(call: Call, parts: Parts, body: Bytes) -> HandlerResult 
 }
 
 /// Removes all keys of a range.
-pub(super) async fn delete_range(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let query = Query::parse(
-        parts.uri.query(),
-        &["prefix", "start", "end", "limit", "prev_kv", "if_lease", "issued_revision"],
-    )?;
+pub(super) async fn delete_range(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
     let delete = v1::DeleteRangeRequest {
         prefix_bytes: query.bytes("prefix"),
         start_bytes: query.key("start")?,

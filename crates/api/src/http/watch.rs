@@ -17,19 +17,12 @@ use bytes::Bytes;
 use tokio_stream::StreamExt;
 
 use super::query::Query;
-use super::respond;
+use super::respond::{self, EVENT_STREAM};
 use lograft_kv::Position;
 use lograft_proto::v1;
 
-const PARAMETERS: [&str; 10] =
-    ["key", "prefix", "start", "end", "from", "initial", "prev_kv", "no_set", "no_delete", "no_coalesce"];
-
-/// The content type of a watch response.
-pub(super) const EVENT_STREAM: &str = "text/event-stream";
-
 /// Starts a watch.
-pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
-    let query = Query::parse(parts.uri.query(), &PARAMETERS)?;
+pub(super) async fn get(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
     let watch = v1::WatchRequest {
         key_bytes: query.key("key")?,
         prefix_bytes: query.bytes("prefix"),
@@ -46,10 +39,9 @@ pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
         progress: true,
         ..Default::default()
     };
-    let prev_kv = watch.prev_kv;
     let events = call.watch_batches(watch).await?.then(move |batch| {
         let (call, bytes) = (call.clone(), batch.as_ref().map_or(0, |batch| batch.size_bytes));
-        let encode = move || event(batch.map(|batch| watch_response(&batch, prev_kv)));
+        let encode = move || event(batch.map(|batch| watch_response(&batch)));
         async move { Ok::<_, Infallible>(call.offload(bytes, encode).await) }
     });
     let mut response = respond::stream(EVENT_STREAM, Body::from_stream(events));
@@ -71,7 +63,7 @@ fn last_event_id(headers: &HeaderMap) -> Result<String, Error> {
 fn event(response: Result<v1::WatchResponse, Error>) -> Bytes {
     let response = match response {
         Ok(response) => response,
-        Err(error) => return format!("event: error\ndata: {}\n\n", respond::error_document(&error)).into(),
+        Err(error) => return respond::error_event(&error),
     };
     let id = match response.position.as_str() {
         // The watch has no resume position yet, so send no event id. A client that reconnects then starts again from
@@ -85,10 +77,5 @@ fn event(response: Result<v1::WatchResponse, Error>) -> Bytes {
         // An event needs at least one line, so send an SSE comment if there is no id.
         return if id.is_empty() { ":\n\n".into() } else { (id + "\n").into() };
     }
-    let mut event = format!("{id}data: ").into_bytes();
-    serde_json::to_writer(&mut event, &response).expect("a watch response should serialize to JSON");
-    event.extend(b"\n\n");
-    // Free the spare capacity, because a slow client may keep this buffer alive for a long time.
-    event.shrink_to_fit();
-    event.into()
+    respond::data_event(&id, &response)
 }

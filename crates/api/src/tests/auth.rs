@@ -93,7 +93,7 @@ async fn a_node_that_has_not_caught_up_authorizes_against_a_confirmed_state() {
     let file = lograft_actor::testing::snapshot_file(dir.path(), 1, 1);
     let api = Client::with_file(&file, |_| {}).with_auth().await;
     // Until the node has replayed its log, its state does not show that auth is enabled.
-    api.handle().feed().publish(api.handle().feed().present(), None, None, Vec::new());
+    api.handle().feed().publish(api.handle().feed().present(), None, None);
     assert_eq!(reason(api.transfer_leadership(Default::default()).await), Unauthenticated);
     assert_eq!(reason(api.member_change(remove_member("n9")).await), Unauthenticated);
     assert_eq!(reason(api.snapshot().await), Unauthenticated);

@@ -25,9 +25,9 @@ fn assert_not_applied<T>(result: Result<T, Error>, reason: Reason) {
 #[tokio::test]
 async fn an_invalid_lease_is_rejected() {
     let api = Client::new();
-    for ttl_ms in [0, 86_400_001] {
+    for ttl_ms in [0, 9_000_000_000_001] {
         let refused = invalid(api.grant(v1::GrantRequest { ttl_ms, ..Default::default() }).await);
-        assert_eq!(refused, format!("ttl_ms is {ttl_ms}, but must be 1 to 86400000 (--max-lease-ttl)"));
+        assert_eq!(refused, format!("ttl_ms is {ttl_ms}, but must be 1 to 9000000000000 (--max-lease-ttl)"));
     }
     let long = v1::GrantRequest { ttl_ms: 1, name: "x".repeat(129), ..Default::default() };
     assert_eq!(invalid(api.grant(long).await), "name is 129 bytes, the limit is 128");

@@ -3,6 +3,7 @@
 mod audit;
 mod auth;
 mod backup;
+mod history;
 mod keys;
 mod lease;
 mod reasons;
@@ -50,7 +51,7 @@ macro_rules! calls {
     (@one $name:ident($($argument:ident: $request:ident)?) -> $response:ty) => {
         fn $name(&self $(, $argument: v1::$request)?) -> impl Future<Output = Result<$response, Error>> + use<> {
             let client = self.clone();
-            let is_stream = matches!(stringify!($name), "watch" | "backup_chunks");
+            let is_stream = matches!(stringify!($name), "watch" | "undo" | "backup_chunks");
             async move { client.call(is_stream).await?.$name($($argument)?).await }
         }
     };
@@ -167,6 +168,7 @@ impl Client {
         list(ListRequest) -> v1::ListResponse;
         txn(TxnRequest) -> v1::TxnResponse;
         watch(WatchRequest) -> Stream<v1::WatchResponse>;
+        undo(UndoRequest) -> Stream<v1::UndoResponse>;
         grant(GrantRequest) -> v1::GrantResponse;
         revoke(RevokeRequest) -> v1::RevokeResponse;
         keep_alive(KeepAliveRequest) -> v1::KeepAliveResponse;

@@ -26,6 +26,7 @@ fn the_reference_lists_every_reason_with_its_grpc_code_and_http_status() {
         // The HTTP front end overrides these statuses when it rejects a body or a method.
         match reason {
             Reason::ValueTooLarge | Reason::RequestTooLarge => statuses.push("413".to_owned()),
+            Reason::InvalidRequest => statuses.push("415".to_owned()),
             Reason::UnknownMethod => statuses = vec!["405".to_owned()],
             _ => {}
         }

@@ -70,16 +70,27 @@ async fn an_invalid_transaction_is_rejected_with_an_explanation() {
 #[tokio::test]
 async fn a_transaction_that_is_too_long_or_too_deep_is_refused() {
     let gets = |count: usize| vec![r#"{"get":{"key":"a"}}"#; count].join(",");
-    submit(&format!(r#"{{"success":[{}]}}"#, gets(128))).await.unwrap();
-    assert_eq!(
-        reason(submit(&format!(r#"{{"success":[{}],"failure":[{}]}}"#, gets(100), gets(29))).await),
-        Reason::TooManyOperations
-    );
+    let both = |operations: &str| format!(r#"{{"success":[{operations}],"failure":[{operations}]}}"#);
+    let around = |inner: usize| both(&format!(r#"{{"txn":{}}}"#, both(&gets(inner))));
+    let beside = |inner: usize| format!(r#"{{"success":[{},{{"txn":{}}}]}}"#, gets(99), both(&gets(inner)));
+    let in_total = |last: usize| {
+        let inner = |count| format!(r#"{{"txn":{{"success":[{}]}}}}"#, gets(count));
+        format!(r#"{{"success":[{},{}]}}"#, vec![inner(100); 5].join(","), inner(last))
+    };
+    for (longest, too_long) in [
+        (both(&gets(128)), both(&gets(129))),
+        (around(127), around(128)),
+        (beside(28), beside(29)),
+        (in_total(6), in_total(7)),
+    ] {
+        submit(&longest).await.unwrap();
+        assert_eq!(reason(submit(&too_long).await), Reason::TooManyOperations);
+    }
     let nested = |levels: usize| {
         format!("{}{}{}", r#"{"success":[{"txn":"#.repeat(levels - 1), r#"{}"#, "}]}".repeat(levels - 1))
     };
-    submit(&nested(4)).await.unwrap();
-    assert_eq!(reason(submit(&nested(5)).await), Reason::TooManyOperations);
+    submit(&nested(16)).await.unwrap();
+    assert_eq!(reason(submit(&nested(17)).await), Reason::TooManyOperations);
 }
 
 /// Followers would reject a larger entry, so the leader must not append it.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use lograft_actor::change_feed::MAX_WATCHES;
 use lograft_actor::tenants::Tenant;
-use lograft_kv::{KeyRange, Position, Watcher};
+use lograft_kv::{EventFilter, KeyRange, Position, Watcher};
 use lograft_node::limits::MIB;
 
 use super::*;
@@ -171,6 +171,7 @@ async fn a_lagging_watch_gets_a_diff_or_a_compacted_error() {
     let mut strict = api.watch(v1::WatchRequest { no_coalesce: true, ..from(0) }).await.unwrap();
     response(&mut slow).await;
     response(&mut strict).await;
+    api.apply(Command::LimitHistory { limit_bytes: 4 * MIB as u64 }).await;
     for _ in 0..17 {
         set(&api, "a", vec![b'x'; MIB]).await;
     }
@@ -237,7 +238,7 @@ async fn a_watch_that_contradicts_itself_is_refused() {
     for (request, message) in [
         (
             v1::WatchRequest { prefix: "b".to_owned(), ..key() },
-            "a watch has either a key or a range: give one of them",
+            "a request has either a key or a range: give one of them",
         ),
         (
             v1::WatchRequest { key_bytes: "a".into(), ..key() },
@@ -298,8 +299,8 @@ async fn an_unread_watch_blocks_no_other_watch_of_its_tenant() {
     let api = Client::new();
     set(&api, "a", "1").await;
     let (mut unread, mut read) = (api.watch(from(2)).await.unwrap(), api.watch(from(2)).await.unwrap());
-    let watcher = Watcher::new(KeyRange::default(), Position::default());
-    api.handle().feed().subscribe(watcher, Tenant::default()).unwrap().queue.spend(MIB);
+    let watcher = Watcher::new(KeyRange::default(), EventFilter::ALL, Position::default());
+    api.handle().feed().subscribe(watcher, Tenant::default(), None).unwrap().queue.spend(MIB);
     assert!(unread.next().now_or_never().is_none(), "the watch waits for a slot");
     assert_eq!(event_summaries(&response(&mut read).await), ["a=2"]);
 }

@@ -1,8 +1,9 @@
 //! Roles, users and tokens.
 
 use lograft_kv::{AccessChange, KeyPermission, Resources, Role, Token, User};
+use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
-use lograft_service::{AuthOverview, Error};
+use lograft_service::{AuthOverview, Caller, Error};
 
 use super::{either, header, text_or_bytes};
 use crate::call::Call;
@@ -18,6 +19,18 @@ impl Call {
             roles: roles.collect(),
             users: access.users.iter().map(|(name, stored)| user(name, stored)).collect(),
             tokens: access.users.iter().flat_map(|(name, stored)| tokens(name, stored)).collect(),
+        })
+    }
+
+    pub(crate) async fn who_am_i(self, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResponse, Error> {
+        let reply = self.service().who_am_i(&self.context).await?;
+        let Caller { node, user, permissions } = reply.value;
+        Ok(v1::WhoAmIResponse {
+            header: header(reply.header),
+            node,
+            user: user.unwrap_or_default(),
+            permissions: Some(role("", &permissions, None)),
+            clock_ms: unix_time_ms(),
         })
     }
 

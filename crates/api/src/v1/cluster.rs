@@ -10,6 +10,7 @@ use lograft_service::{BackupOptions, Error, Members, NodeStatus, PortStatus, Rep
 use lograft_types::{ConfiguredMember, LogIndex, MemberChange, Membership, NodeId};
 
 use super::header;
+use super::samples::micros;
 use crate::call::Call;
 
 impl Call {
@@ -145,10 +146,9 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         certificate_expires: port.certificate_expires_s,
         ca_expires: port.ca_expires_s,
     };
-    let latencies = latencies.into_iter().map(|(stage, p99)| v1::StageLatency {
-        stage: stage.as_str().to_owned(),
-        p99_us: u64::try_from(p99.as_micros()).unwrap_or(u64::MAX),
-    });
+    let latencies = latencies
+        .into_iter()
+        .map(|(stage, p99)| v1::StageLatency { stage: stage.as_str().to_owned(), p99_us: micros(p99) });
     v1::StatusResponse {
         header: header(node.header),
         name: node.name,

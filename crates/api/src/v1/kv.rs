@@ -7,13 +7,17 @@ use lograft_proto::v1;
 use lograft_service::{DeleteRange, Error, Reply, WriteOptions};
 use lograft_types::{LeaseId, Revision};
 
-use super::{bound, consistency, either, header, key_range, key_value, request_id};
+use super::{bound, consistency, either, header, key_range, key_value, optional_revision, request_id};
 use crate::call::Call;
 
 impl Call {
     pub(crate) async fn get(self, get: v1::GetRequest) -> Result<v1::GetResponse, Error> {
         let key = either("key", (get.key, get.key_bytes))?;
-        let reply = self.service().get(&self.context, key, consistency(get.serializable)).await?;
+        let consistency = consistency(get.serializable);
+        let reply = match optional_revision(get.revision) {
+            Some(revision) => self.service().get_at(&self.context, key, revision, consistency).await?,
+            None => self.service().get(&self.context, key, consistency).await?,
+        };
         Ok(v1::GetResponse { header: header(reply.header), kv: reply.value.as_ref().map(key_value) })
     }
 
@@ -69,10 +73,12 @@ impl Call {
     }
 
     pub(crate) async fn list(self, list: v1::ListRequest) -> Result<v1::ListResponse, Error> {
-        let consistency = consistency(list.serializable);
+        let (consistency, revision) = (consistency(list.serializable), optional_revision(list.revision));
         let selection = selection(list, self.limits())?;
-        let Reply { header: reply_header, value } =
-            self.service().list(&self.context, selection, consistency).await?;
+        let Reply { header: reply_header, value } = match revision {
+            Some(revision) => self.service().list_at(&self.context, selection, revision, consistency).await?,
+            None => self.service().list(&self.context, selection, consistency).await?,
+        };
         Ok(self
             .offload(value.size_bytes(), move || v1::ListResponse {
                 header: header(reply_header),
@@ -136,20 +142,23 @@ pub(super) fn selection(list: v1::ListRequest, limits: &Limits) -> Result<Select
             false => KeyRange::after(&Bytes::new(), &start_after),
         });
     }
-    let revision = |revision| (revision != 0).then(|| Revision::new(revision));
     Ok(Selection {
         range,
         created: Revisions {
-            min: revision(list.min_create_revision),
-            max: revision(list.max_create_revision),
+            min: optional_revision(list.min_create_revision),
+            max: optional_revision(list.max_create_revision),
         },
-        modified: Revisions { min: revision(list.min_mod_revision), max: revision(list.max_mod_revision) },
+        modified: Revisions {
+            min: optional_revision(list.min_mod_revision),
+            max: optional_revision(list.max_mod_revision),
+        },
         sort,
         reverse: list.reverse,
         limit: list.limit,
         max_bytes: limits.max_list_bytes,
         keys_only: list.keys_only,
         count_only: list.count_only,
+        ..Selection::default()
     })
 }
 

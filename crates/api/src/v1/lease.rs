@@ -2,7 +2,7 @@
 
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use lograft_proto::v1;
-use lograft_service::{Error, KeptAlive, LeaseInfo, LeaseStatus, Reply};
+use lograft_service::{Error, KeptAlive, LeaseInfo, LeaseStatus, Reply, validate};
 use lograft_types::LeaseId;
 
 use super::{header, key_value};
@@ -29,7 +29,10 @@ impl Call {
         self,
         requests: BoxStream<'static, Result<v1::KeepAliveRequest, Error>>,
     ) -> Result<BoxStream<'static, Result<v1::KeepAliveResponse, Error>>, Error> {
-        let leases = requests.map_ok(|keep| LeaseId::new(keep.id)).boxed();
+        let lease = |keep: v1::KeepAliveRequest| {
+            validate::lease(LeaseId::new(keep.id)).map(|()| LeaseId::new(keep.id))
+        };
+        let leases = requests.map(move |keep| lease(keep?)).boxed();
         Ok(self.service().keep_alive_stream(&self.context, leases).await?.map_ok(kept_alive).boxed())
     }
 
@@ -54,9 +57,16 @@ impl Call {
     pub(crate) async fn leases(self, list: v1::LeaseListRequest) -> Result<v1::LeaseListResponse, Error> {
         let reply =
             self.service().leases(&self.context, LeaseId::new(list.start_after), list.limit as usize).await?;
-        let info = |LeaseInfo { id, ttl_ms, owner, label }| {
+        let info = |LeaseInfo { id, ttl_ms, owner, label, keys }| {
             let (name, granted_s) = label.map(|label| (label.name, label.since_s)).unwrap_or_default();
-            v1::LeaseInfo { id: id.get(), ttl_ms, owner: owner.unwrap_or_default(), name, granted_s }
+            v1::LeaseInfo {
+                id: id.get(),
+                ttl_ms,
+                owner: owner.unwrap_or_default(),
+                name,
+                granted_s,
+                keys: keys.map(|keys| keys as u64),
+            }
         };
         let leases = reply.value.items.into_iter().map(info).collect();
         Ok(v1::LeaseListResponse { header: header(reply.header), leases, more: reply.value.more })

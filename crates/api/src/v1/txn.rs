@@ -1,6 +1,8 @@
 //! Transactions.
 
-use lograft_kv::{Compare, CompareTarget, KeyValue, Op, OpEffect, Operand, Ordering, Txn, TxnEffect};
+use lograft_kv::{
+    Compare, CompareTarget, KeyRange, KeyValue, Op, OpEffect, Operand, Ordering, Txn, TxnEffect,
+};
 use lograft_node::Limits;
 use lograft_proto::v1;
 use lograft_service::{Error, Reply};
@@ -72,10 +74,12 @@ impl Converter<'_> {
                 Op::DeleteRange { prev_kv: delete.prev_kv, range: kv::deleted_range(delete, self.limits)? }
             }
             Some(Wire::Get(get)) => {
+                check_no_revision(get.revision)?;
                 self.note_read(get.serializable);
                 Op::Get { key: either("key", (get.key, get.key_bytes))? }
             }
             Some(Wire::List(list)) => {
+                check_no_revision(list.revision)?;
                 self.note_read(list.serializable);
                 Op::List(kv::selection(list, self.limits)?)
             }
@@ -100,7 +104,7 @@ fn compare(compare: v1::Compare) -> Result<Compare, Error> {
     let prefix = either("prefix", (compare.prefix, compare.prefix_bytes))?;
     let keys = match (key.is_empty(), prefix.is_empty()) {
         (false, true) => CompareTarget::Key(key),
-        (true, false) => CompareTarget::Prefix(prefix),
+        (true, false) => CompareTarget::Range(KeyRange::prefix(&prefix)),
         (true, true) => return Err(invalid("has neither a key nor a prefix")),
         (false, false) => return Err(invalid("has both a key and a prefix")),
     };
@@ -143,6 +147,15 @@ fn check_no_options(
     if if_lease.is_some() || !request_id.is_empty() {
         return Err(Error::invalid(
             "if_lease and request_id are not allowed on an operation: set them on the transaction",
+        ));
+    }
+    Ok(())
+}
+
+fn check_no_revision(revision: u64) -> Result<(), Error> {
+    if revision != 0 {
+        return Err(Error::invalid(
+            "revision is not allowed in a transaction: read a past revision with a separate Get or List",
         ));
     }
     Ok(())

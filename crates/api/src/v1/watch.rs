@@ -1,12 +1,12 @@
 //! Watches.
 
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
-use lograft_kv::{Change, KeyRange, Position, VersionedValue};
+use lograft_kv::{Change, EventFilter, Position, VersionedValue};
 use lograft_proto::v1;
 use lograft_service::{Error, WatchBatch, WatchOptions, WatchStart};
 use lograft_types::Revision;
 
-use super::{bound, header, key_range, stored_value};
+use super::{header, key_or_range, key_range, stored_value};
 use crate::call::Call;
 
 impl Call {
@@ -14,8 +14,7 @@ impl Call {
         self,
         watch: v1::WatchRequest,
     ) -> Result<BoxStream<'static, Result<v1::WatchResponse, Error>>, Error> {
-        let prev_kv = watch.prev_kv;
-        Ok(self.watch_batches(watch).await?.map_ok(move |batch| watch_response(&batch, prev_kv)).boxed())
+        Ok(self.watch_batches(watch).await?.map_ok(|batch| watch_response(&batch)).boxed())
     }
 
     /// Starts a watch whose batches the caller converts with [`watch_response`].
@@ -42,37 +41,32 @@ impl Call {
             ));
         }
         let options = WatchOptions {
-            sets: !watch.no_set,
-            deletes: !watch.no_delete,
-            prev_kv: watch.prev_kv,
+            filter: EventFilter { sets: !watch.no_set, deletes: !watch.no_delete, prev_kv: watch.prev_kv },
             progress: watch.progress,
             coalesce: !watch.no_coalesce,
         };
         let (prefix, first) = ((watch.prefix, watch.prefix_bytes), (watch.start, watch.start_bytes));
         let range = key_range(prefix, first, (watch.end, watch.end_bytes), self.limits())?;
-        let range = match bound("key", (watch.key, watch.key_bytes), self.limits())? {
-            key if key.is_empty() => range,
-            key if range == KeyRange::default() => KeyRange::only(&key),
-            _ => return Err(Error::invalid("a watch has either a key or a range: give one of them")),
-        };
+        let range = key_or_range((watch.key, watch.key_bytes), range, self.limits())?;
         self.service().watch(&self.context, range, start, options).await
     }
 }
 
-pub(crate) fn watch_response(batch: &WatchBatch, prev_kv: bool) -> v1::WatchResponse {
+pub(crate) fn watch_response(batch: &WatchBatch) -> v1::WatchResponse {
     let changes = &batch.changes;
     v1::WatchResponse {
         header: header(batch.header),
-        events: changes.changes.iter().map(|change| event(change, prev_kv)).collect(),
+        events: changes.changes.iter().map(event).collect(),
         coalesced: changes.is_diff,
         complete_revision: changes.position.complete.get(),
+        fragment: changes.position.next_op > 0,
         restart: changes.starts_over,
         position: if batch.is_resumable { changes.position.to_string() } else { String::new() },
     }
 }
 
-fn event(change: &Change, prev_kv: bool) -> v1::Event {
-    let prev_kv = change.prev.as_ref().filter(|_| prev_kv).map(|prev| stored_value(&change.key, prev));
+fn event(change: &Change) -> v1::Event {
+    let prev_kv = change.prev.as_ref().map(|prev| stored_value(&change.key, prev));
     let (r#type, kv) = match &change.stored {
         Some(stored) => (v1::event::Type::Set, stored_value(&change.key, stored)),
         None => {

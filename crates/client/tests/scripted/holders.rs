@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::client;
-use lograft_client::{Client, Error, Lock, Options};
+use lograft_client::{Client, Error, Lock, Options, RawClient};
 use lograft_kv::Command;
 use lograft_node::limits::Limits;
 use lograft_node::{ClientRequest, RequestError};
@@ -19,16 +19,16 @@ async fn waiters_acquire_a_lock_in_order() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_secs(60);
-    let first = client.campaign("jobs", "n1".into(), ttl).await.unwrap();
+    let first = Client::from(client.clone()).campaign("jobs", "n1").ttl(ttl).await.unwrap();
     assert!(first.lease().is_held() && first.key().starts_with("jobs/"));
     let (second, third) = (
-        client.queue("jobs", "n2".into(), ttl).await.unwrap(),
-        client.queue("jobs", "n3".into(), ttl).await.unwrap(),
+        Client::from(client.clone()).campaign("jobs", "n2").ttl(ttl).join().await.unwrap(),
+        Client::from(client.clone()).campaign("jobs", "n3").ttl(ttl).join().await.unwrap(),
     );
     let third = tokio::spawn(async move { third.turn().await.map(|()| third) });
     let leader = async || client.leader("jobs").await.unwrap().kv.map(|kv| kv.value);
     assert_eq!(leader().await.as_deref(), Some("n1"));
-    first.proclaim("n1, twice".into()).await.unwrap();
+    first.proclaim("n1, twice").await.unwrap();
     assert_eq!(leader().await.as_deref(), Some("n1, twice"));
     let before = first.revision();
     first.unlock().await.unwrap();
@@ -46,10 +46,10 @@ async fn pitfall_124_deleting_its_key_removes_a_lock_holder_or_waiter() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_secs(60);
-    let first = client.lock("jobs", ttl).await.unwrap();
+    let first = Client::from(client.clone()).lock("jobs").ttl(ttl).await.unwrap();
     let (second, third) = (
-        client.queue("jobs", "n2".into(), ttl).await.unwrap(),
-        client.queue("jobs", "n3".into(), ttl).await.unwrap(),
+        Client::from(client.clone()).campaign("jobs", "n2").ttl(ttl).join().await.unwrap(),
+        Client::from(client.clone()).campaign("jobs", "n3").ttl(ttl).join().await.unwrap(),
     );
     let delete = async |lock: &Lock| {
         let delete = v1::DeleteRequest { key: lock.key().to_owned(), ..Default::default() };
@@ -65,7 +65,7 @@ async fn pitfall_124_deleting_its_key_removes_a_lock_holder_or_waiter() {
     first.lost().await;
     assert!(!first.is_held());
     let lease = first.lease().id();
-    drop(first);
+    first.abandon();
     assert!(third.await.unwrap().unwrap().is_held());
     // Once the lease is revoked, the former holder's writes are fenced.
     let ended = async { while client.keep_alive(lease).await.unwrap().ttl_ms > 0 {} };
@@ -76,7 +76,7 @@ async fn pitfall_124_deleting_its_key_removes_a_lock_holder_or_waiter() {
 async fn unread_watches_block_neither_a_lock_nor_another_watch() {
     let port = Port::open(Limits::default()).await;
     let [holder, other] = [(); 2].map(|()| client(&[port.address.to_string()]));
-    let lock = holder.lock("jobs", Duration::from_secs(600)).await.unwrap();
+    let lock = Client::from(holder.clone()).lock("jobs").ttl(Duration::from_secs(600)).await.unwrap();
     let watch = async |prefix: &str| {
         let mut watch = holder.watch(v1::WatchRequest { prefix: prefix.to_owned(), ..Default::default() });
         watch.next().await.unwrap();
@@ -105,14 +105,14 @@ async fn only_keys_named_after_their_lease_are_lock_candidates() {
     for number in 0..3 {
         client.set(set(&format!("jobs/{number}"))).await.unwrap();
     }
-    let nested = client.lock("jobs/cleanup", ttl).await.unwrap();
-    let first = client.lock("jobs", ttl).await.unwrap();
+    let nested = Client::from(client.clone()).lock("jobs/cleanup").ttl(ttl).await.unwrap();
+    let first = Client::from(client.clone()).lock("jobs").ttl(ttl).await.unwrap();
     let leader = client.leader("jobs").await.unwrap().kv.unwrap();
     assert_eq!(leader.key, first.key());
     // Overwriting the key without its lease breaks the lock, and the leftover key does not block other candidates.
     client.set(set(first.key())).await.unwrap();
     first.lost().await;
-    client.lock("jobs", ttl).await.unwrap();
+    let _second = Client::from(client.clone()).lock("jobs").ttl(ttl).await.unwrap();
     assert!(nested.is_held());
 }
 
@@ -122,7 +122,10 @@ async fn a_rejected_lock_request_leaks_no_lease() {
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_secs(60);
     for name in ["", "a name that makes a key that is too long"] {
-        assert!(matches!(client.lock(name, ttl).await, Err(Error::Invalid(_))), "{name}");
+        assert!(
+            matches!(Client::from(client.clone()).lock(name).ttl(ttl).await, Err(Error::Invalid(_))),
+            "{name}"
+        );
     }
     assert_eq!(client.leases(v1::LeaseListRequest::default()).await.unwrap().leases, []);
 }
@@ -180,14 +183,14 @@ async fn a_lease_that_cannot_be_renewed_is_reported_lost_in_time() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let begun = Instant::now();
-    let lease = client.lease(Duration::from_millis(300)).await.unwrap();
+    let lease = Client::from(client.clone()).lease(Duration::from_millis(300)).await.unwrap();
     tokio::time::sleep(Duration::from_millis(400)).await;
     assert!(lease.is_held(), "the lease was kept alive meanwhile");
     port.script.hold();
     lease.lost().await;
     assert!(!lease.is_held() && begun.elapsed() >= Duration::from_millis(400));
     port.script.release();
-    let ended = client.lease(Duration::from_secs(60)).await.unwrap();
+    let ended = Client::from(client.clone()).lease(Duration::from_secs(60)).await.unwrap();
     client.revoke(ended.id()).await.unwrap();
     assert_eq!(client.keep_alive(ended.id()).await.unwrap().ttl_ms, 0);
 }
@@ -209,7 +212,7 @@ async fn renew_with_a_late_response(ttl: Duration) -> Option<(Instant, Instant)>
     // With this timeout, the keep-alive is not sent again while the lease lasts.
     let options =
         Options { endpoints: vec![port.address.to_string()], command_timeout: ttl, ..Options::default() };
-    let lease = Client::new(&options).unwrap().lease(ttl).await.ok()?;
+    let lease = Client::from(RawClient::new(&options).unwrap()).lease(ttl).await.ok()?;
     let seen = port.script.seen().len();
     port.script.hold();
     while port.script.seen().len() == seen {
@@ -230,8 +233,14 @@ async fn renew_with_a_late_response(ttl: Duration) -> Option<(Instant, Instant)>
 async fn pitfall_57_a_lock_is_not_acquired_with_a_lost_lease() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
-    let _first = client.campaign("jobs", "n1".into(), Duration::from_secs(60)).await.unwrap();
-    let second = client.queue("jobs", "n2".into(), Duration::from_millis(300)).await.unwrap();
+    let _first =
+        Client::from(client.clone()).campaign("jobs", "n1").ttl(Duration::from_secs(60)).await.unwrap();
+    let second = Client::from(client.clone())
+        .campaign("jobs", "n2")
+        .ttl(Duration::from_millis(300))
+        .join()
+        .await
+        .unwrap();
     port.script.hold();
     let error = second.turn().await.unwrap_err();
     assert!(error.to_string().contains("the lease expired while waiting for the lock"), "{error}");
@@ -242,8 +251,8 @@ async fn lock_waiters_and_holders_tolerate_a_stalled_watch() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_millis(500);
-    let first = client.lock("jobs", ttl).await.unwrap();
-    let second = client.queue("jobs", "n2".into(), ttl).await.unwrap();
+    let first = Client::from(client.clone()).lock("jobs").ttl(ttl).await.unwrap();
+    let second = Client::from(client.clone()).campaign("jobs", "n2").ttl(ttl).join().await.unwrap();
     port.script.mute_watches();
     let (turn, unlocked) = tokio::join!(timeout(TIMEOUT, second.turn()), first.unlock());
     unlocked.unwrap();

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use lograft_client::{Cause, Client, Error, Options, Reason};
+use lograft_client::{Cause, Error, Options, RawClient, Reason};
 use lograft_kv::{Command, RequestId};
 use lograft_node::limits::Limits;
 use lograft_node::{ClientRequest, RequestError};
@@ -17,15 +17,23 @@ use lograft_types::{ClusterId, Revision};
 
 use mute_port::{MutePort, holds_a_request};
 
+#[path = "../../../../tests/support/balancer.rs"]
+mod balancer;
 mod holders;
+mod keys;
+mod locks;
+mod mirrors;
 mod mute_port;
+mod proxies;
+mod setup;
+mod watches;
 
 fn cause(reason: Reason, message: impl ToString) -> Cause {
-    Cause { reason: Some(reason), message: message.to_string() }
+    Cause { reason: Some(reason), ..message.to_string().into() }
 }
 
-fn client(endpoints: &[String]) -> Client {
-    Client::new(&Options { endpoints: endpoints.to_vec(), ..Options::default() }).unwrap()
+fn client(endpoints: &[String]) -> RawClient {
+    RawClient::new(&Options { endpoints: endpoints.to_vec(), ..Options::default() }).unwrap()
 }
 
 fn set() -> v1::SetRequest {
@@ -135,6 +143,25 @@ async fn pitfall_51_a_write_rejected_on_retry_may_have_been_applied_before() {
 }
 
 #[tokio::test]
+async fn a_write_that_is_fenced_out_on_retry_was_not_applied() {
+    let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
+    let fenced = v1::SetRequest { if_lease: Some(7), ..set() };
+    let result = client(&[&lost.address, &port.address].map(ToString::to_string)).set(fenced).await;
+    assert!(matches!(result, Err(Error::LeaseExpired(_))), "{result:?}");
+}
+
+#[tokio::test]
+async fn the_write_after_one_that_was_not_retried_goes_to_the_next_node() {
+    let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
+    let endpoints = [&lost.address, &port.address].map(ToString::to_string).into();
+    let client = RawClient::new(&Options { endpoints, request_ids: false, ..Options::default() }).unwrap();
+    assert!(matches!(client.set(set()).await, Err(Error::UnknownOutcome(_))));
+    client.set(set()).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_write_too_old_to_deduplicate_is_not_retried() {
     let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     let client = client(&[&lost.address, &port.address].map(ToString::to_string));
@@ -158,10 +185,10 @@ async fn a_read_fails_over_to_a_working_endpoint() {
 }
 
 /// A client whose timeout is long enough on any machine, but too short to wait out a hung endpoint.
-fn client_with_dial_timeout(endpoints: &[String], dial_timeout: Duration) -> Client {
+fn client_with_dial_timeout(endpoints: &[String], dial_timeout: Duration) -> RawClient {
     let command_timeout = Duration::from_secs(30);
     let endpoints = endpoints.to_vec();
-    Client::new(&Options { endpoints, dial_timeout, command_timeout, ..Options::default() }).unwrap()
+    RawClient::new(&Options { endpoints, dial_timeout, command_timeout, ..Options::default() }).unwrap()
 }
 
 #[tokio::test]
@@ -203,7 +230,7 @@ async fn a_write_that_times_out_has_an_unknown_outcome() {
     let command_timeout = Duration::from_secs(1);
     let options =
         Options { endpoints: vec![held.address.to_string()], command_timeout, ..Options::default() };
-    let Err(Error::UnknownOutcome(message)) = Client::new(&options).unwrap().set(set()).await else {
+    let Err(Error::UnknownOutcome(message)) = RawClient::new(&options).unwrap().set(set()).await else {
         panic!()
     };
     let expected = format!("outcome unknown: {}: no response within 1s: ", held.address);
@@ -247,7 +274,7 @@ async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
     let (mut home, other) = (Port::open_in(CLUSTER).await, Port::open_in(ClusterId::new(8)).await);
     let endpoints = [&home.address, &other.address].map(ToString::to_string).to_vec();
     let options = Options { endpoints, command_timeout: Duration::from_secs(1), ..Options::default() };
-    let client = Client::new(&options).unwrap();
+    let client = RawClient::new(&options).unwrap();
     client.set(set()).await.unwrap();
     home.begin_shutdown();
     home.ended().await;
@@ -290,7 +317,7 @@ async fn watch_responses_imply_nothing_about_other_endpoints() {
     let (home, other) = (Port::open_in(CLUSTER).await, Port::open_in(ClusterId::new(8)).await);
     let endpoints = [&home.address, &other.address].map(ToString::to_string).to_vec();
     let options = Options { endpoints, command_timeout: Duration::from_millis(200), ..Options::default() };
-    let client = Client::new(&options).unwrap();
+    let client = RawClient::new(&options).unwrap();
     let neighbour = client_with_dial_timeout(&[home.address.to_string()], Duration::from_secs(30));
     let mut watch = client.watch(v1::WatchRequest::default());
     watch.next().await.unwrap();
@@ -329,7 +356,7 @@ async fn retries_continue_if_a_node_goes_down_after_a_transient_rejection() {
     let command_timeout = Duration::from_millis(500);
     let options =
         Options { endpoints: vec![port.address.to_string()], command_timeout, ..Options::default() };
-    let client = Client::new(&options).unwrap();
+    let client = RawClient::new(&options).unwrap();
     let begun = Instant::now();
     let written = tokio::spawn(async move { client.set(set()).await });
     while port.script.seen().is_empty() {
@@ -360,7 +387,7 @@ async fn leadership_is_moved_by_one_request() {
     let why = "not handed over: n2 is too far behind".to_owned();
     assert_eq!(
         client.transfer_leadership(String::new()).await,
-        Err(Error::Failed(cause(Reason::TransferFailed, why)))
+        Err(Error::Rejected(cause(Reason::TransferFailed, why)))
     );
     // Each call starts by reading the auth state.
     let begun = port.script.seen().into_iter().filter(|(request, _)| *request == ClientRequest::Barrier);
@@ -380,7 +407,7 @@ async fn a_change_of_the_members_is_never_sent_again_once_it_may_have_been_made(
     for (error, expected) in [
         (
             RequestError::NotChanged("n2 is no member".to_owned()),
-            Error::Failed(cause(Reason::MemberChangeRejected, "not changed: n2 is no member")),
+            Error::Rejected(cause(Reason::MemberChangeRejected, "not changed: n2 is no member")),
         ),
         (
             RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() },
@@ -422,7 +449,7 @@ async fn a_write_without_an_answer_in_time_is_unknown_and_a_read_just_failed() {
         command_timeout: Duration::from_millis(100),
         ..Options::default()
     };
-    let client = Client::new(&options).unwrap();
+    let client = RawClient::new(&options).unwrap();
     assert!(matches!(client.set(set()).await, Err(Error::UnknownOutcome(_))));
     assert!(matches!(client.get(get()).await, Err(Error::Failed(_))));
 }
@@ -433,7 +460,7 @@ async fn errors_are_classified_for_the_caller() {
     // A temporarily rejected request is retried until the timeout.
     let command_timeout = Duration::from_millis(100);
     let endpoints = vec![port.address.to_string()];
-    let client = Client::new(&Options { endpoints, command_timeout, ..Options::default() }).unwrap();
+    let client = RawClient::new(&Options { endpoints, command_timeout, ..Options::default() }).unwrap();
     let empty = v1::SetRequest { value: "v".to_owned(), ..Default::default() };
     let invalid = Error::Invalid(cause(Reason::InvalidRequest, "key is 0 bytes, the minimum is 1"));
     assert_eq!(client.set(empty).await, Err(invalid.clone()));
@@ -455,7 +482,8 @@ async fn errors_are_classified_for_the_caller() {
     }
     let unknown = RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() };
     port.script.fail_with(unknown.clone());
-    assert_eq!(client.set(set()).await, Err(Error::UnknownOutcome(cause(Reason::OutcomeUnknown, unknown))));
+    let Err(Error::UnknownOutcome(why)) = client.set(set()).await else { panic!() };
+    assert!(why.reason == Some(Reason::OutcomeUnknown) && why.starts_with(&unknown.to_string()), "{why}");
 }
 
 #[tokio::test]
@@ -475,7 +503,7 @@ async fn every_endpoint_is_asked_for_its_status() {
         command_timeout: Duration::from_millis(200),
         ..Options::default()
     };
-    let statuses = Client::new(&held).unwrap().statuses().await;
+    let statuses = RawClient::new(&held).unwrap().statuses().await;
     let Err(Error::BadConnection(message)) = &statuses[0].1 else { panic!("{statuses:?}") };
     assert!(
         message.starts_with(&format!("{}: connected, but the node sent no response", mute.address)),
@@ -501,17 +529,16 @@ async fn calls_may_run_on_other_tasks() {
 #[test]
 fn endpoints_that_are_no_addresses_are_invalid() {
     // The tests of the configuration, which uses the same parser, cover what a URL may look like.
-    for (endpoint, why) in [("https://h:1", "--cacert"), ("h", "no port"), ("h:0", "port 0"), ("", "no port")]
-    {
+    for (endpoint, why) in [("h", "no port"), ("h:0", "port 0"), ("", "no port")] {
         let options = Options { endpoints: vec![endpoint.to_owned()], ..Options::default() };
-        let Err(Error::Invalid(message)) = Client::new(&options) else { panic!("{endpoint:?}") };
+        let Err(Error::Invalid(message)) = RawClient::new(&options) else { panic!("{endpoint:?}") };
         assert!(message.starts_with("endpoint ") && message.contains(why), "{message}");
     }
     let none = Options { endpoints: Vec::new(), ..Options::default() };
-    assert_eq!(Client::new(&none).unwrap_err(), Error::Invalid("no endpoint was given".into()));
+    assert_eq!(RawClient::new(&none).unwrap_err(), Error::Invalid("no endpoint was given".into()));
     for endpoint in ["h:1", "http://h:1", "http://h:1/", "[::1]:2379", "127.0.0.1:2379"] {
         let options = Options { endpoints: vec![endpoint.to_owned()], ..Options::default() };
-        assert!(Client::new(&options).is_ok(), "{endpoint}");
+        assert!(RawClient::new(&options).is_ok(), "{endpoint}");
     }
 }
 
@@ -596,7 +623,7 @@ async fn a_watch_reports_an_invalid_request_or_unreachable_endpoints() {
         command_timeout: Duration::from_millis(100),
         ..Options::default()
     };
-    let lost = Client::new(&options).unwrap();
+    let lost = RawClient::new(&options).unwrap();
     let error = lost.watch(v1::WatchRequest::default()).next().await.unwrap_err();
     assert!(matches!(&error, Error::BadConnection(_)) && error.is_transient(), "{error}");
 }

@@ -1,5 +1,6 @@
 use proptest::prelude::*;
 
+use super::time::{MAX_TIME_BYTES, split_time, with_time};
 use super::*;
 
 fn set(key: &[u8], value: &[u8], if_mod_revision: Option<u64>) -> Command {
@@ -23,11 +24,13 @@ fn malformed_reason(json: &str) -> String {
 
 #[test]
 fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
-    let cases: [(Command, &str); 12] = [
+    let cases: [(Command, &str); 14] = [
         (set(b"greeting", b"hello", None), r#"{"command":"SET","key":"greeting","value":"hello"}"#),
         (set(b"a", b"", Some(0)), r#"{"command":"SET","key":"a","value":"","if_mod_revision":0}"#),
         (delete(b"a/b", None), r#"{"command":"DELETE","key":"a/b"}"#),
         (Command::CompactTombstones { through: Revision::new(7) }, r#"{"command":"FORGET","revision":7}"#),
+        (Command::Compact { revision: Revision::new(7) }, r#"{"command":"COMPACT","revision":7}"#),
+        (Command::LimitHistory { limit_bytes: 900 }, r#"{"command":"HISTORY","limit_bytes":900}"#),
         (Command::Bump { revision: Revision::new(70) }, r#"{"command":"BUMP","revision":70}"#),
         (
             delete(b"a", Some(u64::MAX)),
@@ -53,6 +56,31 @@ fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
     for (command, json) in cases {
         assert_eq!(std::str::from_utf8(&command.encode()), Ok(json));
         assert_eq!(Command::decode(json.as_bytes()), Ok(command), "{json}");
+    }
+}
+
+#[test]
+fn the_time_is_the_last_field_and_replaces_an_earlier_one() {
+    let bare = set(b"k", b"v", None).encode();
+    let timed = with_time(&bare, 1_798_761_600_000);
+    assert_eq!(timed, r#"{"command":"SET","key":"k","value":"v","time_ms":1798761600000}"#);
+    assert_eq!(Command::decode(&timed), Ok(set(b"k", b"v", None)));
+    assert_eq!(split_time(&with_time(&timed, 7)), (bare[..].into(), 7));
+    assert_eq!(with_time(&bare, u64::MAX).len(), bare.len() + MAX_TIME_BYTES);
+    assert_eq!(with_time(&[&bare[..], b" \n"].concat(), 7), with_time(&bare, 7));
+}
+
+#[test]
+fn a_time_in_a_value_or_in_another_position_is_not_the_time_of_the_entry() {
+    let lookalike = set(b"k", br#"a long text that ends like an entry,"time_ms":7}"#, None).encode();
+    assert_eq!(split_time(&lookalike), (lookalike[..].into(), 0));
+    for end in [
+        r#""time_ms":7,"value":"v"}"#,
+        r#""value":"v","time_ms":7,"time_ms":8}"#,
+        r#""value":"v","time_ms":-7}"#,
+    ] {
+        let json = format!(r#"{{"command":"SET","key":"k",{end}"#);
+        assert!(Command::decode(json.as_bytes()).is_err(), "{json}");
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! {"command":"TXN",
-//!  "compare":[{"key":"a","result":"EQUAL","mod_revision":7},{"prefix":"b/","result":"EQUAL","version":0}],
+//!  "compare":[{"key":"a","result":"EQUAL","mod_revision":7},{"start":"b/","end":"b0","result":"EQUAL","version":0}],
 //!  "success":[{"command":"SET","key":"a","value":"1"},{"command":"DELETE_RANGE","start":"b/","end":"b0"}],
 //!  "failure":[{"command":"GET","key":"a"},{"command":"TXN","compare":[],"success":[],"failure":[]}]}
 //! ```
@@ -38,11 +38,12 @@ const RESULTS: [(Ordering, &str); 4] = [
     (Ordering::Less, "LESS"),
 ];
 
-const SORTS: [(Sort, &str); 4] = [
+const SORTS: [(Sort, &str); 5] = [
     (Sort::Key, "KEY"),
     (Sort::Version, "VERSION"),
     (Sort::CreateRevision, "CREATE_REVISION"),
     (Sort::ModRevision, "MOD_REVISION"),
+    (Sort::Value, "VALUE"),
 ];
 
 /// Encodes a transaction.
@@ -81,7 +82,10 @@ fn append_compare(compare: &Compare, json: &mut Vec<u8>) {
     json.push(b'{');
     match &compare.keys {
         CompareTarget::Key(key) => Field::new("key", key).append_to(json),
-        CompareTarget::Prefix(prefix) => Field::new("prefix", prefix).append_to(json),
+        CompareTarget::Range(KeyRange { start, end }) => {
+            Field::new("start", start).append_to(json);
+            end.iter().for_each(|end| append_field(json, "end", end));
+        }
     }
     let result = RESULTS.iter().find(|(result, _)| *result == compare.result);
     let (_, result) = result.expect("every comparison operator should have a name");
@@ -140,8 +144,19 @@ fn append_op(op: &Op, json: &mut Vec<u8>) {
 
 /// Appends the fields of a selection, omitting those with default values.
 fn append_selection(json: &mut Vec<u8>, selection: &Selection) {
-    let Selection { range, created, modified, sort, reverse, limit, max_bytes, keys_only, count_only } =
-        selection;
+    let Selection {
+        range,
+        created,
+        modified,
+        sort,
+        reverse,
+        limit,
+        max_bytes,
+        keys_only,
+        count_only,
+        revision,
+        is_complete,
+    } = selection;
     append_range(json, range);
     append_more(json, format_args!(r#""limit":{limit},"max_bytes":{max_bytes}"#));
     let bounds = [
@@ -149,6 +164,7 @@ fn append_selection(json: &mut Vec<u8>, selection: &Selection) {
         ("max_create_revision", created.max),
         ("min_mod_revision", modified.min),
         ("max_mod_revision", modified.max),
+        ("revision", *revision),
     ];
     for (name, bound) in bounds {
         if let Some(bound) = bound {
@@ -163,6 +179,7 @@ fn append_selection(json: &mut Vec<u8>, selection: &Selection) {
     append_flag(json, "reverse", *reverse);
     append_flag(json, "keys_only", *keys_only);
     append_flag(json, "count_only", *count_only);
+    append_flag(json, "complete", *is_complete);
 }
 
 fn append_range(json: &mut Vec<u8>, range: &KeyRange) {
@@ -217,6 +234,8 @@ struct RawOp<'a> {
     reverse: Option<bool>,
     keys_only: Option<bool>,
     count_only: Option<bool>,
+    revision: Option<Revision>,
+    complete: Option<bool>,
     prev_kv: Option<bool>,
     lease: Option<LeaseId>,
     keep_lease: Option<bool>,
@@ -236,8 +255,10 @@ struct RawCompare<'a> {
     #[serde(borrow)]
     key: Option<Text<'a>>,
     key64: Option<Text<'a>>,
-    prefix: Option<Text<'a>>,
-    prefix64: Option<Text<'a>>,
+    start: Option<Text<'a>>,
+    start64: Option<Text<'a>>,
+    end: Option<Text<'a>>,
+    end64: Option<Text<'a>>,
     result: Text<'a>,
     value: Option<Text<'a>>,
     value64: Option<Text<'a>>,
@@ -310,6 +331,8 @@ fn decode_op(raw: RawOp<'_>) -> Result<Op, CommandError> {
             max_bytes: raw.max_bytes.ok_or_else(|| missing("max_bytes"))?,
             keys_only: raw.keys_only.unwrap_or_default(),
             count_only: raw.count_only.unwrap_or_default(),
+            revision: raw.revision,
+            is_complete: raw.complete.unwrap_or_default(),
         }),
         _ => {
             let compare = raw.compare.ok_or_else(|| missing("compare"))?;
@@ -342,6 +365,8 @@ fn stray_field(raw: &RawOp<'_>, command: &'static str) -> Option<&'static str> {
         ("reverse", raw.reverse.is_some(), &[LIST]),
         ("keys_only", raw.keys_only.is_some(), &[LIST]),
         ("count_only", raw.count_only.is_some(), &[LIST]),
+        ("revision", raw.revision.is_some(), &[LIST]),
+        ("complete", raw.complete.is_some(), &[LIST]),
         ("prev_kv", raw.prev_kv.is_some(), &[SET, DELETE, DELETE_RANGE]),
         ("lease", raw.lease.is_some(), &[SET]),
         ("keep_lease", raw.keep_lease.is_some(), &[SET]),
@@ -367,12 +392,12 @@ fn decode_sort(Text(name): Text<'_>) -> Result<Sort, CommandError> {
 
 fn decode_compare(raw: RawCompare<'_>) -> Result<Compare, CommandError> {
     let key = decode_bytes(TXN, "key", raw.key, raw.key64)?;
-    let prefix = decode_bytes(TXN, "prefix", raw.prefix, raw.prefix64)?;
-    let keys = match (key, prefix) {
-        (Some(key), None) if key.is_empty() => return Err(CommandError::EmptyKey),
-        (Some(key), None) => CompareTarget::Key(key),
-        (None, Some(prefix)) => CompareTarget::Prefix(prefix),
-        (None, None) | (Some(_), Some(_)) => return Err(CommandError::Comparison),
+    let start = decode_bytes(TXN, "start", raw.start, raw.start64)?;
+    let keys = match (key, start, decode_bytes(TXN, "end", raw.end, raw.end64)?) {
+        (Some(key), None, None) if key.is_empty() => return Err(CommandError::EmptyKey),
+        (Some(key), None, None) => CompareTarget::Key(key),
+        (None, Some(start), end) => CompareTarget::Range(KeyRange { start, end }),
+        _ => return Err(CommandError::Comparison),
     };
     let result = RESULTS.iter().find(|(_, name)| *name == raw.result.0).ok_or(CommandError::Comparison)?.0;
     let value = decode_bytes(TXN, "value", raw.value, raw.value64)?.map(Operand::Value);

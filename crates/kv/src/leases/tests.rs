@@ -55,7 +55,6 @@ fn stored(store: &Store, key: &str) -> (String, LeaseId) {
 /// A store with a lease and two keys that are attached to it.
 fn store() -> Store {
     let mut store = Store::new();
-    store.enable_tombstones();
     run(&mut store, &grant(LEASE));
     run(&mut store, &set("a", Some("1"), Attachment::To(LEASE)));
     run(&mut store, &set("b", Some("1"), Attachment::To(LEASE)));
@@ -71,12 +70,11 @@ fn attached(store: &Store) -> Vec<&[u8]> {
 fn all_keys_of_a_lease_go_with_it_in_one_revision() {
     let mut store = store();
     assert_eq!(attached(&store), [b"a", b"b"]);
-    store.take_changes();
     let revision = store.revision().next();
     let ended = Outcome { revision, effect: Effect::Revoked { lease: LEASE, deleted: 2 } };
     assert_eq!(run(&mut store, &revoke(LEASE)), ended);
-    let changes = store.take_changes();
-    assert!(changes.iter().all(|change| change.revision == revision && change.stored.is_none()));
+    let changes = store.history().get(revision).expect("the revision has changes").records();
+    assert!(changes.iter().all(|change| change.is_delete));
     assert_eq!((changes.len(), store.len(), store.lease(LEASE)), (2, 1, None));
     assert_eq!(effect(&mut store, &revoke(LEASE)), Effect::Refused(Refusal::NoLease(LEASE)));
 }
@@ -204,10 +202,14 @@ fn lease_lines_come_between_tombstones_and_keys() {
     run(&mut store, &Command::Delete { key: bytes("b"), if_mod_revision: None });
     run(&mut store, &checkpoint(LogIndex::new(1)));
     let expected = concat!(
-        "{\"forgotten\":1}\n",
         "{\"deleted\":\"b\",\"revision\":5}\n",
         "{\"lease_clock_ms\":2000}\n",
-        "{\"lease\":7,\"granted\":1,\"ttl_ms\":10000,\"left_ms\":5000,\"measured_at_ms\":2000}\n",
+        "{\"lease\":7,\"granted\":1,\"granted_revision\":1,\"ttl_ms\":10000,\"left_ms\":5000,\"measured_at_ms\":2000}\n",
+        "{\"change\":2,\"time_ms\":0,\"key\":\"a\",\"absent_since\":0}\n",
+        "{\"change\":3,\"time_ms\":0,\"key\":\"b\",\"absent_since\":0}\n",
+        "{\"change\":4,\"time_ms\":0,\"key\":\"c\",\"absent_since\":0}\n",
+        "{\"change\":5,\"time_ms\":0,\"delete\":true,\"key\":\"b\",\"value\":\"1\",",
+        "\"create_revision\":3,\"mod_revision\":3,\"version\":1,\"lease\":7}\n",
         "{\"key\":\"a\",\"value\":\"1\",\"create_revision\":2,\"mod_revision\":2,\"version\":1,\"lease\":7}\n",
         "{\"key\":\"c\",\"value\":\"plain\",\"create_revision\":4,\"mod_revision\":4,\"version\":1}\n",
     );
@@ -218,12 +220,13 @@ fn lease_lines_come_between_tombstones_and_keys() {
     };
     assert_eq!(read(expected).map(|read| read.state_hash()), Ok(store.state_hash()));
     let without = expected.replace(
-        "{\"lease\":7,\"granted\":1,\"ttl_ms\":10000,\"left_ms\":5000,\"measured_at_ms\":2000}\n",
+        "{\"lease\":7,\"granted\":1,\"granted_revision\":1,\"ttl_ms\":10000,\"left_ms\":5000,\"measured_at_ms\":2000}\n",
         "",
     );
     assert_eq!(read(&without), Err(LineError::NoLease { lease: LEASE }));
     for (from, to) in [
         (":5000", ":10001"),
+        ("granted_revision\":1", "granted_revision\":0"),
         ("at_ms\":2000", "at_ms\":0"),
         ("clock_ms\":2000", "clock_ms\":0"),
         ("{\"lease\":7", "{\"lease\":0"),
@@ -237,7 +240,6 @@ proptest! {
     #[test]
     fn leases_round_trip_through_snapshot_lines(history in history(), later in history()) {
         let mut store = Store::new();
-        store.enable_tombstones();
         for command in &history {
             run(&mut store, command);
         }

@@ -4,13 +4,15 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::Deserialize;
 
+use super::change::HistoryLine;
+use super::parse_change::{change_error, take_change};
 use super::{Line, NEVER, OwnedLine};
 use crate::access::Access;
+use crate::base64_bytes::BASE64;
 use crate::effect::VersionedValue;
 use crate::json::{Text, skip, take_text};
 use crate::key::Key;
@@ -60,11 +62,11 @@ pub enum LineError {
         /// The store's revision.
         revision: Revision,
     },
-    /// The tombstones exceed the limits, or some are at or below the compaction revision.
-    #[error("invalid tombstones ({found} found): too many, or older than the compaction revision")]
-    Tombstones {
-        /// The number of tombstone lines.
-        found: usize,
+    /// The history has a gap, or its records contradict each other.
+    #[error("invalid history at revision {revision}: a change is missing, repeated or out of order")]
+    History {
+        /// The first revision that is invalid or missing.
+        revision: Revision,
     },
     /// Two request records have the same id, or there are too many records.
     #[error("invalid request records ({found} read): duplicate request id, or too many records")]
@@ -95,7 +97,11 @@ type ParsedLine = (OwnedLine, usize);
 /// # Errors
 /// Fails if the line is not exactly as [`Line::append_to`] writes it.
 pub(crate) fn parse_line(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
-    parse_plain(lines).map_or_else(|| parse_any(lines, number), Ok)
+    let parse_change = || {
+        let mut rest = lines;
+        take_change(&mut rest).map(|change| (Line::Change(change), lines.len() - rest.len()))
+    };
+    parse_plain(lines).or_else(parse_change).map_or_else(|| parse_any(lines, number), Ok)
 }
 
 /// Fast path: parses the first line if it holds a key and value in plain text, without escapes or base64. Accepts only
@@ -106,27 +112,31 @@ fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
     let key = take_text(&mut rest)?;
     skip(&mut rest, b"\",\"value\":\"")?;
     let value = take_text(&mut rest)?;
-    skip(&mut rest, b"\",\"create_revision\":")?;
-    let create_revision = Revision::new(take_number(&mut rest)?);
-    skip(&mut rest, b",\"mod_revision\":")?;
-    let mod_revision = Revision::new(take_number(&mut rest)?);
-    skip(&mut rest, b",\"version\":")?;
-    let version = take_number(&mut rest)?;
-    let lease = match skip(&mut rest, b",\"lease\":") {
-        Some(()) => LeaseId::new(take_number(&mut rest).filter(|lease| *lease > 0)?),
-        None => LeaseId::NONE,
-    };
+    skip(&mut rest, b"\"")?;
+    let metadata = take_metadata(&mut rest).filter(|_| !key.is_empty())?;
     skip(&mut rest, b"}\n")?;
-    let value = Bytes::copy_from_slice(value);
-    let versioned = VersionedValue { value, create_revision, mod_revision, version, lease };
-    if key.is_empty() || !is_possible(&versioned) {
-        return None;
-    }
+    let versioned = VersionedValue { value: Bytes::copy_from_slice(value), ..metadata };
     Some((Line::Pair(Key::from(key), versioned), lines.len() - rest.len()))
 }
 
+/// Consumes the revisions, version and lease of a key, and returns them with an empty value.
+pub(super) fn take_metadata(rest: &mut &[u8]) -> Option<VersionedValue> {
+    skip(rest, b",\"create_revision\":")?;
+    let create_revision = Revision::new(take_number(rest)?);
+    skip(rest, b",\"mod_revision\":")?;
+    let mod_revision = Revision::new(take_number(rest)?);
+    skip(rest, b",\"version\":")?;
+    let version = take_number(rest)?;
+    let lease = match skip(rest, b",\"lease\":") {
+        Some(()) => LeaseId::new(take_number(rest).filter(|lease| *lease > 0)?),
+        None => LeaseId::NONE,
+    };
+    Some(VersionedValue { value: Bytes::new(), create_revision, mod_revision, version, lease })
+        .filter(is_possible)
+}
+
 /// Consumes a decimal number without leading zeros, as [`Line::append_to`] writes it.
-fn take_number(rest: &mut &[u8]) -> Option<u64> {
+pub(super) fn take_number(rest: &mut &[u8]) -> Option<u64> {
     let digits = rest.iter().take(20).take_while(|byte| byte.is_ascii_digit()).count();
     let (digits, after) = rest.split_at(digits);
     *rest = after;
@@ -151,6 +161,8 @@ fn parse_any(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
         Some("lease") => parse_lease(line),
         Some("forgotten_requests") => parse_expired_requests(line),
         Some("request") => parse_json(line).map(Line::Request),
+        Some("history_limit_bytes") => parse_history(line),
+        Some("change") => Err(change_error(line)),
         // An unknown type takes precedence over any other error in the line.
         Some(name) => return Err(LineError::UnknownType { line: number, name: name.to_owned() }),
     };
@@ -210,6 +222,8 @@ struct RawLeaseClock {
 struct RawLease {
     lease: LeaseId,
     granted: LogIndex,
+    #[serde(default)]
+    granted_revision: Revision,
     ttl_ms: u64,
     left_ms: u64,
     #[serde(default)]
@@ -275,8 +289,15 @@ fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {
 }
 
 fn parse_compacted_through(line: &[u8]) -> Result<OwnedLine, String> {
-    let raw: RawCompactedThrough = parse_json(line)?;
-    Ok(Line::CompactedThrough(raw.compacted_through))
+    match parse_json(line)? {
+        RawCompactedThrough { compacted_through: NEVER } => Err("forgotten must not be 0".to_owned()),
+        raw => Ok(Line::CompactedThrough(raw.compacted_through)),
+    }
+}
+
+fn parse_history(line: &[u8]) -> Result<OwnedLine, String> {
+    let settings = Some(parse_json(line)?).filter(|settings| *settings != HistoryLine::default());
+    settings.map(Line::History).ok_or_else(|| "all settings of the history are 0".to_owned())
 }
 
 fn parse_expired_requests(line: &[u8]) -> Result<OwnedLine, String> {
@@ -299,13 +320,22 @@ fn parse_lease_clock(line: &[u8]) -> Result<OwnedLine, String> {
 }
 
 fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
-    let RawLease { lease, granted, ttl_ms, left_ms, measured_at_ms, owner, label } = parse_json(line)?;
+    let RawLease { lease, granted, granted_revision, ttl_ms, left_ms, measured_at_ms, owner, label } =
+        parse_json(line)?;
     if lease == LeaseId::NONE || left_ms > ttl_ms {
         return Err("invalid lease: the id is 0, or left_ms exceeds ttl_ms".to_owned());
     }
     Ok(Line::Lease(
         lease,
-        Lease { granted, ttl_ms, left_ms, measured_at_ms, owner, label: label.map(Arc::new) },
+        Lease {
+            granted,
+            granted_revision,
+            ttl_ms,
+            left_ms,
+            measured_at_ms,
+            owner,
+            label: label.map(Arc::new),
+        },
     ))
 }
 
@@ -326,7 +356,7 @@ fn decode_bytes(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -
     match (text, base64) {
         (Some(Text(text)), None) => Ok(text.into_owned().into_bytes()),
         (None, Some(Text(base64))) => {
-            STANDARD.decode(&*base64).map_err(|error| format!("\"{field}64\" is not base64: {error}"))
+            BASE64.decode(&*base64).map_err(|error| format!("\"{field}64\" is not base64: {error}"))
         }
         (None, None) | (Some(_), Some(_)) => Err(format!("expected exactly one of {field} and {field}64")),
     }

@@ -91,8 +91,11 @@ fn pitfall_109_request_records_round_trip_through_snapshot_lines() {
     assert_eq!(read.state_hash(), store.state_hash());
     let again = with_request_id("b", Command::Txn(txn));
     assert_eq!(run(&mut read, &again), run(&mut store, &again));
-    let twice = [&out[..], &String::from_utf8_lossy(&out).replace("\"index\":", "\"index\":1").into_bytes()];
-    let block = StoreBlock::parse(&twice.concat()).expect("the lines are ascending");
+    let lines = String::from_utf8(out).expect("lines are JSON");
+    let records: String =
+        lines.split_inclusive('\n').filter(|line| line.starts_with("{\"request\"")).collect();
+    let twice = records.clone() + &records.replace("\"index\":", "\"index\":1");
+    let block = StoreBlock::parse(twice.as_bytes()).expect("the lines are ascending");
     assert!(
         Store::assemble([block], store.applied(), store.revision()).is_err(),
         "duplicate request ids are rejected"
@@ -170,7 +173,8 @@ fn pitfall_127_a_long_response_is_not_remembered() {
     run(&mut store, &set("long", &"x".repeat(5000)));
     let keep = Op::Set { key: bytes("long"), value: None, lease: crate::Attachment::None, prev_kv: true };
     let swap = Command::Txn(Txn { success: vec![keep], ..Txn::default() });
-    let before = store.size_bytes();
+    let size_bytes = |store: &Store| store.size_bytes() - store.history_line_bytes();
+    let before = size_bytes(&store);
     let first = run(&mut store, &with_request_id("b", swap.clone()));
     assert!(first.effect.size_bytes() > 5000, "the first response is complete");
     // The retry is refused: a response without the previous value would imply that there was none.
@@ -180,7 +184,7 @@ fn pitfall_127_a_long_response_is_not_remembered() {
         Outcome { effect, ..first },
         "the retry is not applied"
     );
-    assert!(store.size_bytes() < before + 200, "{} bytes after {before}", store.size_bytes());
+    assert!(size_bytes(&store) < before + 200, "{} bytes after {before}", size_bytes(&store));
 }
 
 #[test]

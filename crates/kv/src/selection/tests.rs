@@ -36,6 +36,7 @@ fn keys_come_in_any_order_and_its_reverse() {
     assert_eq!((sorted(Sort::Version, false), sorted(Sort::Version, true)), ("bac".into(), "cab".into()));
     assert_eq!(sorted(Sort::CreateRevision, false), "cab");
     assert_eq!(sorted(Sort::ModRevision, false), "bca");
+    assert_eq!([sorted(Sort::Value, false), sorted(Sort::Value, true)], ["abc"; 2], "ties are ascending");
     let newest = Selection { sort: Sort::ModRevision, reverse: true, limit: 1, ..everything() };
     assert_eq!(keys(&newest), "a", "the limit counts after sorting");
 }
@@ -72,6 +73,8 @@ fn only_what_must_look_at_every_key_is_a_search() {
         Selection { created: bound, ..everything() },
         Selection { modified: bound, ..everything() },
         Selection { count_only: true, ..everything() },
+        Selection { revision: Some(Revision::new(1)), ..everything() },
+        Selection { is_complete: true, ..everything() },
     ];
     assert!(searches.iter().all(Selection::is_search));
 }

@@ -5,6 +5,7 @@
 //!
 //! Caveat: a command that cannot be decoded changes nothing, not even [`Store::applied`]: the caller must stop.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,12 +18,18 @@ use super::{Store, StoredValue};
 use crate::access::owner_id;
 use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
+use crate::history::changeset::{Before, Changeset, Record};
 use crate::json::plain_key_of_set;
+use crate::json::time::split_time;
 use crate::lease::{Attachment, Lease};
+use crate::line::change::HistoryLine;
 use crate::requests::OtherRequest;
 use crate::selection::KeyRange;
 use crate::txn::{MAX_RETURNED_BYTES, Op, Txn};
-use crate::window::Change;
+
+/// How many surplus tombstones a command evicts, in addition to one per key that it changes. The limit keeps a small
+/// command cheap when the tombstones of a large deletion leave the history all at once.
+const TRIMMED_TOMBSTONES: usize = 16;
 
 /// An entry cannot be applied. The node must stop: if it skipped the entry, the replicas would diverge.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +39,34 @@ pub struct ApplyError {
     pub index: LogIndex,
     /// The decoding error.
     pub source: CommandError,
+}
+
+/// A log entry whose command is decoded, so that its cost can be estimated before it is applied.
+#[derive(Clone, Debug)]
+pub struct DecodedEntry<'a> {
+    index: LogIndex,
+    /// The encoded command, without the time.
+    payload: Cow<'a, [u8]>,
+    time_ms: u64,
+    command: Command,
+}
+
+impl<'a> DecodedEntry<'a> {
+    /// Decodes an entry that holds a command, as [`Command::encode`] wrote it.
+    ///
+    /// # Errors
+    /// Fails if the payload is not a known command. The node must then stop.
+    pub fn new(index: LogIndex, payload: &'a [u8]) -> Result<Self, ApplyError> {
+        let (payload, time_ms) = split_time(payload);
+        let command =
+            Command::decode_without_time(&payload).map_err(|source| ApplyError { index, source })?;
+        Ok(Self { index, payload, time_ms, command })
+    }
+
+    /// The entry's command.
+    pub const fn command(&self) -> &Command {
+        &self.command
+    }
 }
 
 impl StoredValue {
@@ -70,9 +105,17 @@ impl Store {
     /// # Panics
     /// If `index` is not the one after [`Self::applied`].
     pub fn apply(&mut self, index: LogIndex, payload: &[u8]) -> Result<Outcome, ApplyError> {
-        let command = Command::decode(payload).map_err(|source| ApplyError { index, source })?;
+        DecodedEntry::new(index, payload).map(|entry| self.apply_decoded(entry))
+    }
+
+    /// Applies a decoded entry.
+    ///
+    /// # Panics
+    /// If the entry's index is not the one after [`Self::applied`].
+    pub fn apply_decoded(&mut self, entry: DecodedEntry<'_>) -> Outcome {
+        let DecodedEntry { index, payload, time_ms, command } = entry;
         self.advance(index);
-        self.changes.clear();
+        self.history.settings.time_ms = time_ms.max(self.time_ms());
         self.touched_keys = 0;
         let (user_ref, command) = match command {
             Command::Authenticated(user_ref, command) => (Some(user_ref), *command),
@@ -85,18 +128,18 @@ impl Store {
         };
         // Authorize before deduplicating: a user who has lost permission must not see a recorded response.
         if let Some(refusal) = self.auth_refusal(user_ref, &command) {
-            return Ok(Outcome { revision: self.revision, effect: Effect::Refused(refusal) });
+            return Outcome { revision: self.revision, effect: Effect::Refused(refusal) };
         }
-        Ok(match request_id {
+        match request_id {
             Some(request_id) => self.execute_idempotent(
                 index,
                 user,
                 &request_id,
                 command,
-                request_id.digest(user_ref, payload),
+                request_id.digest(user_ref, &payload),
             ),
             None => self.execute(index, user, command),
-        })
+        }
     }
 
     /// Prefetches the keys that these entries will set into the CPU cache. Most effective for a few dozen at a time.
@@ -121,7 +164,7 @@ impl Store {
                     Some(found) => Effect::ConditionFailed { found },
                     None => match self.quota_refusal(user, |_| Growth::for_set(&key, value.len())) {
                         Some(refusal) => Effect::Refused(refusal),
-                        None => Effect::Set { prev: self.set(key, Some(value), Attachment::None, next) },
+                        None => Effect::Set { prev: self.set(&key, Some(value), Attachment::None, next) },
                     },
                 }
             }
@@ -134,14 +177,22 @@ impl Store {
                 if command != Command::NOOP {
                     mark!(TombstonesCompacted);
                 }
-                self.tombstones.compact(through.min(self.revision));
+                self.tombstones.compact(through.min(self.history.floor()));
+                Effect::Noted
+            }
+            Command::Compact { revision } => self.compact(revision),
+            Command::EvictHistory { through } => {
+                self.touched_keys += self.history.evict(through);
+                Effect::Noted
+            }
+            Command::LimitHistory { limit_bytes } => {
+                self.history.settings.limit_bytes = limit_bytes;
                 Effect::Noted
             }
             Command::Bump { revision } => {
                 self.revision = self.revision.max(revision);
-                // A watch that resumes from an earlier revision may have seen a different history.
-                self.tombstones.begin(self.revision);
-                self.tombstones.compact(self.revision);
+                self.history.skip_to(self.revision);
+                self.history.settings.restored = self.revision;
                 Effect::Noted
             }
             Command::Grant { lease, ttl_ms, label } => {
@@ -152,8 +203,15 @@ impl Store {
                 } else {
                     let owner = user.filter(|_| self.enabled_access().is_some()).map_or(0, owner_id);
                     let label = label.map(Arc::new);
-                    let granted =
-                        Lease { granted: index, ttl_ms, left_ms: ttl_ms, measured_at_ms: 0, owner, label };
+                    let granted = Lease {
+                        granted: index,
+                        granted_revision: self.revision,
+                        ttl_ms,
+                        left_ms: ttl_ms,
+                        measured_at_ms: 0,
+                        owner,
+                        label,
+                    };
                     self.leases.put(lease, granted);
                     Effect::Granted { lease }
                 }
@@ -174,7 +232,32 @@ impl Store {
                 unreachable!("an Authenticated or Idempotent command was not unwrapped before execution")
             }
         };
+        self.record_changes(user);
         Outcome { revision: self.revision, effect }
+    }
+
+    /// Moves the command's changes into the history, and enforces the limits of the history and the tombstones.
+    fn record_changes(&mut self, user: Option<&str>) {
+        let changed = self.changes.len();
+        if changed > 0 {
+            let changeset = Changeset::new(self.history.author(user), &mut self.changes);
+            self.history.record(changeset, self.size_bytes);
+        }
+        let evicted = self.history.trim(self.size_bytes)
+            + self.tombstones.trim(self.history.floor(), changed + TRIMMED_TOMBSTONES);
+        self.touched_keys = self.touched_keys.max(changed).max(evicted);
+    }
+
+    fn compact(&mut self, revision: Revision) -> Effect {
+        let HistoryLine { compacted, restored, .. } = self.history.settings;
+        if revision <= compacted || revision < restored {
+            return Effect::Refused(Refusal::Compacted { compacted: compacted.max(restored) });
+        }
+        if revision > self.revision {
+            return Effect::Refused(Refusal::FutureRevision { present: self.revision });
+        }
+        self.touched_keys += self.history.compact(revision);
+        Effect::Noted
     }
 
     /// Returns the refusal if `growth` would exceed one of the user's quotas.
@@ -260,7 +343,8 @@ impl Store {
         if let Some(refusal) = plan.refusal().or_else(|| self.quota_refusal(user, growth)) {
             return Effect::Refused(refusal);
         }
-        Effect::Txn(self.execute_txn(txn, next, &mut plan.decisions.into_iter(), &mut 0))
+        let (mut decisions, mut past_pages) = (plan.decisions.into_iter(), plan.past_pages.into_iter());
+        Effect::Txn(self.execute_txn(txn, next, &mut decisions, &mut past_pages, &mut 0))
     }
 
     /// Runs the operations of a planned transaction. `listed_bytes` is the total size returned by Lists so far.
@@ -269,6 +353,7 @@ impl Store {
         txn: &Txn,
         next: Revision,
         decisions: &mut impl Iterator<Item = bool>,
+        past_pages: &mut impl Iterator<Item = Page>,
         listed_bytes: &mut usize,
     ) -> TxnEffect {
         let succeeded =
@@ -278,7 +363,7 @@ impl Store {
         for operation in operations {
             effects.push(match operation {
                 Op::Set { key, value, lease, prev_kv } => {
-                    let prev = self.set(key.clone(), value.clone(), *lease, next);
+                    let prev = self.set(key, value.clone(), *lease, next);
                     OpEffect::Set {
                         prev: prev.filter(|_| *prev_kv).map(|prev| Arc::unwrap_or_clone(prev).with_key(key)),
                     }
@@ -294,16 +379,26 @@ impl Store {
                 Op::DeleteRange { range, prev_kv } => self.delete_range(range, *prev_kv, next),
                 Op::Get { key } => OpEffect::Got(self.get(key).cloned().map(|stored| stored.with_key(key))),
                 Op::List(selection) => {
-                    let mut page = self.page(selection);
-                    *listed_bytes += page.size_bytes();
+                    let page = if selection.revision.is_some() {
+                        past_pages.next()
+                    } else {
+                        self.listed(selection).ok()
+                    };
+                    let mut page = page.expect("the plan should have checked every List");
+                    *listed_bytes += if selection.is_complete { 0 } else { page.size_bytes() };
                     self.touched_keys += page.items.len();
                     // Each page has at least one pair of any size, so many Lists together could exceed the limit.
-                    if !page.items.is_empty() && *listed_bytes > MAX_RETURNED_BYTES + page.size_bytes() {
+                    if !selection.is_complete
+                        && !page.items.is_empty()
+                        && *listed_bytes > MAX_RETURNED_BYTES + page.size_bytes()
+                    {
                         page = Page { more: true, ..Page::default() };
                     }
                     OpEffect::Listed(page)
                 }
-                Op::Txn(inner) => OpEffect::Txn(self.execute_txn(inner, next, decisions, listed_bytes)),
+                Op::Txn(inner) => {
+                    OpEffect::Txn(self.execute_txn(inner, next, decisions, past_pages, listed_bytes))
+                }
             });
         }
         TxnEffect { succeeded, effects }
@@ -332,50 +427,41 @@ impl Store {
     /// Sets a key. The lease must exist. If `value` is `None`, the key keeps its current value.
     fn set(
         &mut self,
-        key: Bytes,
+        key: &[u8],
         value: Option<Bytes>,
         lease: Attachment,
         next: Revision,
     ) -> Option<Arc<VersionedValue>> {
         self.revision = next;
-        let mut versioned = None;
-        let prev = self.map.update(&key, |before| {
-            let stored = StoredValue::after(before, &key, value, lease, next);
+        let mut attached = LeaseId::NONE;
+        let replaced = self.map.update(key, |before| {
+            let stored = StoredValue::after(before, key, value, lease, next);
             self.hash_sum = self.hash_sum.wrapping_add(stored.hash);
             self.size_bytes += stored.line_bytes;
-            versioned = Some(Arc::clone(&stored.versioned));
+            // Hashing a large value costs as much as many small keys.
+            self.touched_keys += stored.versioned.value.len() / HASHED_BYTES;
+            attached = stored.versioned.lease;
             stored
         });
-        let versioned = versioned
-            .expect("the map's update method should have called the closure that builds the new value");
-        let prev = prev.map(|prev| self.retire(prev));
-        // Hashing a large value costs as much as many small keys.
-        self.touched_keys += versioned.value.len() / HASHED_BYTES;
-        self.leases.move_key(&key, prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease), versioned.lease);
-        if prev.is_none() {
-            self.tombstones.remove(&key);
-        }
-        self.changed(key, Some(versioned), prev.clone());
+        let prev = replaced.as_ref().map(|replaced| Arc::clone(&replaced.versioned));
+        self.leases.move_key(key, prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease), attached);
+        let before = match replaced {
+            Some(replaced) => self.retire(replaced),
+            None => Before::Absent { since: self.tombstones.remove(key).unwrap_or(self.compacted_through()) },
+        };
+        self.changes.push(Record { key: key.into(), is_delete: false, before });
         prev
     }
 
     fn delete(&mut self, key: &[u8], next: Revision) -> Option<Arc<VersionedValue>> {
-        let prev = self.map.remove(key)?;
+        let removed = self.map.remove(key)?;
         self.revision = next;
         self.tombstones.insert(key, next);
-        let prev = self.retire(prev);
+        let prev = Arc::clone(&removed.versioned);
         self.leases.move_key(key, prev.lease, LeaseId::NONE);
-        self.changed(Bytes::copy_from_slice(key), None, Some(Arc::clone(&prev)));
+        let before = self.retire(removed);
+        self.changes.push(Record { key: key.into(), is_delete: true, before });
         Some(prev)
-    }
-
-    fn changed(
-        &mut self,
-        key: Bytes,
-        stored: Option<Arc<VersionedValue>>,
-        prev: Option<Arc<VersionedValue>>,
-    ) {
-        self.changes.push(Change { revision: self.revision, key, stored, prev });
     }
 
     fn delete_range(&mut self, range: &KeyRange, prev_kv: bool, next: Revision) -> OpEffect {
@@ -404,10 +490,10 @@ impl Store {
         Effect::Revoked { lease, deleted: keys.len() as u64 }
     }
 
-    /// Subtracts a removed or replaced pair from the hash and size totals.
-    fn retire(&mut self, stored: StoredValue) -> Arc<VersionedValue> {
+    /// Subtracts a removed or replaced pair from the hash and size totals, and converts it for the history.
+    fn retire(&mut self, stored: StoredValue) -> Before {
         self.size_bytes -= stored.line_bytes;
         self.hash_sum = self.hash_sum.wrapping_sub(stored.hash);
-        stored.versioned
+        stored.into()
     }
 }

@@ -135,10 +135,15 @@ impl Access {
             Command::Txn(txn) => self.missing_for_txn(user, txn),
             Command::Grant { .. } => self.missing_privilege(user, Privilege::Lease),
             Command::Revoke { .. } => None,
-            Command::Access(_) => self.missing_privilege(user, Privilege::Operate),
+            // Kubernetes compacts periodically, and should not need an operator role for that.
+            Command::Compact { .. } if self.has(user, &Privilege::Write(KeyRange::default())) => None,
+            Command::Access(_) | Command::Compact { .. } | Command::LimitHistory { .. } => {
+                self.missing_privilege(user, Privilege::Operate)
+            }
             Command::Idempotent(_, command) => self.missing_for_command(user, command),
             // Only the leader proposes these commands, and without a user.
             Command::CompactTombstones { .. }
+            | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Checkpoint(_)
             | Command::Authenticated(..) => Some(Privilege::Operate),
@@ -164,7 +169,7 @@ impl Access {
                 | Operand::ModRevision(_)
                 | Operand::Lease(_),
             ) => reads_metadata(key),
-            (CompareTarget::Prefix(prefix), _) => reads(KeyRange::prefix(prefix)),
+            (CompareTarget::Range(range), _) => reads(range.clone()),
         });
         let mut operations = txn.success.iter().chain(&txn.failure);
         compared.or_else(|| {

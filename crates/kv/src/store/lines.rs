@@ -4,18 +4,20 @@
 //! {"forgotten":3}
 //! {"deleted":"farewell","revision":5}
 //! {"lease_clock_ms":2000}
-//! {"lease":7,"granted":12,"ttl_ms":10000,"left_ms":5000,"measured_at_ms":1500,"owner":1205…,"label":{"name":…}}
+//! {"lease":7,"granted":12,"granted_revision":3,"ttl_ms":10000,"left_ms":5000,"measured_at_ms":1500,"owner":1205…}
 //! {"forgotten_requests":2}
 //! {"request":"3f1a…","index":14,"digest":1205…,"revision":4}
+//! {"history_limit_bytes":0,"compacted":0,"restored":0,"archived":0,"time_ms":1798761600500,"floor_time_ms":1798…}
+//! {"change":5,"time_ms":1798761600200,"delete":true,"key":"farewell","value":"bye","create_revision":2,…}
 //! {"key":"greeting","value":"hello","create_revision":2,"mod_revision":3,"version":2}
 //! {"key64":"/wA=","value":"","create_revision":4,"mod_revision":4,"version":1,"lease":7}
 //! ```
 //!
-//! - Tombstones come first, then the lease clock unless it is 0, then leases, request records and keys, each strictly
-//!   ascending. The `forgotten` line holds the tombstone compaction revision, and is absent until tombstones are
-//!   enabled. `forgotten_requests` holds the revision up to which request records have expired. A key's `lease` and a
-//!   lease's `owner` are omitted if there is none.
-//! - The lines depend only on the state, so they are identical on every node, whatever entries produced the state. The
+//! - Tombstones come first, then the lease clock unless it is 0, then leases, request records, the history
+//!   (`line/change.rs`) and keys, each strictly ascending. The `forgotten` line holds the tombstone compaction
+//!   revision, unless that is 0. `forgotten_requests` holds the revision up to which request records have expired. A
+//!   key's `lease` and a lease's `owner` are omitted if there is none.
+//! - The lines depend only on the state, so they are identical on every node. The
 //!   parser accepts only this canonical encoding; see `line/parse.rs`.
 //! - A line's first field is its type. An unknown type is an error: it holds state of a newer version, and a node
 //!   that dropped it would differ from the others.
@@ -32,7 +34,10 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 
 use super::{Pair, Store, StoredValue};
 use crate::auth_state::AuthState;
+use crate::history::History;
+use crate::history::changeset::{Author, Before, Changeset, Record};
 use crate::key::Key;
+use crate::line::change::{ChangeLine, HistoryLine};
 use crate::line::parse::{LineError, parse_line};
 use crate::line::{BorrowedLine, Line, OwnedLine, SortKey};
 use crate::ordered_map::OrderedMap;
@@ -73,12 +78,20 @@ impl StoreLines {
             }
         }
         self.last = last.map(|last| last.owned()).or(self.last.take());
+        // The original store evicts its history meanwhile. Keeping all of this copy would double the history's memory.
+        match self.last {
+            Some(SortKey::Change(revision, _)) => {
+                self.store.history.release_through(Revision::new(revision.get() - 1))
+            }
+            Some(SortKey::Pair(_)) => self.store.history.release_through(self.store.revision),
+            _ => {}
+        }
         count
     }
 
     /// Returns the lines not yet produced.
     fn rest(&self) -> impl Iterator<Item = BorrowedLine<'_>> {
-        let Store { map, tombstones, leases, requests, auth, .. } = &self.store;
+        let Store { map, history, tombstones, leases, requests, auth, .. } = &self.store;
         let last = self.last.as_ref();
         // The resume point for each line type; `None`: that type is finished.
         let (tombstone, lease, request, pair) = match last {
@@ -92,12 +105,15 @@ impl StoreLines {
             Some(SortKey::Lease(id)) => (None, Some(*id), Some(LogIndex::ZERO), Bound::Unbounded),
             Some(SortKey::ExpiredRequests(_)) => (None, None, Some(LogIndex::ZERO), Bound::Unbounded),
             Some(SortKey::Request(index)) => (None, None, Some(*index), Bound::Unbounded),
+            Some(SortKey::History | SortKey::Change(..)) => (None, None, None, Bound::Unbounded),
             Some(SortKey::Pair(key)) => (None, None, None, Bound::Excluded(&**key)),
         };
         let access = auth.line().filter(|_| last.is_none()).map(Line::Access);
         let is_before_tombstones = last.is_none_or(|last| *last < SortKey::CompactedThrough);
-        let compacted_through =
-            tombstones.compacted_through().filter(|_| is_before_tombstones).map(Line::CompactedThrough);
+        let compacted_through = Some(tombstones.compacted_through());
+        let compacted_through = compacted_through
+            .filter(|through| is_before_tombstones && through.get() > 0)
+            .map(Line::CompactedThrough);
         let deleted = tombstone.into_iter().flat_map(|after| tombstones.range_from(after));
         let deleted = deleted.map(|(key, revision)| Line::Tombstone(key, revision));
         let has_clock = leases.clock_ms() > 0 && last.is_none_or(|last| *last < SortKey::LeaseClock);
@@ -118,8 +134,27 @@ impl StoreLines {
             .chain(leases)
             .chain(expired_requests)
             .chain(requests)
+            .chain(history_lines(history, last))
             .chain(pairs)
     }
+}
+
+/// Returns the lines of the history that follow the line `last`.
+fn history_lines<'a>(
+    history: &'a History,
+    last: Option<&SortKey<Key>>,
+) -> impl Iterator<Item = BorrowedLine<'a>> {
+    let has_settings =
+        history.settings != HistoryLine::default() && last.is_none_or(|last| *last < SortKey::History);
+    let (complete, next_op) = match last {
+        Some(SortKey::Change(revision, op)) => (Revision::new(revision.get() - 1), op + 1),
+        Some(SortKey::Pair(_)) => (history.present(), 0),
+        _ => (Revision::new(0), 0),
+    };
+    let changes = history.all_after(complete).flat_map(move |(revision, changeset)| {
+        ChangeLine::from_op(revision, changeset, if revision == complete.next() { next_op } else { 0 })
+    });
+    has_settings.then_some(Line::History(history.settings)).into_iter().chain(changes.map(Line::Change))
 }
 
 /// Wraps an iterator of lines so that values are prefetched one group at a time.
@@ -137,9 +172,11 @@ fn prefetched<'a>(
 
 /// Loads the start of each line's value into the CPU cache; see [`OrderedMap::prefetch`].
 fn prefetch(lines: &[BorrowedLine<'_>]) {
-    let values = lines
-        .iter()
-        .filter_map(|line| if let Line::Pair(_, stored) = line { Some(&stored.value) } else { None });
+    let values = lines.iter().filter_map(|line| match line {
+        Line::Pair(_, stored) => Some(&stored.value),
+        Line::Change(change) => change.record.value().map(|stored| &stored.value),
+        _ => None,
+    });
     black_box(values.clone().map(|value| value.len()).sum::<usize>());
     // One byte of each cache line.
     black_box(values.flat_map(|value| value.iter().step_by(64).take(8)).fold(0, |all, byte| all | byte));
@@ -168,7 +205,7 @@ impl Store {
         applied: LogIndex,
         revision: Revision,
     ) -> Result<Self, LineError> {
-        let mut check = StoreCheck { keeps_requests: true, ..StoreCheck::default() };
+        let mut check = StoreCheck { keeps_records: true, ..StoreCheck::default() };
         let blocks = blocks.into_iter().map(|block| {
             check.add(block.check)?;
             Ok(block.pairs)
@@ -269,11 +306,13 @@ pub struct StoreCheck {
     newest: Option<Revision>,
     /// The state built from the lines so far, without the key-value pairs.
     store: Store,
-    /// Whether to keep request records in `store`. Verification does not need them, and they may be as large as the
-    /// keys.
-    keeps_requests: bool,
-    /// The number of tombstone lines so far.
-    tombstones: usize,
+    /// Whether to keep request records and the history in `store`. Verification does not need them, and they may be as
+    /// large as the keys.
+    keeps_records: bool,
+    /// The revision whose change lines are being read, with its author and its records so far.
+    open: Option<(Revision, Author, Vec<Record>)>,
+    /// The hash and length of the change lines so far.
+    change_totals: (u128, u64),
     keys: u64,
 }
 
@@ -308,23 +347,63 @@ impl StoreCheck {
         let store = &mut self.store;
         match line {
             Line::Access(access) => store.auth = AuthState::new(access),
-            Line::CompactedThrough(compacted_through) => store.tombstones.begin(compacted_through),
-            Line::Tombstone(key, revision) => {
-                store.tombstones.insert(&key, revision);
-                self.tombstones += 1;
+            Line::CompactedThrough(compacted_through) => {
+                store.tombstones.set_compacted_through(compacted_through)
             }
+            Line::Tombstone(key, revision) => store.tombstones.insert(&key, revision),
             Line::LeaseClock(clock_ms) => store.leases.set_clock(clock_ms),
             Line::Lease(id, lease) => store.leases.put(id, lease),
             Line::ExpiredRequests(user, through) => store.requests.set_expired_through(user, through),
             Line::Request(record) => {
                 let requests = &mut store.requests;
-                let is_new = if self.keeps_requests { requests.add(record) } else { requests.tally(&record) };
+                let is_new = if self.keeps_records { requests.add(record) } else { requests.tally(&record) };
                 let found = store.requests.len();
                 if !is_new || found > MAX_REQUESTS {
                     return Err(LineError::Requests { found });
                 }
             }
+            Line::History(settings) => store.history.settings = settings,
+            Line::Change(change) => self.add_change(change)?,
             Line::Pair(..) => unreachable!("found a key-value pair among a snapshot block's metadata lines"),
+        }
+        Ok(())
+    }
+
+    fn add_change(&mut self, change: ChangeLine<'static>) -> Result<(), LineError> {
+        let (hash_sum, line_bytes) = self.change_totals;
+        self.change_totals = (hash_sum.wrapping_add(change.hash()), line_bytes + change.line_bytes());
+        let ChangeLine { revision, op, author, record } = change;
+        if let Some(author) = author {
+            let (previous, settings) = (Revision::new(revision.get() - 1), self.store.history.settings);
+            if let Some((last, earlier, _)) = &self.open {
+                // Outside the archive, only a restore skips revisions.
+                let follows =
+                    *last == previous || *last <= settings.archived || previous <= settings.restored;
+                if !follows || earlier.time_ms > author.time_ms {
+                    return Err(LineError::History { revision });
+                }
+            }
+            self.close_changeset()?;
+            self.open = Some((revision, author.into_owned(), Vec::new()));
+        }
+        let open =
+            self.open.as_mut().filter(|(open, _, records)| (*open, records.len()) == (revision, op as usize));
+        let (_, _, records) = open.ok_or(LineError::History { revision })?;
+        records.push(record.into_owned());
+        Ok(())
+    }
+
+    /// Checks the records of the last revision, and adds them to the history.
+    fn close_changeset(&mut self) -> Result<(), LineError> {
+        let Some((revision, author, mut records)) = self.open.take() else { return Ok(()) };
+        let has_dropped = records.iter().any(|record| matches!(record.before, Before::Dropped(_)));
+        let is_mixed = has_dropped && records.iter().any(|record| record.value().is_some());
+        let (count, changeset) = (records.len(), Changeset::new(author, &mut records));
+        if is_mixed || changeset.records().len() != count {
+            return Err(LineError::History { revision });
+        }
+        if self.keeps_records {
+            self.store.history.load(revision, changeset);
         }
         Ok(())
     }
@@ -337,18 +416,29 @@ impl StoreCheck {
     /// Returns the state hash of the lines added so far, at this revision.
     ///
     /// # Errors
-    /// Fails if a key was changed after `revision`, or if the tombstones are invalid.
+    /// Fails if a key was changed after `revision`, or if the history does not end at `revision`.
     pub fn state_hash(self, revision: Revision) -> Result<u128, LineError> {
         Ok(self.finish(revision)?.state_hash())
     }
 
     /// Validates the lines, and returns the store at this revision without its key-value pairs.
-    fn finish(self, revision: Revision) -> Result<Store, LineError> {
+    fn finish(mut self, revision: Revision) -> Result<Store, LineError> {
         if let Some(found) = self.newest.filter(|found| *found > revision) {
             return Err(LineError::Revision { found, revision });
         }
-        if self.store.tombstones.len() != self.tombstones {
-            return Err(LineError::Tombstones { found: self.tombstones });
+        let settings = self.store.history.settings;
+        if let Some((last, ..)) = self.open
+            && last > settings.archived
+            && ![last, settings.restored].contains(&revision)
+        {
+            return Err(LineError::History { revision: last.next() });
+        }
+        self.close_changeset()?;
+        if self.keeps_records {
+            self.store.history.load_through(revision);
+        } else {
+            let (hash_sum, line_bytes) = self.change_totals;
+            self.store.history = History::new(settings, revision).with_totals(hash_sum, line_bytes);
         }
         Ok(Store { revision, ..self.store })
     }

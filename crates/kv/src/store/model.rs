@@ -1,5 +1,7 @@
 //! A model of the store, for its tests and for fuzzing: a sorted map of the standard library, and no hash.
 
+mod past;
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,10 +15,13 @@ use crate::access::owner_id;
 use crate::auth_state::AuthState;
 use crate::command::{Command, UserRef};
 use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
+use crate::history::changeset::Before;
 use crate::lease::{Attachment, Lease};
+use crate::line::change::ChangeLine;
 use crate::selection::{KeyRange, Revisions, Selection, Sort};
 use crate::state_hash::{compacted_through_hash, lease_hash, pair_hash, state_hash, tombstone_hash};
 use crate::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
+use past::Past;
 
 impl Store {
     /// Recomputes the state hash from the store's contents.
@@ -34,7 +39,17 @@ impl Store {
         let clock = Some(self.lease_clock_ms()).filter(|ms| *ms > 0);
         let clock = clock.map(|ms| XxHash3_128::oneshot(format!("{{\"lease_clock_ms\":{ms}}}\n").as_bytes()));
         let hashes = pairs.chain(auth).chain(tombstones).chain(clock).chain(leases).chain(requests);
-        let hashes = hashes.chain(self.compacted_through().map(compacted_through_hash));
+        let compacted_through = Some(self.compacted_through()).filter(|through| through.get() > 0);
+        let changesets = self.history.all_after(lograft_types::Revision::new(0));
+        let changes = changesets.flat_map(|(revision, changeset)| ChangeLine::all(revision, changeset));
+        let changes = changes.map(|line| {
+            if let Before::Retained { versioned, hash, .. } = &line.record.before {
+                assert_eq!(u128::from_le_bytes(*hash), pair_hash(&line.record.key, versioned));
+            }
+            line.hash()
+        });
+        let history = changes.chain([self.history.settings.hash()]);
+        let hashes = hashes.chain(compacted_through.map(compacted_through_hash)).chain(history);
         state_hash(hashes.fold(0, u128::wrapping_add), self.revision())
     }
 
@@ -63,12 +78,20 @@ pub(crate) struct Model {
     auth: AuthState,
     commands: u64,
     changes: u64,
-    /// Whether the current command has changed a key.
-    is_changed: bool,
+    /// The keys that the current command has changed, in order.
+    changed: Vec<Bytes>,
+    past: Past,
 }
 
 impl Model {
-    pub(crate) fn run(&mut self, command: &Command) -> Outcome {
+    const fn revision(&self) -> Revision {
+        Revision::new(1 + self.changes)
+    }
+
+    /// Runs a command whose entry has this time; 0 if it has none. `store` must not have applied it yet: the model
+    /// evicts nothing, so it asks the store which past revisions can still be read.
+    pub(crate) fn run_at(&mut self, store: &Store, command: &Command, time_ms: u64) -> Outcome {
+        self.past.time_ms = self.past.time_ms.max(time_ms);
         self.commands += 1;
         let (user_ref, command) = command.split_user();
         let user = user_ref.map(UserRef::user);
@@ -77,9 +100,9 @@ impl Model {
             command => (None, command),
         };
         if let Some(refusal) = self.auth_refusal(user_ref, plain) {
-            return Outcome { revision: Revision::new(1 + self.changes), effect: Effect::Refused(refusal) };
+            return Outcome { revision: self.revision(), effect: Effect::Refused(refusal) };
         }
-        let Some(request_id) = request_id else { return self.run_within_quota(user, plain) };
+        let Some(request_id) = request_id else { return self.run_within_quota(store, user, plain) };
         let owner = user.map(str::to_owned);
         let key = (owner, request_id.id.clone());
         // A retry gains or loses its user if auth was enabled or disabled in between.
@@ -97,10 +120,10 @@ impl Model {
             if first == plain {
                 return outcome.clone();
             }
-            let revision = Revision::new(1 + self.changes);
+            let revision = self.revision();
             return Outcome { revision, effect: Effect::Refused(Refusal::OtherRequest) };
         }
-        let outcome = self.run_within_quota(user, plain);
+        let outcome = self.run_within_quota(store, user, plain);
         if let Effect::Refused(Refusal::Forbidden | Refusal::OverQuota { .. }) = outcome.effect {
             return outcome;
         }
@@ -117,9 +140,9 @@ impl Model {
         outcome
     }
 
-    fn run_within_quota(&mut self, user: Option<&str>, command: &Command) -> Outcome {
+    fn run_within_quota(&mut self, store: &Store, user: Option<&str>, command: &Command) -> Outcome {
         let before = self.clone();
-        let outcome = self.run_one(user, command);
+        let outcome = self.run_one(store, user, command);
         let access = before.auth.access();
         let roles = user.and_then(|user| access.users.get(user)).filter(|_| access.enabled);
         for name in roles.into_iter().flat_map(|user| &user.roles) {
@@ -146,7 +169,7 @@ impl Model {
                     *self = before.clone();
                     let refusal =
                         Refusal::OverQuota { role: name.clone(), resource: resource.to_owned(), limit };
-                    let revision = Revision::new(1 + self.changes);
+                    let revision = self.revision();
                     return Outcome { revision, effect: Effect::Refused(refusal) };
                 }
             }
@@ -154,7 +177,7 @@ impl Model {
         outcome
     }
 
-    fn run_one(&mut self, user: Option<&str>, command: &Command) -> Outcome {
+    fn run_one(&mut self, store: &Store, user: Option<&str>, command: &Command) -> Outcome {
         let before = self.clone();
         let found = |key| before.map.get(key).map_or(Revision::new(0), |stored| stored.mod_revision);
         let fails = |key, wanted: &Option<Revision>| wanted.is_some_and(|wanted| wanted != found(key));
@@ -168,25 +191,54 @@ impl Model {
                 Effect::Set { prev: self.set(key, Some(value), Attachment::None).map(Into::into) }
             }
             Command::Delete { key, .. } => Effect::Deleted { prev: self.delete(key) },
-            Command::Txn(txn) => match before.refusal(user, txn) {
+            Command::Txn(txn) => match before.refusal(user, txn).or_else(|| before.unreadable(store, txn)) {
                 Some(refusal) => Effect::Refused(refusal),
                 None => Effect::Txn(self.run_txn(txn, &before)),
             },
             Command::CompactTombstones { .. } => Effect::Noted,
+            &Command::Compact { revision }
+                if revision <= self.past.compacted || revision < self.past.restored =>
+            {
+                Effect::Refused(Refusal::Compacted { compacted: self.past.compacted.max(self.past.restored) })
+            }
+            &Command::Compact { revision } if revision > self.revision() => {
+                Effect::Refused(Refusal::FutureRevision { present: self.revision() })
+            }
+            &Command::Compact { revision } => {
+                self.past.compacted = revision;
+                Effect::Noted
+            }
+            &Command::LimitHistory { limit_bytes } => {
+                self.past.was_limited |= limit_bytes > 0;
+                Effect::Noted
+            }
+            Command::EvictHistory { .. } => {
+                self.past.was_limited = true;
+                Effect::Noted
+            }
             Command::Bump { revision } => {
-                self.changes = self.changes.max(revision.get() - 1);
+                self.changes = self.changes.max(revision.get().saturating_sub(1));
+                self.past.restored = self.revision();
                 Effect::Noted
             }
             Command::Grant { lease, .. } if self.leases.contains_key(lease) => {
                 Effect::Refused(Refusal::LeaseExists(*lease))
             }
             &Command::Grant { lease, ttl_ms, ref label } => {
-                let granted = LogIndex::new(self.commands);
+                let (granted, granted_revision) = (LogIndex::new(self.commands), self.revision());
                 let owner = if self.auth.access().enabled { user.map_or(0, owner_id) } else { 0 };
                 let label = label.clone().map(Arc::new);
                 self.leases.insert(
                     lease,
-                    Lease { granted, ttl_ms, left_ms: ttl_ms, measured_at_ms: 0, owner, label },
+                    Lease {
+                        granted,
+                        granted_revision,
+                        ttl_ms,
+                        left_ms: ttl_ms,
+                        measured_at_ms: 0,
+                        owner,
+                        label,
+                    },
                 );
                 Effect::Granted { lease }
             }
@@ -196,9 +248,10 @@ impl Model {
                     Effect::Refused(Refusal::NoLease(lease))
                 } else {
                     self.leases.remove(&lease);
-                    let gone = self.map.extract_if(.., |_, stored| stored.lease == lease).count() as u64;
-                    self.is_changed |= gone > 0;
-                    Effect::Revoked { lease, deleted: gone }
+                    self.changed.extend(
+                        self.map.extract_if(.., |_, stored| stored.lease == lease).map(|(key, _)| key),
+                    );
+                    Effect::Revoked { lease, deleted: self.changed.len() as u64 }
                 }
             }
             Command::Checkpoint(checkpoint) => {
@@ -223,8 +276,11 @@ impl Model {
                 unreachable!("the caller should have unwrapped the user and request id")
             }
         };
-        self.changes += u64::from(std::mem::take(&mut self.is_changed));
-        Outcome { revision: Revision::new(1 + self.changes), effect }
+        if !self.changed.is_empty() {
+            self.changes += 1;
+            self.past.record(self.revision(), user, &std::mem::take(&mut self.changed), &self.map);
+        }
+        Outcome { revision: self.revision(), effect }
     }
 
     /// Returns the refusal if the user may not run the command.
@@ -233,6 +289,7 @@ impl Model {
         let is_own = matches!(
             command,
             Command::CompactTombstones { .. }
+                | Command::EvictHistory { .. }
                 | Command::Bump { .. }
                 | Command::Checkpoint(_)
                 | Command::Revoke { granted: Some(_), .. }
@@ -279,8 +336,12 @@ impl Model {
                 let writes = keys.iter().any(|permission| permission.write);
                 writes || roles.iter().any(|role| role.operator || role.lease)
             }
-            Command::Access(_) => roles.iter().any(|role| role.operator),
+            Command::Compact { .. } if may(&KeyRange::default(), true) => true,
+            Command::Access(_) | Command::Compact { .. } | Command::LimitHistory { .. } => {
+                roles.iter().any(|role| role.operator)
+            }
             Command::CompactTombstones { .. }
+            | Command::EvictHistory { .. }
             | Command::Bump { .. }
             | Command::Checkpoint(_)
             | Command::Idempotent(..)
@@ -365,13 +426,13 @@ impl Model {
             }
             Op::DeleteRange { range, prev_kv } => {
                 let gone: Vec<_> = self.map.extract_if(.., |key, _| is_in(key, range)).collect();
-                self.is_changed |= !gone.is_empty();
+                self.changed.extend(gone.iter().map(|(key, _)| key.clone()));
                 let prev = gone.iter().filter(|_| *prev_kv);
                 let prev = prev.map(|(key, stored)| stored.clone().with_key(key));
                 OpEffect::RangeDeleted { deleted: gone.len() as u64, prev: prev.collect() }
             }
             Op::Get { key } => OpEffect::Got(self.map.get(key).map(|stored| stored.clone().with_key(key))),
-            Op::List(selection) => OpEffect::Listed(self.page(selection)),
+            Op::List(selection) => OpEffect::Listed(self.listed(selection)),
             Op::Txn(inner) => OpEffect::Txn(self.run_txn(inner, before)),
         });
         TxnEffect { succeeded, effects: effects.collect() }
@@ -392,25 +453,22 @@ impl Model {
             },
         };
         self.map.insert(key.clone(), stored);
-        self.is_changed = true;
+        self.changed.push(key.clone());
         prev
     }
 
     fn delete(&mut self, key: &Bytes) -> Option<VersionedValue> {
         let prev = self.map.remove(key);
-        self.is_changed |= prev.is_some();
+        self.changed.extend(prev.is_some().then(|| key.clone()));
         prev
     }
 
     fn holds(&self, compare: &Compare) -> bool {
         let mut found: Vec<Option<&VersionedValue>> = match &compare.keys {
             CompareTarget::Key(key) => vec![self.map.get(key)],
-            CompareTarget::Prefix(prefix) => self
-                .map
-                .iter()
-                .filter(|(key, _)| key.starts_with(prefix))
-                .map(|(_, stored)| Some(stored))
-                .collect(),
+            CompareTarget::Range(range) => {
+                self.map.iter().filter(|(key, _)| is_in(key, range)).map(|(_, stored)| Some(stored)).collect()
+            }
         };
         if found.is_empty() {
             found.push(None);
@@ -427,9 +485,11 @@ impl Model {
                 Operand::ModRevision(wanted) => {
                     Some(number(stored, |stored| stored.mod_revision.get()).cmp(&wanted.get()))
                 }
-                Operand::Lease(wanted) => {
-                    Some(number(stored, |stored| stored.lease.get()).cmp(&wanted.get()))
-                }
+                Operand::Lease(wanted) => Some(
+                    number(stored, |stored| stored.lease.get())
+                        .cast_signed()
+                        .cmp(&wanted.get().cast_signed()),
+                ),
             };
             order.is_some_and(|order| match compare.result {
                 Ordering::Equal => order.is_eq(),
@@ -476,18 +536,16 @@ impl Model {
         if selection.count_only {
             return Page { count: Some(listed.len() as u64), ..Page::default() };
         }
-        let sort_key = |KeyValue { key, stored }: &KeyValue| {
-            let number = match selection.sort {
-                Sort::Key => 0,
-                Sort::Version => stored.version,
-                Sort::CreateRevision => stored.create_revision.get(),
-                Sort::ModRevision => stored.mod_revision.get(),
-            };
-            (number, key.clone())
+        let sort_key = |KeyValue { key, stored }: &KeyValue| match selection.sort {
+            Sort::Key => (0, key.clone()),
+            Sort::Version => (stored.version, Bytes::new()),
+            Sort::CreateRevision => (stored.create_revision.get(), Bytes::new()),
+            Sort::ModRevision => (stored.mod_revision.get(), Bytes::new()),
+            Sort::Value => (0, stored.value.clone()),
         };
         listed.sort_by(|one, other| {
             let order = sort_key(one).cmp(&sort_key(other));
-            if selection.reverse { order.reverse() } else { order }
+            if selection.reverse { order.reverse() } else { order }.then(one.key.cmp(&other.key))
         });
         if selection.keys_only {
             listed.iter_mut().for_each(|item| item.stored.value.clear());
@@ -524,7 +582,7 @@ fn needed(txn: &Txn, needs: &mut Vec<(KeyRange, Need)>) {
             (KeyRange::only(key), Need::Read)
         }
         CompareTarget::Key(key) => (KeyRange::only(key), Need::Metadata),
-        CompareTarget::Prefix(prefix) => (KeyRange::prefix(prefix), Need::Read),
+        CompareTarget::Range(range) => (range.clone(), Need::Read),
     }));
     for operation in txn.success.iter().chain(&txn.failure) {
         let (range, is_write, reads) = match operation {

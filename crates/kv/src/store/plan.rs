@@ -1,11 +1,13 @@
 //! Decides what a transaction will do, before its first operation.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::Store;
-use crate::effect::Refusal;
+use crate::effect::{Page, Refusal};
 use crate::lease::Attachment;
-use crate::selection::KeyRange;
+use crate::selection::Selection;
 use crate::txn::{Compare, CompareTarget, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Txn};
 
 /// What a transaction will do, as decided before its first operation.
@@ -15,14 +17,20 @@ pub(super) struct Plan<'t> {
     user: Option<&'t str>,
     /// Whether the comparisons hold, for the transaction and each nested one that will run, in execution order.
     pub(super) decisions: Vec<bool>,
-    /// The number of keys in range deletes, prefix comparisons and scans; capped at [`MAX_TOUCHED_KEYS`] + 1.
+    /// The number of keys in range deletes, range comparisons and scans; capped at [`MAX_TOUCHED_KEYS`] + 1.
     pub(super) touched_keys: usize,
     /// The keys set or deleted so far, with the lengths of their new values.
     written: Vec<(&'t Bytes, usize)>,
-    /// The count and total bytes of the returned pairs, excluding those of Lists.
+    /// The count and total bytes of the returned pairs, excluding those of Lists that may be cut short.
     returned: (usize, usize),
+    /// An upper bound on the number of keys that the operations so far delete.
+    deleted_keys: usize,
+    /// The results of the Lists of past revisions, in execution order.
+    pub(super) past_pages: Vec<Page>,
     /// The first reason found to refuse the transaction.
     refusal: Option<Refusal>,
+    /// The refusal of a List whose revision cannot be read. As in etcd, every other refusal takes precedence.
+    unreadable: Option<Refusal>,
 }
 
 impl<'t> Plan<'t> {
@@ -35,7 +43,8 @@ impl<'t> Plan<'t> {
     pub(super) fn refusal(&self) -> Option<Refusal> {
         let (pairs, bytes) = self.returned;
         let is_too_large = self.touched_keys > MAX_TOUCHED_KEYS || (pairs > 1 && bytes > MAX_RETURNED_BYTES);
-        if is_too_large { Some(Refusal::TooLarge) } else { self.refusal.clone() }
+        let refusal = self.refusal.as_ref().or(self.unreadable.as_ref());
+        if is_too_large { Some(Refusal::TooLarge) } else { refusal.cloned() }
     }
 
     /// Counts a pair towards the response size.
@@ -53,7 +62,10 @@ impl Store {
         {
             plan.refusal.get_or_insert(Refusal::NoLease(lease));
         }
-        let succeeds = txn.compare.iter().all(|compare| self.holds(compare, &mut plan.touched_keys));
+        let succeeds = txn
+            .compare
+            .iter()
+            .all(|compare| self.holds(compare, &mut plan.touched_keys, MAX_TOUCHED_KEYS + 1));
         plan.decisions.push(succeeds);
         for operation in if succeeds { &txn.success } else { &txn.failure } {
             if let Op::Set { key, prev_kv: true, .. } | Op::Delete { key, prev_kv: true } | Op::Get { key } =
@@ -73,17 +85,24 @@ impl Store {
                     let stored = || self.get(key).map_or(0, |stored| stored.value.len());
                     plan.written.push((key, value.as_ref().map_or_else(stored, Bytes::len)));
                 }
-                Op::Delete { key, .. } => plan.written.push((key, 0)),
+                Op::Delete { key, .. } => {
+                    plan.written.push((key, 0));
+                    plan.deleted_keys += 1;
+                }
                 Op::DeleteRange { range, prev_kv } => {
                     let keys = self.count_in(range).min(MAX_TOUCHED_KEYS + 1 - plan.touched_keys);
                     plan.touched_keys += keys;
+                    plan.deleted_keys += keys;
                     for (key, stored) in self.range(range).take(if *prev_kv { keys } else { 0 }) {
                         plan.add_returned(key, stored.value.len());
                     }
                 }
                 Op::List(selection) if selection.is_search() => {
-                    let found = self.count_in(&selection.range);
+                    let found = self.search_work(selection);
                     plan.touched_keys += found.min(MAX_TOUCHED_KEYS + 1 - plan.touched_keys);
+                    if (selection.is_complete || selection.revision.is_some()) && plan.refusal().is_none() {
+                        self.plan_list(selection, plan);
+                    }
                 }
                 Op::Get { .. } | Op::List(_) => {}
             }
@@ -112,12 +131,53 @@ impl Store {
         (!is_attached && self.leases.is_full(lease)).then_some(Refusal::LeaseFull(lease))
     }
 
-    fn holds(&self, compare: &Compare, touched_keys: &mut usize) -> bool {
+    /// Adds a List to a plan. A List of a past revision is executed here, before the transaction changes the store.
+    fn plan_list(&self, selection: &Selection, plan: &mut Plan<'_>) {
+        let page = |selection| match self.listed(selection) {
+            _ if selection.revision > Some(self.revision) => {
+                Err(Refusal::FutureRevision { present: self.revision })
+            }
+            page => page.map_err(|_| Refusal::Compacted {
+                compacted: self.history_status().floor.max(self.history.settings.compacted),
+            }),
+        };
+        // The page is read before the earlier operations are executed, and only a List of the present sees those.
+        let is_present = selection.revision.is_none();
+        let written = plan.written.iter().filter(|(key, _)| is_present && selection.range.contains(key));
+        let written: BTreeMap<_, _> = written.copied().collect();
+        // Each key that is deleted or written may leave the page, so that another moves in.
+        let displaced = if is_present { plan.deleted_keys + written.len() } else { 0 };
+        let limit = selection.limit.saturating_add(u32::try_from(displaced).unwrap_or(u32::MAX));
+        let page = match page(&Selection { limit, ..selection.clone() }) {
+            Ok(page) => page,
+            Err(refusal) => {
+                plan.unreadable = Some(refusal);
+                return;
+            }
+        };
+        if selection.is_complete && !selection.count_only {
+            for pair in page.items.iter().filter(|pair| !written.contains_key(&pair.key)) {
+                plan.add_returned(&pair.key, pair.stored.value.len());
+            }
+            for (key, value_bytes) in written {
+                plan.add_returned(key, if selection.keys_only { 0 } else { value_bytes });
+            }
+        }
+        plan.past_pages.extend(selection.revision.map(|_| page));
+    }
+
+    /// Whether all comparisons hold. Scans their ranges, however large they are.
+    pub fn compare(&self, comparisons: &[Compare]) -> bool {
+        comparisons.iter().all(|compare| self.holds(compare, &mut 0, usize::MAX))
+    }
+
+    /// Whether a comparison holds. Stops scanning when `touched_keys` reaches `max_keys`.
+    fn holds(&self, compare: &Compare, touched_keys: &mut usize, max_keys: usize) -> bool {
         match &compare.keys {
             CompareTarget::Key(key) => compare.holds_for(self.get(key)),
-            CompareTarget::Prefix(prefix) => {
-                let found = self.range(&KeyRange::prefix(prefix)).map(|(_, stored)| stored);
-                let mut found = found.take(MAX_TOUCHED_KEYS + 1 - *touched_keys).peekable();
+            CompareTarget::Range(range) => {
+                let found = self.range(range).map(|(_, stored)| stored);
+                let mut found = found.take(max_keys - *touched_keys).peekable();
                 if found.peek().is_none() {
                     return compare.holds_for(None);
                 }

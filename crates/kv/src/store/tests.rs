@@ -1,3 +1,6 @@
+mod eviction;
+mod history;
+
 use proptest::prelude::*;
 
 use super::model::Model;
@@ -256,7 +259,11 @@ fn the_hash_depends_on_the_state_not_on_the_entries_that_made_it() {
 /// Nodes of different versions compare their hashes: this value must never change.
 #[test]
 fn the_hash_is_stable_across_versions() {
-    assert_eq!(format!("{:032x}", store_of(&["a", "b"]).state_hash()), "1f5469a413a08d4dab82cbfcf044b79b");
+    let hash = |store: &Store| format!("{:032x}", store.state_hash());
+    let mut store = store_of(&["a", "b"]);
+    assert_eq!(hash(&store), "36dfb4c8173c94ed1095bb526b2d8a9e");
+    store.history = History::new(HistoryLine::default(), store.revision);
+    assert_eq!(hash(&store), "1f5469a413a08d4dab82cbfcf044b79b", "as in a backup without history");
 }
 
 proptest! {
@@ -269,10 +276,10 @@ proptest! {
         max_bytes in 0..100_usize,
     ) {
         let mut store = Store::new();
-        store.enable_tombstones();
         let mut model = Model::default();
         for command in &history {
-            prop_assert_eq!(store.run(command), model.run(command));
+            let expected = model.run_at(&store, command, 0);
+            prop_assert_eq!(store.run(command), expected);
             let all = store.list(b"", b"", u32::MAX, usize::MAX, false);
             prop_assert_eq!(all, model.list(b"", b"", u32::MAX, usize::MAX));
             prop_assert_eq!(store.state_hash(), store.recompute_hash(), "the running hash matches the map");
@@ -296,7 +303,6 @@ proptest! {
         let mut plain = Store::new();
         let mut cloned = Store::new();
         let mut decoded = Store::new();
-        [&mut plain, &mut cloned, &mut decoded].into_iter().for_each(Store::enable_tombstones);
         let mut kept = None;
         for (at, command) in history.iter().enumerate() {
             if at == clone_at {
@@ -329,8 +335,8 @@ fn a_raised_revision_leaves_a_gap_that_no_condition_and_no_watch_fits() {
     store.apply_command(LogIndex::new(1), &set(None));
     store.apply_command(LogIndex::new(2), &Command::Bump { revision: Revision::new(1000) });
     assert_eq!(
-        (store.revision(), store.compacted_through()),
-        (Revision::new(1000), Some(Revision::new(1000)))
+        (store.revision(), store.history_status().restored),
+        (Revision::new(1000), Revision::new(1000))
     );
     assert_eq!(
         store.get(b"k").map(|stored| stored.mod_revision),

@@ -3,11 +3,12 @@
 //! The estimates affect only a node's scheduling, never the result of a command.
 
 use bytes::Bytes;
+use lograft_types::Revision;
 
 use super::Store;
 use crate::command::Command;
-use crate::json::{DELETE_START, SET_START};
-use crate::selection::KeyRange;
+use crate::ordered_map::Usage;
+use crate::selection::{KeyRange, Selection, Sort};
 use crate::txn::{Compare, CompareTarget, MAX_TOUCHED_KEYS, Op, Txn};
 
 /// Comparing this many bytes of a value costs as much as scanning one key.
@@ -22,20 +23,11 @@ pub(super) const HASHED_BYTES: usize = 1024;
 const LONG_VALUE_WORK: usize = 1024;
 
 impl Txn {
-    /// Whether the transaction may delete a key.
-    fn may_delete(&self) -> bool {
-        self.operations().any(|operation| match operation {
-            Op::Delete { .. } | Op::DeleteRange { .. } => true,
-            Op::Set { .. } | Op::Get { .. } | Op::List(_) => false,
-            Op::Txn(txn) => txn.may_delete(),
-        })
-    }
-
     /// Returns an upper bound on the transaction's cost, in keys, without consulting the store.
     pub fn max_work(&self) -> usize {
         let compared = |compare: &Compare| match compare.keys {
             CompareTarget::Key(_) => 1,
-            CompareTarget::Prefix(_) => MAX_TOUCHED_KEYS,
+            CompareTarget::Range(_) => MAX_TOUCHED_KEYS,
         };
         let done = |operation: &Op| match operation {
             Op::DeleteRange { .. } => MAX_TOUCHED_KEYS,
@@ -52,36 +44,42 @@ impl Txn {
 }
 
 impl Store {
-    /// Whether an encoded command changes or compares more than `keys` keys, or evicts more than `keys` tombstones.
-    pub fn is_long(&self, payload: &[u8], keys: usize) -> bool {
-        // Most commands change one key, so avoid decoding them twice.
-        if payload.starts_with(SET_START) {
-            return false;
-        }
-        let mut touched = 1;
-        if !payload.starts_with(DELETE_START) {
-            let Ok(command) = Command::decode(payload) else { return false };
-            let command = command.split_user().1;
-            let command = if let Command::Idempotent(_, command) = command { command } else { command };
-            touched = self.count_command_keys(command, keys + 1);
-            if matches!(command, Command::Txn(txn) if !txn.may_delete()) {
-                return touched > keys;
-            }
-        }
-        touched > keys || self.tombstones.count_due(touched, keys + 1) > keys
+    /// Whether a command changes, compares or compacts more than `keys` keys.
+    pub fn is_long(&self, command: &Command, keys: usize) -> bool {
+        self.count_command_keys(command, keys + 1) > keys
+    }
+
+    /// Returns the cost of a List that scans its range, in keys. Unlike the other estimates, it decides whether a
+    /// transaction is refused, so it must never change.
+    pub(super) fn search_work(&self, selection: &Selection) -> usize {
+        let Usage { keys, bytes } = self.usage(&selection.range);
+        let deleted = selection.revision.map_or(0, |_| self.tombstones_in(&selection.range));
+        let compared = if selection.sort == Sort::Value { bytes / HASHED_BYTES as u64 } else { 0 };
+        usize::try_from(keys + deleted + compared).unwrap_or(usize::MAX)
     }
 
     /// Returns how many keys a command may touch. Counting may stop once `max_keys` is reached.
     fn count_command_keys(&self, command: &Command, max_keys: usize) -> usize {
         match command {
-            Command::CompactTombstones { through } => self.tombstones.count_until(*through, max_keys),
+            Command::CompactTombstones { through } => {
+                self.tombstones.count_until(*through.min(&self.history.floor()), max_keys)
+            }
+            // Assume that the command evicts the whole history.
+            Command::Compact { .. } | Command::EvictHistory { .. } | Command::LimitHistory { .. } => {
+                let changesets = self.history.all_after(Revision::new(0)).take(max_keys);
+                changesets.map(|(_, changeset)| changeset.records().len()).sum()
+            }
             Command::Revoke { lease, .. } => self.leases.count_keys(*lease),
             Command::Txn(txn) => self.count_txn_keys(txn, max_keys),
-            // Any other single-key command may rehash the stored value. Bare SETs and DELETEs do not get here.
-            command => {
-                let stored = command.single_key().and_then(|key| self.get(key));
-                stored.map_or(0, |stored| stored.value.len() / HASHED_BYTES)
+            Command::Authenticated(_, command) | Command::Idempotent(_, command) => {
+                self.count_command_keys(command, max_keys)
             }
+            Command::Set { .. }
+            | Command::Delete { .. }
+            | Command::Bump { .. }
+            | Command::Grant { .. }
+            | Command::Checkpoint(_)
+            | Command::Access(_) => 0,
         }
     }
 
@@ -95,7 +93,7 @@ impl Store {
             let weight = 1 + compare.size_bytes() / COMPARED_BYTES;
             let keys = match &compare.keys {
                 CompareTarget::Key(_) => 1,
-                CompareTarget::Prefix(prefix) => count(&KeyRange::prefix(prefix), max_keys / weight + 1),
+                CompareTarget::Range(range) => count(range, max_keys / weight + 1),
             };
             touched += weight * keys;
             if touched >= max_keys {
@@ -105,7 +103,7 @@ impl Store {
         for operation in txn.success.iter().chain(&txn.failure) {
             touched += match operation {
                 Op::DeleteRange { range, .. } => count(range, max_keys),
-                Op::List(selection) if selection.is_search() => count(&selection.range, max_keys),
+                Op::List(selection) if selection.is_search() => self.search_work(selection).min(max_keys),
                 Op::List(selection) => count(&selection.range, selection.limit as usize + 1),
                 Op::Set { key, value, .. } => {
                     let kept = || self.get(key).map_or(0, |stored| stored.value.len());

@@ -110,7 +110,7 @@ fn a_missing_key_has_numbers_of_zero_and_no_value() {
             other => panic!("{other:?}"),
         }
     };
-    let missing = [CompareTarget::Key(bytes("c")), CompareTarget::Prefix(bytes("c"))];
+    let missing = [CompareTarget::Key(bytes("c")), CompareTarget::Range(KeyRange::prefix(&bytes("c")))];
     for keys in &missing {
         assert!(compare(keys, Ordering::Equal, Operand::Version(0)));
         assert!(compare(keys, Ordering::Equal, Operand::CreateRevision(Revision::new(0))));
@@ -118,9 +118,13 @@ fn a_missing_key_has_numbers_of_zero_and_no_value() {
         assert!(!compare(keys, Ordering::Equal, Operand::Value(Bytes::new())));
         assert!(!compare(keys, Ordering::NotEqual, Operand::Value(bytes("x"))));
     }
-    let all = CompareTarget::Prefix(bytes("b/"));
+    let all = CompareTarget::Range(KeyRange::prefix(&bytes("b/")));
     assert!(compare(&all, Ordering::Equal, Operand::Value(bytes("x"))), "every key is compared");
-    assert!(!compare(&CompareTarget::Prefix(Bytes::new()), Ordering::Equal, Operand::Value(bytes("x"))));
+    assert!(!compare(
+        &CompareTarget::Range(KeyRange::prefix(&Bytes::new())),
+        Ordering::Equal,
+        Operand::Value(bytes("x"))
+    ));
 }
 
 #[test]
@@ -165,7 +169,7 @@ fn a_transaction_that_would_remove_too_many_keys_changes_nothing() {
     assert_eq!(run(&mut store, remove()).effect, Effect::Refused(Refusal::TooLarge));
     assert_eq!(store.state_hash(), before);
     let everywhere = |prefix: &&str| Compare {
-        keys: CompareTarget::Prefix(bytes(prefix)),
+        keys: CompareTarget::Range(KeyRange::prefix(&bytes(prefix))),
         result: Ordering::Equal,
         operand: Operand::Version(1),
     };
@@ -207,6 +211,31 @@ fn pitfall_79_a_transaction_that_would_return_too_much_changes_nothing() {
         "a value of any size can be read alone"
     );
     assert!(run(&mut store, Txn { success: vec![range(false)], ..Txn::default() }).effect.is_change());
+}
+
+#[test]
+fn a_complete_list_is_limited_by_the_size_that_it_has_after_the_earlier_operations() {
+    let half = "x".repeat(MAX_RETURNED_BYTES / 2);
+    let mut store = store();
+    for (key, value) in [("n/1", ""), ("n/2", ""), ("n/3", &*half), ("n/4", &*half)] {
+        run(&mut store, Txn { success: vec![set(key, value)], ..Txn::default() });
+    }
+    let is_refused = |changes: &[Op], list: Selection| {
+        let success = [changes, &[Op::List(list)]].concat();
+        run(&mut store.clone(), Txn { success, ..Txn::default() }).effect
+            == Effect::Refused(Refusal::TooLarge)
+    };
+    let all = Selection::all(KeyRange::prefix(&bytes("n/")));
+    let two = Selection { limit: 2, ..all.clone() };
+    let sets = [set("n/1", ""), set("n/2", "")];
+    assert!(is_refused(&sets, all.clone()));
+    assert!(!is_refused(&sets[..1], two.clone()));
+    assert!(is_refused(&[delete("n/1"), delete("n/2")], two.clone()));
+    assert!(is_refused(&sets, Selection { sort: crate::Sort::ModRevision, ..two.clone() }));
+    let modified = crate::Revisions { min: None, max: Some(store.revision()) };
+    assert!(is_refused(&sets, Selection { modified, ..two }));
+    assert!(!is_refused(&[set("n/3", "")], all.clone()), "an overwritten value is not returned");
+    assert!(!is_refused(&[set("n/1", &half), set("n/2", &half)], Selection { keys_only: true, ..all }));
 }
 
 #[test]

@@ -2,38 +2,38 @@
 
 use std::collections::BTreeMap;
 
-use lograft_types::LogIndex;
 use proptest::prelude::*;
 
 use super::*;
+use crate::store::model::Model;
 use crate::testing::history;
 use crate::{Attachment, Command, Op, Txn};
 
-/// A store, its change window, and the full history of its changes.
+/// A store, and optionally a model with its full history.
 struct Bench {
     store: Store,
-    window: Window,
-    all: Vec<Change>,
+    model: Option<Model>,
 }
 
 /// A client that mirrors the keys that it watches.
 struct Client {
     watcher: Watcher,
-    copy: BTreeMap<Bytes, VersionedValue>,
+    copy: BTreeMap<Key, VersionedValue>,
 }
 
 impl Bench {
-    fn new(window_bytes: usize) -> Self {
-        let mut store = Store::new();
-        store.enable_tombstones();
-        Self { store, window: Window::new(window_bytes, Revision::EMPTY_STORE), all: Vec::new() }
+    /// `limit_bytes` is the limit of the history; 0 for the default.
+    fn new(limit_bytes: u64) -> Self {
+        let mut bench = Self { store: Store::new(), model: None };
+        bench.apply(&Command::LimitHistory { limit_bytes });
+        bench
     }
 
     fn apply(&mut self, command: &Command) {
-        self.store.apply_command(LogIndex::new(self.store.applied().get() + 1), command);
-        let changes = self.store.take_changes();
-        self.all.extend(changes.iter().cloned());
-        self.window.extend(changes);
+        if let Some(model) = &mut self.model {
+            model.run_at(&self.store, command, 0);
+        }
+        self.store.apply_command(self.store.applied().next(), command);
     }
 
     fn set(&mut self, key: &str, value: &str) {
@@ -49,25 +49,27 @@ impl Bench {
         self.apply(&Command::CompactTombstones { through: Revision::new(through) });
     }
 
-    /// Returns a watcher's next batch: from the window if possible, otherwise as a diff.
+    /// Returns a watcher's next batch: from the history if possible, otherwise as a diff.
     fn next_batch(&self, watcher: &mut Watcher, max_bytes: usize) -> Option<ChangeBatch> {
-        match watcher.read(&self.window, max_bytes) {
-            WindowRead::ChangeBatch(batch) => Some(batch),
-            WindowRead::Nothing | WindowRead::Early(_) => None,
-            WindowRead::Behind => watcher.catch_up(&self.store, max_bytes),
-            WindowRead::Unfinished => self.next_batch(watcher, max_bytes),
+        match watcher.read(&self.store, max_bytes) {
+            HistoryRead::ChangeBatch(batch) => Some(batch),
+            HistoryRead::Nothing | HistoryRead::Early(_) => None,
+            HistoryRead::Behind => {
+                watcher.catch_up(&self.store, max_bytes).or_else(|| self.next_batch(watcher, max_bytes))
+            }
+            HistoryRead::Unfinished => self.next_batch(watcher, max_bytes),
         }
     }
 }
 
 fn watcher(prefix: &str, known: u64) -> Watcher {
     let prefix = Bytes::copy_from_slice(prefix.as_bytes());
-    Watcher::new(KeyRange::prefix(&prefix), Position::at(Revision::new(known)))
+    Watcher::new(KeyRange::prefix(&prefix), EventFilter::ALL, Position::at(Revision::new(known)))
 }
 
 /// `=` for a Set, `-` for a deletion, with the revision.
 fn summary(batch: &ChangeBatch) -> Vec<String> {
-    let show = |change: &Arc<Change>| {
+    let show = |change: &Change| {
         let sign = if change.stored.is_some() { '=' } else { '-' };
         format!("{}{sign}{}", str::from_utf8(&change.key).unwrap(), change.revision)
     };
@@ -120,7 +122,7 @@ fn a_revision_in_the_future_is_waited_for() {
 }
 
 #[test]
-fn a_watcher_behind_the_window_receives_a_diff() {
+fn a_watcher_behind_the_history_receives_a_diff() {
     let mut bench = Bench::new(1000);
     for key in ["a", "b", "c", "d"] {
         bench.set(key, "old");
@@ -208,10 +210,10 @@ fn an_interrupted_diff_resumes_without_older_changes() {
     }
     let first = ahead.next_batch(&mut watcher("", 1), 1).unwrap();
     assert_eq!((summary(&first), first.position.to_string()), (vec!["a=4".into()], "1-5".into()));
-    // The lagging node's window reaches back to revision 1, and would deliver the stale change a=2.
-    let mut moved = Watcher::new(KeyRange::default(), Position::parse("1-5").unwrap());
+    // The lagging node's history reaches back to revision 1, and would deliver the stale change a=2.
+    let mut moved = Watcher::new(KeyRange::default(), EventFilter::ALL, Position::parse("1-5").unwrap());
     for value in histories {
-        assert_eq!(moved.read(&behind.window, 1000), WindowRead::Early(Revision::new(5)));
+        assert_eq!(moved.read(&behind.store, 1000), HistoryRead::Early(Revision::new(5)));
         assert_eq!(moved.catch_up(&behind.store, 1000), None);
         behind.set(&value[..1], value);
     }
@@ -227,7 +229,9 @@ fn pitfall_120_a_watcher_with_a_partial_initial_state_starts_over_at_the_next_no
     }
     let first = bench.next_batch(&mut watcher("", 0), 1).unwrap();
     assert_eq!((first.starts_over, first.position.to_string()), (true, "0-4".into()));
-    let again = bench.next_batch(&mut Watcher::new(KeyRange::default(), first.position), 1000).unwrap();
+    let again = bench
+        .next_batch(&mut Watcher::new(KeyRange::default(), EventFilter::ALL, first.position), 1000)
+        .unwrap();
     assert_eq!((summary(&again).len(), again.starts_over, again.position.to_string()), (3, true, "4".into()));
 }
 
@@ -247,16 +251,34 @@ fn a_diff_completes_while_the_store_keeps_changing() {
 }
 
 #[test]
-fn a_revision_too_large_for_one_batch_is_delivered_as_a_diff() {
-    let mut bench = Bench::new(100 << 20);
-    let keys = ["a", "b", "c", "d"];
+fn a_revision_too_large_for_one_batch_is_delivered_in_fragments() {
+    let mut bench = Bench::new(0);
+    let keys = ["d", "b", "c", "a", "e"];
     for key in keys {
         bench.set(key, &key.repeat(1 << 20));
     }
-    let success = vec![Op::DeleteRange { range: KeyRange::default(), prev_kv: false }];
+    bench.set("f", "");
+    let success = keys.map(|key| Op::Delete { key: key.into(), prev_kv: false }).into();
     bench.apply(&Command::Txn(Txn { success, ..Default::default() }));
-    let batch = bench.next_batch(&mut watcher("", 5), 1000).unwrap();
-    assert_eq!((summary(&batch).len(), batch.is_diff), (4, true));
+    let resume = |bench: &Bench, text: &str, prev_kv| {
+        let filter = EventFilter { prev_kv, ..EventFilter::ALL };
+        let mut watcher = Watcher::new(KeyRange::default(), filter, Position::parse(text).unwrap());
+        let batch = bench.next_batch(&mut watcher, usize::MAX).unwrap();
+        format!(
+            "{} to {}{}",
+            summary(&batch).join(" "),
+            batch.position,
+            if batch.is_diff { ", a diff" } else { "" }
+        )
+    };
+    assert_eq!(resume(&bench, "6", true), "f=7 to 7", "a revision is split only if it fills a batch");
+    assert_eq!(resume(&bench, "7", true), "d-8 b-8 to 7+2");
+    assert_eq!(resume(&bench, "7+2", true), "c-8 a-8 to 7+4");
+    assert_eq!(resume(&bench, "7+4", true), "e-8 to 8");
+    assert_eq!(resume(&bench, "7", false), "d-8 b-8 c-8 a-8 e-8 to 8");
+    bench.apply(&Command::LimitHistory { limit_bytes: 10_000 });
+    assert_eq!(resume(&bench, "7+2", true), "a-8 b-8 c-8 d-8 e-8 to 8, a diff");
+    assert_eq!(resume(&bench, "7+2", false), "c-8 a-8 e-8 to 8", "deletions need no values");
 }
 
 fn delete_range(prefix: &str) -> Command {
@@ -290,8 +312,10 @@ fn pitfall_121_a_heavy_writer_does_not_evict_the_history_of_other_ranges() {
     assert_eq!(received, revisions);
     for (prefix, changes) in [("bulk/", 2000), ("bulk/0003", 1), ("large", 1)] {
         let batch = bench.next_batch(&mut watcher(prefix, since), 200 * KIB).unwrap();
-        assert_eq!((batch.changes.len(), batch.is_diff), (changes, true), "{prefix}");
+        assert_eq!((batch.changes.len(), batch.is_diff), (changes, false), "{prefix}");
     }
+    let batch = bench.next_batch(&mut watcher("large", 1), 200 * KIB).unwrap();
+    assert_eq!((batch.changes.len(), batch.is_diff), (1, true), "the oldest large values were dropped");
     bench.apply(&delete_range("large"));
     let batch = bench.next_batch(&mut watcher("large", since + 23), KIB).unwrap();
     assert!(!batch.is_diff, "recent large revisions are delivered as changes, not as a diff");
@@ -299,7 +323,7 @@ fn pitfall_121_a_heavy_writer_does_not_evict_the_history_of_other_ranges() {
 
 #[test]
 fn a_bulk_import_does_not_evict_the_history_of_other_ranges() {
-    let mut bench = Bench::new(24 << 20);
+    let mut bench = Bench::new(0);
     for part in 0..1000 {
         bench.set("mine", "");
         let set = |number: usize| Op::Set {
@@ -320,8 +344,8 @@ fn a_bulk_import_does_not_evict_the_history_of_other_ranges() {
 }
 
 #[test]
-fn a_collapsed_revision_keeps_the_key_spans_of_its_changes() {
-    let mut bench = Bench::new(200_000);
+fn an_evicted_revision_causes_a_diff_only_for_the_ranges_that_it_changed() {
+    let mut bench = Bench::new(1);
     for number in 0..500 {
         for prefix in ["a/", "m/", "z/"] {
             bench.set(&format!("{prefix}{number:03}"), "");
@@ -333,17 +357,18 @@ fn a_collapsed_revision_keeps_the_key_spans_of_its_changes() {
         Op::DeleteRange { range, prev_kv: false }
     });
     bench.apply(&Command::Txn(Txn { success: success.into(), ..Default::default() }));
+    bench.apply(&Command::LimitHistory { limit_bytes: 0 });
     for (prefix, is_concerned) in
         [("a/1", true), ("b", false), ("m/", false), ("y", false), ("z/", true), ("zz", false)]
     {
-        let reading = watcher(prefix, known).read(&bench.window, 1000);
-        let expected = if is_concerned { WindowRead::Behind } else { WindowRead::Nothing };
-        assert_eq!(reading, expected, "{prefix}");
+        bench.set(prefix, "");
+        let batch = bench.next_batch(&mut watcher(prefix, known), 1000).unwrap();
+        assert_eq!(batch.is_diff, is_concerned, "{prefix}");
     }
 }
 
 #[test]
-fn a_long_window_scan_is_done_in_steps() {
+fn a_long_history_scan_is_done_in_steps() {
     let mut bench = Bench::new(100 << 20);
     for _ in 0..2 * MAX_REVISIONS {
         bench.set("b", "");
@@ -351,7 +376,7 @@ fn a_long_window_scan_is_done_in_steps() {
     bench.set("a", "");
     let mut watcher = watcher("a", 1);
     for _ in 0..2 {
-        assert_eq!(watcher.read(&bench.window, 1000), WindowRead::Unfinished);
+        assert_eq!(watcher.read(&bench.store, 1000), HistoryRead::Unfinished);
     }
     assert_eq!(summary(&bench.next_batch(&mut watcher, 1000).unwrap()), ["a=2002"]);
 }
@@ -365,14 +390,10 @@ impl Client {
             assert!(batch.position.complete >= before, "the position never decreases");
         }
         if !batch.is_diff {
-            let is_due = |change: &&Change| {
-                change.revision > before
-                    && change.revision <= batch.position.complete
-                    && self.watcher.range().contains(&change.key)
-            };
-            let mut due: Vec<_> = bench.all.iter().filter(is_due).collect();
-            due.sort_by_key(|change| (change.revision, &change.key));
-            assert!(batch.changes.iter().map(|change| &**change).eq(due), "every change, once, in order");
+            let model = bench.model.as_ref().expect("a model");
+            let due =
+                model.events(self.watcher.range(), EventFilter::ALL, Position::at(before), batch.position);
+            assert_eq!(batch.changes, due, "every change, once, in order");
         }
         for change in batch.changes {
             match change.stored.as_deref() {
@@ -390,15 +411,16 @@ impl Client {
 }
 
 proptest! {
-    /// Every client's copy converges to the store, however small the window and however rarely the client polls.
+    /// Every client's copy converges to the store, however small the history and however rarely the client polls.
     #[test]
     fn a_copy_kept_by_watching_equals_the_store(
         history in history(),
         prefixes in prop::collection::vec((prop::sample::select(vec!["", "a", "a/", "zz"]), 0..9_u64), 1..5),
-        window_bytes in prop::sample::select(vec![0_usize, 600, 3_000, 100_000]),
+        limit_bytes in prop::sample::select(vec![1_u64, 600, 3_000, 100_000]),
         listens in prop::collection::vec((0..60_usize, 0..5_usize, 1..80_usize), 0..80),
     ) {
-        let mut bench = Bench::new(window_bytes);
+        let mut bench = Bench { store: Store::new(), model: Some(Model::default()) };
+        bench.apply(&Command::LimitHistory { limit_bytes });
         let mut clients: Vec<Client> = Vec::new();
         for (prefix, at) in prefixes {
             let known = if at < 2 { at } else { 0 };

@@ -28,7 +28,6 @@ impl Node {
         }
         // Reserve capacity up front to avoid repeated reallocation.
         let due = self.applier.due().min(self.config.limits.max_append_entries);
-        effects.changes.reserve(due);
         effects.client_responses.reserve(due.min(self.pending.len()));
         let mut prefetched = self.applied();
         while self.applier.due() > 0 {
@@ -108,14 +107,8 @@ impl Node {
         Ok(0)
     }
 
-    /// Passes a command's result to the watches, the lease timers, and the request that proposed it.
+    /// Passes a command's result to the lease timers and to the request that proposed it.
     fn command_applied(&mut self, entry: &Entry, command: &AppliedCommand, effects: &mut Effects) {
-        self.applier.move_changes(&mut effects.changes);
-        if command.has_jumped {
-            // The command skipped a range of revisions, so watches cannot continue incrementally and must resync.
-            effects.changes.clear();
-            effects.replaced = Some(self.store().revision());
-        }
         self.lease_clock.applied(&command.outcome.effect, self.applier.store(), &self.config);
         self.answer_waiters(entry.id, Some(&command.outcome), effects);
         self.snapshots.count_applied(entry, view!(self), &self.applier);
@@ -175,7 +168,7 @@ impl Node {
         match store {
             Ok(store) => {
                 self.applier.replace(*store);
-                effects.replaced = Some(self.store().revision());
+                self.snapshots.loaded(self.applier.store());
                 self.answer_snapshot_requests(effects);
                 self.snapshots.prune();
             }

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use lograft_kv::Command;
+use bytes::Bytes;
+use lograft_kv::{Command, with_time};
 use lograft_raft::Input;
 use lograft_types::{EntryId, EntryKind, Membership, mark};
 
@@ -222,9 +223,10 @@ impl Node {
         let mut refused = Vec::new();
         for (id, waiter) in self.pending.parked(Kind::Write) {
             let Operation::Write { payload, .. } = &waiter.operation else { continue };
-            let cost = credit::cost(EntryKind::Normal, payload);
+            let payload = self.entry_payload(payload.clone(), &payloads);
+            let cost = credit::cost(EntryKind::Normal, &payload);
             let is_free = takes_commands && self.credit.leaves_the_reserve(cost, left_bytes);
-            if !is_free && !Command::decode(payload).is_ok_and(|command| command.only_deletes()) {
+            if !is_free && !Command::decode(&payload).is_ok_and(|command| command.only_deletes()) {
                 refused.push(id);
                 continue;
             }
@@ -232,7 +234,10 @@ impl Node {
                 Admission::Now => {
                     left_bytes -= cost;
                     waiters.push(id);
-                    payloads.push(payload.clone());
+                    if !is_free {
+                        self.history_eviction.deleted_on_full_disk();
+                    }
+                    payloads.push(payload);
                 }
                 Admission::Soon => break,
                 Admission::Later => {}
@@ -272,7 +277,7 @@ impl Node {
         let takes_commands = self.space_blocker().is_none();
         let mut payloads = Vec::new();
         for command in commands {
-            let payload = command.encode();
+            let payload = self.entry_payload(command.encode(), &payloads);
             let cost = credit::cost(EntryKind::Normal, &payload);
             // Three kinds of commands are allowed on a full disk:
             // - Deletes and lease revocations, which free space.
@@ -298,6 +303,13 @@ impl Node {
         count
     }
 
+    /// Returns the payload for a command that follows `batch`. The first entry of a batch carries the leader's time,
+    /// unless the log already has that time.
+    fn entry_payload(&self, command: Bytes, batch: &[Bytes]) -> Bytes {
+        let is_known = self.wall_clock_ms == self.store().time_ms();
+        if batch.is_empty() && !is_known { with_time(&command, self.wall_clock_ms) } else { command }
+    }
+
     /// Starts one leadership confirmation for all queued linearizable reads and lease requests. If too many
     /// confirmations are already in flight, the requests stay queued and share a later one.
     fn confirm_parked(&mut self, effects: &mut Effects) {
@@ -313,6 +325,6 @@ impl Node {
     }
 }
 
-fn size_of_payload(payload: &bytes::Bytes) -> u32 {
+fn size_of_payload(payload: &Bytes) -> u32 {
     u32::try_from(payload.len()).expect("a validated payload size must fit in a u32")
 }

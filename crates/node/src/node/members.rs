@@ -30,7 +30,9 @@ impl Node {
     /// which must precede all other commands. Returns whether other commands may be proposed.
     pub(super) fn raise_revision(&mut self, effects: &mut Effects) -> bool {
         let revision = self.store().revision();
-        let Some(bump) = self.reconfiguration.revision_bump(view!(self), revision) else { return true };
+        let Some(bump) = self.reconfiguration.revision_bump(view!(self), revision, self.wall_clock_ms) else {
+            return true;
+        };
         let is_proposed = self.propose_own([bump], effects) == 1;
         if is_proposed {
             self.reconfiguration.revision_raised(self.raft.term());

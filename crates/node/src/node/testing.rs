@@ -1,7 +1,7 @@
 //! A test harness that drives a node by hand, as n1 of three nodes or as a single node.
 
 use bytes::Bytes;
-use lograft_kv::{Change, Command};
+use lograft_kv::{Command, StoreBlock};
 use lograft_raft as raft;
 use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo, RequestVoteResponse, Response};
 use lograft_storage::snapshot::SnapshotId;
@@ -38,8 +38,6 @@ pub(super) struct Bench {
     pub(super) load_snapshot: Option<SnapshotId>,
     pub(super) long_entry: Option<LongEntry>,
     pub(super) transfers: Vec<Transfer>,
-    pub(super) replaced: Option<Revision>,
-    pub(super) changes: Vec<Change>,
     pub(super) committed: Option<LogIndex>,
     pub(super) compact: Option<LogIndex>,
     pub(super) peers: Option<Vec<Member>>,
@@ -89,8 +87,6 @@ impl Bench {
             load_snapshot: None,
             long_entry: None,
             transfers: Vec::new(),
-            replaced: None,
-            changes: Vec::new(),
             committed: None,
             compact: None,
             peers: None,
@@ -121,11 +117,6 @@ impl Bench {
         self.load_snapshot = effects.load_snapshot.or(self.load_snapshot);
         self.long_entry = effects.long_entry.or(self.long_entry.take());
         self.transfers.extend(effects.transfers);
-        if effects.replaced.is_some() {
-            self.replaced = effects.replaced;
-            self.changes.clear();
-        }
-        self.changes.extend(effects.changes);
         self.committed = effects.committed.or(self.committed);
         self.compact = effects.compact.or(self.compact);
         self.peers = effects.peers.or(self.peers.take());
@@ -362,12 +353,22 @@ pub(super) fn store_at(index: u64) -> Store {
     store
 }
 
+/// Returns a store with the same keys that keeps no history. It is so small that log compaction leaves no tail.
+pub(super) fn without_history(store: &Store) -> Store {
+    let mut limited = store.clone();
+    limited.apply_command(store.applied().next(), &Command::LimitHistory { limit_bytes: 1 });
+    let (mut lines, mut out) = (limited.lines(), Vec::new());
+    while lines.next(&mut out) > 0 {}
+    let block = StoreBlock::parse(&out).expect("a store's own lines");
+    Store::assemble([block], store.applied(), store.revision()).expect("a store's own lines")
+}
+
 /// Starts a node with snapshots at the indexes in `files`, newest first, and with the entries after `log.0` through
 /// `log.1`, of which those up to `committed` are known to be committed.
 pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), committed: u64) -> Bench {
     let newest = files.first().copied().unwrap_or(0);
     let state = StartState {
-        store: store_at(newest),
+        store: without_history(&store_at(newest)),
         membership: Membership::first(&configured(members)),
         files: files.iter().map(|index| info(id(*index))).collect(),
     };

@@ -2,6 +2,7 @@
 
 mod apply;
 mod handover;
+mod history;
 mod identity;
 mod install;
 mod leases;

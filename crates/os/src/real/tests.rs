@@ -177,3 +177,17 @@ fn a_flush_fails_if_the_next_start_would_not_find_it() {
     [&dir, &moved].into_iter().for_each(|dir| fs::remove_dir_all(dir).unwrap());
     assert!(failure().starts_with("the segment file was removed"));
 }
+
+/// A forked child holds such a duplicate until it calls `exec`.
+#[test]
+fn a_duplicated_descriptor_does_not_keep_a_released_lock() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("lock");
+    let file = File::create(&path).unwrap();
+    file.try_lock().unwrap();
+    let _duplicate = file.try_clone().unwrap();
+    let lock = FileLock(file);
+    assert!(RealOs.lock_file(&path, true).is_err());
+    drop(lock);
+    assert!(RealOs.lock_file(&path, true).is_ok());
+}

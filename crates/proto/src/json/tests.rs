@@ -102,6 +102,7 @@ fn watch() -> v1::WatchResponse {
         complete_revision: 4,
         restart: true,
         position,
+        fragment: true,
     }
 }
 
@@ -115,12 +116,13 @@ fn a_deleted_key_has_no_value_but_had_one() {
         &watch(),
         r#"{HEADER,"events":[{"type":"SET","kv":TEXT},
            {"type":"DELETE","kv":{"key":"a","create_revision":1,"mod_revision":2,"version":3},"prev_kv":TEXT}],
-           "coalesced":true,"complete_revision":4,"restart":true,"position":"p"}"#,
+           "coalesced":true,"complete_revision":4,"restart":true,"position":"p","fragment":true}"#,
     );
 }
 
 fn leases() -> v1::LeaseListResponse {
-    let lease = v1::LeaseInfo { id: 7, ttl_ms: 9, owner: "ann".into(), name: "job".into(), granted_s: 5 };
+    let lease =
+        v1::LeaseInfo { id: 7, ttl_ms: 9, owner: "ann".into(), name: "job".into(), granted_s: 5, keys: None };
     v1::LeaseListResponse { header: HEADER, leases: vec![lease, Default::default()], more: false }
 }
 

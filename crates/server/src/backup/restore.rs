@@ -11,6 +11,8 @@
 //! the directory, and the restore can be run again from the beginning. The log is created at the node's first start,
 //! with the term of the backup's last entry ([`lograft_storage::Log`]).
 //!
+//! A snapshot of etcd is first converted into a store ([`etcd`]), and then restored in the same way.
+//!
 //! A restore empties its directory first, so the backup must lie elsewhere.
 //!
 //! Caveats: nothing keeps an operator from restoring different backups to the nodes. Such nodes belong to different
@@ -20,10 +22,14 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use lograft_storage::snapshot::{self, BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader};
+use lograft_kv::Store;
+use lograft_storage::snapshot::{
+    self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
+};
 use lograft_storage::{Directory, DirectoryError, HostOs, MemberState, Meta};
-use lograft_types::{Membership, MembershipError};
+use lograft_types::{ClusterId, EntryId, Membership, MembershipError, Revision};
 
+use crate::backup::etcd::{self, EtcdError, EtcdFacts, IMPORT_ENTRY};
 use crate::backup::receiver::parent_of;
 use crate::backup::source::{PipeError, STDIN, Source};
 use crate::server::new_meta;
@@ -39,6 +45,16 @@ pub enum RestoreError {
     /// The backup cannot be used, or the new file cannot be written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// A snapshot of etcd cannot be imported.
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+    /// A snapshot of etcd has authentication enabled, and the operator has not agreed to lose it.
+    #[error(
+        "the etcd snapshot has authentication enabled, but its users and roles cannot be imported, so any \
+         client could read and write the new cluster: pass --drop-etcd-auth to accept that, and set up \
+         authentication before clients can reach the cluster"
+    )]
+    EtcdAuth,
     /// The directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
@@ -77,28 +93,58 @@ pub struct RestoreReport {
     pub size_bytes: u64,
     /// When and by which Lograft version the backup was taken; `None` if the backup does not record that.
     pub stamp: Option<BackupStamp>,
+    /// The metadata of the file, if it was a snapshot of etcd.
+    pub etcd: Option<EtcdFacts>,
 }
 
-/// Creates the data directory of `config` from the backup in `file`; `-` stands for stdin. Calls `written` repeatedly
-/// with the number of bytes written so far and the approximate total.
+/// What to do with a snapshot of etcd that has authentication enabled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EtcdAuth {
+    /// Fail with [`RestoreError::EtcdAuth`].
+    Refuse,
+    /// Restore it as a cluster with authentication disabled.
+    Drop,
+}
+
+/// Calls [`restore_with`] with [`EtcdAuth::Refuse`].
+///
+/// # Errors
+/// See [`restore_with`].
+pub fn restore(
+    file: &Path,
+    config: &ServerConfig,
+    progress: impl FnMut(u64, u64),
+) -> Result<RestoreReport, RestoreError> {
+    restore_with(file, config, EtcdAuth::Refuse, progress)
+}
+
+/// Creates the data directory of `config` from the backup or etcd snapshot in `file`; `-` stands for stdin. Calls
+/// `progress` repeatedly with the number of bytes processed so far and the approximate total. The count restarts for
+/// each pass over an etcd snapshot.
 ///
 /// # Errors
 /// See [`RestoreError`]. If the directory is rejected as unsuitable, it is left unchanged. After any other error, a
 /// node refuses to start in the directory, but the restore can be run again.
-pub fn restore(
+pub fn restore_with(
     file: &Path,
     config: &ServerConfig,
-    mut written: impl FnMut(u64, u64),
+    etcd_auth: EtcdAuth,
+    mut progress: impl FnMut(u64, u64),
 ) -> Result<RestoreReport, RestoreError> {
     refuse_inside(file, &config.data_dir)?;
     // Fail early, before the slow verification of the backup. The check is repeated once the directory is locked.
     Directory::check_for_restore(&config.data_dir)?;
-    let backup = Source::new(file)?.open().map_err(|error| match error {
-        SnapshotError::Io { .. } => RestoreError::Unreadable(error),
-        error => error.into(),
-    })?;
-    lograft_node::verify(&backup, load_threads())?;
-    let restored = config.restored(backup.id(), rand::random())?;
+    let source = Source::new(file)?;
+    let backup = if etcd::is_snapshot(&source.path) {
+        let (store, facts) = etcd::import(&source.path, &config.limits, &mut progress)?;
+        if facts.auth_enabled && etcd_auth == EtcdAuth::Refuse {
+            return Err(RestoreError::EtcdAuth);
+        }
+        Backup::from_etcd(&store, facts)
+    } else {
+        Backup::open(&source)?
+    };
+    let restored = config.restored(backup.id, rand::random())?;
     // The new configuration does not inherit the backup's feature level (the cluster version). As in any new cluster,
     // the members announce the feature levels that they support.
     let configuration = Membership::first(&restored.members);
@@ -106,16 +152,27 @@ pub fn restore(
     let mut directory = Directory::open_for_restore(&config.data_dir)?;
     // Remove any snapshot files left by an interrupted restore.
     snapshot::remove_all(&HostOs, directory.path())?;
-    let header =
-        SnapshotHeader { cluster: restored.identity.cluster, configuration, ..backup.header().clone() };
-    let new = copy(&backup, directory.path(), header, &mut written)?;
+    let Backup { last, revision, state_hash, keys, .. } = backup;
+    let header = SnapshotHeader {
+        cluster: restored.identity.cluster,
+        last,
+        revision,
+        state_hash,
+        configuration,
+        keys,
+    };
+    let writer = lograft_node::snapshot_writer(HostOs, directory.path(), header, backup.lines);
+    let new = drive(writer, |writer, _| {
+        progress(writer.written_bytes(), backup.size_bytes);
+        Ok(())
+    })?;
     directory.initialize(Meta {
         cluster_id: restored.identity.cluster,
         node_id: restored.identity.node,
         member_state: MemberState::Restored,
         members: restored.members,
-        replaces: Some(backup.header().cluster),
-        restored_from: Some(backup.id()),
+        replaces: backup.cluster,
+        restored_from: Some(backup.id),
         cluster_token: Some(config.cluster_token().to_owned()),
         ..new_meta(config)
     })?;
@@ -124,8 +181,67 @@ pub fn restore(
         header: new.header().clone(),
         path: new.path().to_owned(),
         size_bytes: new.size_bytes(),
-        stamp: backup.stamp().cloned(),
+        stamp: backup.stamp,
+        etcd: backup.etcd,
     })
+}
+
+/// A verified state that is ready to be written, from either kind of file.
+struct Backup {
+    /// Determines the new cluster's id, together with the settings.
+    id: SnapshotId,
+    /// The Lograft cluster that the state comes from.
+    cluster: Option<ClusterId>,
+    last: EntryId,
+    revision: Revision,
+    state_hash: u128,
+    keys: u64,
+    lines: Lines,
+    /// The approximate length of `lines`.
+    size_bytes: u64,
+    stamp: Option<BackupStamp>,
+    etcd: Option<EtcdFacts>,
+}
+
+impl Backup {
+    /// Opens and verifies a Lograft snapshot.
+    fn open(source: &Source) -> Result<Self, RestoreError> {
+        let file = source.open().map_err(|error| match error {
+            SnapshotError::Io { .. } => RestoreError::Unreadable(error),
+            error => error.into(),
+        })?;
+        lograft_node::verify(&file, load_threads())?;
+        let SnapshotHeader { cluster, last, revision, state_hash, keys, .. } = *file.header();
+        Ok(Self {
+            id: file.id(),
+            cluster: Some(cluster),
+            last,
+            revision,
+            state_hash,
+            keys,
+            size_bytes: file.size_bytes(),
+            stamp: file.stamp().cloned(),
+            etcd: None,
+            lines: block_lines(file),
+        })
+    }
+
+    fn from_etcd(store: &Store, facts: EtcdFacts) -> Self {
+        let state_hash = store.state_hash();
+        Self {
+            // No Lograft snapshot exists whose checksum could identify the state, so the state hash does.
+            id: SnapshotId { index: IMPORT_ENTRY.index, crc32c: crc32c::crc32c(&state_hash.to_le_bytes()) },
+            cluster: None,
+            last: IMPORT_ENTRY,
+            revision: store.revision(),
+            state_hash,
+            keys: facts.keys,
+            lines: lograft_node::snapshot_lines(store.lines()),
+            size_bytes: store.size_bytes(),
+            stamp: None,
+            etcd: Some(facts),
+        }
+    }
 }
 
 /// Rejects a backup file that is inside the data directory, either directly or through symbolic links. A restore
@@ -145,26 +261,15 @@ fn refuse_inside(file: &Path, dir: &Path) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// Copies the contents of a snapshot, block by block, into a new snapshot with `header`.
-fn copy(
-    from: &SnapshotFile<HostOs>,
-    dir: &Path,
-    header: SnapshotHeader,
-    written: &mut impl FnMut(u64, u64),
-) -> Result<SnapshotFile<HostOs>, SnapshotError> {
-    let total = from.size_bytes();
-    let (source, mut next) = (from.clone(), 0);
-    let lines = move |out: &mut Vec<u8>| {
+/// Returns the contents of a snapshot, block by block.
+fn block_lines(file: SnapshotFile<HostOs>) -> Lines {
+    let mut next = 0;
+    Box::new(move |out| {
         // Skip empty blocks (the snapshot of an empty store has one): the writer treats empty output as end of input.
-        while out.is_empty() && next < source.blocks() {
-            out.extend_from_slice(&source.read_block(next)?.lines);
+        while out.is_empty() && next < file.blocks() {
+            out.extend_from_slice(&file.read_block(next)?.lines);
             next += 1;
         }
-        Ok(())
-    };
-    let writer = lograft_node::snapshot_writer(HostOs, dir, header, Box::new(lines));
-    drive(writer, |writer, _| {
-        written(writer.written_bytes(), total);
         Ok(())
     })
 }

@@ -5,6 +5,8 @@
 //! Verification also reports if the files are intact but their node may never start again, for example because it was
 //! removed from the cluster.
 //!
+//! A snapshot of etcd is imported as a restore would import it, and compared with the default limits.
+//!
 //! Caveats: a node can start with a corrupt newest snapshot if the log reaches back to an older one, but verification
 //! reports any corruption. Nothing checks whether the commands in the log can be applied.
 
@@ -12,6 +14,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use lograft_node::Limits;
 use lograft_storage::inspect::{InspectedRecord, Problem, records};
 use lograft_storage::snapshot::{
     self, BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, has_snapshot_prefix,
@@ -20,6 +23,7 @@ use lograft_storage::snapshot::{
 use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind};
 use lograft_types::{EntryId, LogIndex};
 
+use crate::backup::etcd::{self, EtcdError, EtcdFacts};
 use crate::backup::source::{PipeError, Source};
 use crate::server::{StartError, check_backup, check_member_state};
 use lograft_actor::snapshot_files::load_threads;
@@ -66,6 +70,17 @@ pub struct Findings {
     pub log: Option<LogFindings>,
     /// Why a node would refuse to start with this directory, even if its files are intact.
     pub refusal: Option<StartError>,
+    /// The result for a snapshot of etcd. If it is present, there are no other results.
+    pub etcd: Option<EtcdFindings>,
+}
+
+/// The result of verifying a snapshot of etcd.
+#[derive(Debug)]
+pub struct EtcdFindings {
+    /// The snapshot's path.
+    pub path: PathBuf,
+    /// The snapshot's metadata, or why it cannot be restored.
+    pub result: Result<EtcdFacts, EtcdError>,
 }
 
 /// The result of verifying one snapshot.
@@ -146,7 +161,11 @@ impl Findings {
         let corrupt_files = self.files.iter().filter(|file| file.result.is_err()).count();
         let log = self.log.iter().count();
         let corrupt_logs = self.log.iter().filter(|log| log.is_corrupt()).count();
-        (self.files.len() + log, corrupt_files + corrupt_logs)
+        let corrupt_etcd = self.etcd.iter().filter(|etcd| matches!(etcd.result, Err(EtcdError::Corrupt(_))));
+        (
+            self.files.len() + log + self.etcd.iter().count(),
+            corrupt_files + corrupt_logs + corrupt_etcd.count(),
+        )
     }
 }
 
@@ -165,10 +184,29 @@ impl LogFindings {
 /// # Errors
 /// Fails if `path` is unreadable, in use, or not a data directory or snapshot. Corruption is a finding, not an error.
 pub fn verify(path: &Path) -> Result<Findings, VerifyError> {
+    verify_with_progress(path, |_, _| {})
+}
+
+/// Like [`verify`]. For each pass over a snapshot of etcd, calls `progress` with the bytes read and their total.
+///
+/// # Errors
+/// See [`verify`].
+pub fn verify_with_progress(
+    path: &Path,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<Findings, VerifyError> {
     if path.is_dir() {
         return directory(path);
     }
     let source = Source::new(path)?;
+    if etcd::is_snapshot(&source.path) {
+        let result = match etcd::import(&source.path, &Limits::default(), &mut progress) {
+            Err(EtcdError::Io(error)) => return Err(VerifyError::Io { path: source.name, source: error }),
+            result => result.map(|(_, facts)| facts),
+        };
+        let etcd = Some(EtcdFindings { path: source.name, result });
+        return Ok(Findings { meta: None, files: Vec::new(), log: None, refusal: None, etcd });
+    }
     let mut head = Vec::new();
     let read = File::open(&source.path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
     read.map_err(|error| VerifyError::Io { path: source.name.clone(), source: error })?;
@@ -176,7 +214,7 @@ pub fn verify(path: &Path) -> Result<Findings, VerifyError> {
         return Err(VerifyError::Neither { path: source.name });
     }
     let file = file(source.name.clone(), source.open());
-    Ok(Findings { meta: None, files: vec![file], log: None, refusal: None })
+    Ok(Findings { meta: None, files: vec![file], log: None, refusal: None, etcd: None })
 }
 
 fn file(path: PathBuf, opened: Result<SnapshotFile<HostOs>, SnapshotError>) -> FileFindings {
@@ -209,7 +247,7 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
     }
     let usable = check_member_state(path, &meta).and_then(|()| Ok(directory.check_log()?));
     let refusal = usable.and_then(|()| check_backup(&directory)).err();
-    Ok(Findings { meta: Some(meta), files, log: Some(log), refusal })
+    Ok(Findings { meta: Some(meta), files, log: Some(log), refusal, etcd: None })
 }
 
 #[cfg(test)]

@@ -19,38 +19,38 @@
 //! configured members listens briefly before it bootstraps a single-node cluster. A node with configured initial
 //! members joins only their cluster, because the CA may also have signed certificates for other clusters.
 
+mod answer;
+mod request;
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-pub(crate) use lograft_node::JoinVerdict;
+use lograft_actor::sanitize::sanitize;
+use lograft_net::REDIAL_INTERVAL;
+use lograft_proto::v1;
+use lograft_proto::v1::join_response::Answer;
 use lograft_types::{
     ClusterId, ConfiguredMember, Identity, InitialMember, LogIndex, MAX_NAME_BYTES, Member, Membership,
-    NodeId, level,
+    NodeId,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
 use crate::peer::Dialer;
-use crate::peer::service::refused;
-use crate::peer::wire::{PROTOCOL, check_protocol};
-use crate::tls::Certificate;
-use lograft_actor::rate_limited_log::RecentLines;
-use lograft_actor::sanitize::sanitize;
-use lograft_net::REDIAL_INTERVAL;
-use lograft_net::wording;
-use lograft_proto::v1;
-use lograft_proto::v1::join_response::Answer;
-use lograft_proto::v1::raft_client::RaftClient;
-use lograft_proto::v1::raft_server::Raft;
+use crate::peer::wire::PROTOCOL;
+use request::ask;
 
-/// The timeout of a join request, not counting the time to connect. The member may have to contact its leader and
-/// commit an entry before it can respond.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
+pub use answer::JoiningNodeService;
+pub(crate) use answer::evaluate_join;
+pub(super) use answer::join_response;
+pub(crate) use lograft_node::JoinVerdict;
+pub use request::AddressChange;
+pub(super) use request::join_request;
+pub(crate) use request::members;
+
 /// The delay between two rounds of join requests.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a node without other configured members listens for peers before it bootstraps.
@@ -76,14 +76,12 @@ const CALLER_PERIOD: Duration = Duration::from_secs(5);
 pub(crate) const MAX_CALLERS: usize = 16;
 /// How often a joining node logs the members that it is waiting for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
-/// The length to which the reason in a join response is truncated.
-const MAX_REASON_BYTES: usize = 1024;
 /// The explanation that a node restored from a backup shows while it waits for a member that was not restored from the
 /// same backup.
 const NOT_RESTORED: &str =
     "that member was not restored from this backup: stop it and restore the same backup on it";
 
-/// A node with a new data directory, and its configured members.
+/// A node that starts with a new data directory, and the members that it contacts to join or bootstrap a cluster.
 #[derive(Clone, Debug)]
 pub struct JoiningNode {
     /// The node's member name.
@@ -161,7 +159,7 @@ pub struct JoinRefusal {
     /// Why the join was refused, and how to fix it.
     pub reason: String,
     /// Whether an earlier or concurrent join request got no conclusive answer. The cluster may then have recorded this
-    /// data directory despite the refusal.
+    /// node's data directory ID in its configuration despite the refusal.
     pub may_be_known: bool,
 }
 
@@ -470,286 +468,6 @@ fn initial_member_infos(membership: &Membership) -> BTreeMap<String, InitialMemb
         feature_level: member.feature_level,
     };
     known.map(|member| (member.name.clone(), to_info(member))).collect()
-}
-
-/// A member's request to update its peer URL in the cluster configuration.
-#[derive(Clone, Debug)]
-pub struct AddressChange {
-    /// The name of the member that moved.
-    pub name: String,
-    /// The unique id of the member's data directory.
-    pub incarnation: u64,
-    /// The member's new peer URL.
-    pub peer_url: String,
-}
-
-impl AddressChange {
-    /// Asks `member` at `url` to update the address in the cluster configuration.
-    ///
-    /// # Errors
-    /// Returns the reason if the request fails or the configuration still lacks the new address.
-    pub async fn send(&self, dialer: &Dialer, member: &str, url: &str) -> Result<(), String> {
-        let question = v1::JoinRequest {
-            name: self.name.clone(),
-            incarnation: self.incarnation,
-            feature_level: level::CURRENT,
-            peer_urls: vec![self.peer_url.clone()],
-            ..join_request()
-        };
-        let membership = members(dialer, member, url, question).await?;
-        let known = membership.find(&self.name).map(|member| member.peer_urls.as_slice());
-        let is_changed = known == Some(std::slice::from_ref(&self.peer_url));
-        is_changed
-            .then_some(())
-            .ok_or_else(|| "the cluster configuration does not have the new peer URL yet".to_owned())
-    }
-}
-
-/// Fetches the cluster configuration from `member`, on behalf of the node that `question` identifies.
-///
-/// # Errors
-/// Fails if the member does not respond or does not recognize the requesting node.
-pub(crate) async fn members(
-    dialer: &Dialer,
-    member: &str,
-    url: &str,
-    question: v1::JoinRequest,
-) -> Result<Membership, String> {
-    let response = ask(dialer, member, url, question).await?;
-    if response.answer() != Answer::Joined {
-        return Err(response.reason);
-    }
-    Membership::decode(&response.membership).map_err(|error| error.to_string())
-}
-
-/// Sends a join request to `member` at `url`.
-async fn ask(
-    dialer: &Dialer,
-    member: &str,
-    url: &str,
-    question: v1::JoinRequest,
-) -> Result<v1::JoinResponse, String> {
-    let answer = async {
-        let channel = dialer.connect(member, url).await;
-        let mut client = RaftClient::new(channel.map_err(|error| wording::root_cause(&error))?);
-        let mut request = Request::new(question);
-        request.set_timeout(JOIN_TIMEOUT);
-        let response = tokio::time::timeout(JOIN_TIMEOUT, client.join(request)).await;
-        let response = response.map_err(|_| "the join request timed out".to_owned())?;
-        response.map(Response::into_inner).map_err(|status| wording::status_message(&status))
-    };
-    // Sanitize the peer's strings: they reach the log, stderr, systemd and clients.
-    match answer.await {
-        Ok(response) if let Err(refusal) = check_protocol(response.protocol) => match response.answer() {
-            // Honour a refusal even from a peer with another protocol version: it proves that a cluster exists, so this
-            // node must not bootstrap a second one.
-            Answer::Refused => {
-                Ok(v1::JoinResponse { name: String::new(), reason: refusal.to_string(), ..response })
-            }
-            Answer::Unspecified | Answer::New | Answer::MayBootstrap | Answer::Joined => {
-                Err(refusal.to_string())
-            }
-        },
-        Ok(response) => Ok(v1::JoinResponse {
-            name: sanitize(&response.name, MAX_NAME_BYTES),
-            reason: sanitize(&response.reason, MAX_REASON_BYTES),
-            ..response
-        }),
-        Err(why) => Err(sanitize(&why, MAX_REASON_BYTES)),
-    }
-}
-
-/// Returns a join request with the protocol version set, and defaults in all other fields.
-pub(super) fn join_request() -> v1::JoinRequest {
-    v1::JoinRequest { protocol: PROTOCOL, ..Default::default() }
-}
-
-/// Returns a join response with the protocol version set, and defaults in all other fields.
-pub(super) fn join_response() -> v1::JoinResponse {
-    v1::JoinResponse { protocol: PROTOCOL, ..Default::default() }
-}
-
-/// The peer service of a node that has not yet bootstrapped or joined.
-#[derive(Clone, Debug)]
-pub struct JoiningNodeService {
-    /// The node's member name.
-    pub name: String,
-    /// The id of the cluster that the node would bootstrap; `None` if it may only join.
-    pub bootstrap_cluster: Option<ClusterId>,
-    /// The unique id of the node's data directory.
-    pub incarnation: u64,
-    /// The highest feature level that the node supports.
-    pub feature_level: u32,
-    /// Whether the node was restored from a backup.
-    pub is_restored: bool,
-    /// The names of the other initial members.
-    pub others: Vec<String>,
-    /// Queues peers that dialed this address, so that the node can send them a join request.
-    pub callers: mpsc::Sender<Caller>,
-    /// Rate-limits the warning about untrusted peers that dial this address.
-    pub(crate) ignored: Arc<RecentLines>,
-}
-
-impl JoiningNodeService {
-    /// Checks that the caller's certificate, if it has one, is for the name and the cluster in its request.
-    fn authenticate<T>(request: &Request<T>, name: &str, cluster: Option<ClusterId>) -> Result<(), Status> {
-        match request.extensions().get::<Arc<Certificate>>() {
-            Some(certificate) if !certificate.identifies(name, cluster) => Err(Status::permission_denied(
-                format!("the certificate is for {certificate}, not for {}", sanitize(name, MAX_NAME_BYTES)),
-            )),
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// Whether this node should send a join request to the authenticated sender of a handshake, and accept its answer.
-    fn trusts(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
-        let is_listed = self.others.contains(&caller.name);
-        match self.bootstrap_cluster {
-            _ if self.others.is_empty() => true,
-            None => is_listed,
-            // Trust a member of the same cluster even if `--initial-cluster` does not list it: it may have been added
-            // later, and ignoring it could bootstrap the cluster twice. With TLS, an unlisted member's certificate must
-            // name the cluster id, because any server with a certificate from the CA can claim that id in a handshake.
-            Some(own) => {
-                caller.cluster == own && (is_listed || certificate.is_none_or(|shown| shown.is_bound_to(own)))
-            }
-        }
-    }
-
-    fn not_yet() -> Status {
-        Status::unavailable("this node has not bootstrapped or joined a cluster yet")
-    }
-}
-
-type EmptyStream<T> = tokio_stream::Empty<Result<T, Status>>;
-
-#[tonic::async_trait]
-impl Raft for JoiningNodeService {
-    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        Self::authenticate(&request, &request.get_ref().name, None)?;
-        check_protocol(request.get_ref().protocol).map_err(|refusal| refused(&refusal))?;
-        Ok(Response::new(v1::JoinResponse {
-            answer: Answer::New.into(),
-            cluster_id: self.bootstrap_cluster.map_or(0, ClusterId::get),
-            incarnation: self.incarnation,
-            feature_level: self.feature_level,
-            is_restored: self.is_restored,
-            name: self.name.clone(),
-            ..join_response()
-        }))
-    }
-
-    async fn handshake(
-        &self,
-        request: Request<v1::HandshakeRequest>,
-    ) -> Result<Response<v1::HandshakeResponse>, Status> {
-        let hello = request.get_ref();
-        Self::authenticate(&request, &hello.name, Some(ClusterId::new(hello.cluster_id)))?;
-        // Ignore a peer that dialed a fallback URL instead of a member's configured URL. Such a dial is no evidence
-        // that this address belongs to a member of the peer's cluster.
-        let Some(caller) = Caller::from_handshake(hello).filter(|_| !hello.is_search) else {
-            return Err(Self::not_yet());
-        };
-        if self.trusts(&caller, request.extensions().get()) {
-            // Ignore the error. If the queue is full, the peer dials again later. If the queue is closed, this node has
-            // already bootstrapped or joined.
-            let _ = self.callers.try_send(caller);
-        } else if self.ignored.should_log(caller.name.clone()) {
-            warn!(
-                caller = caller.name,
-                cluster = %caller.cluster,
-                "ignoring an unknown peer that expects a member of its cluster at this address; to join that cluster, \
-                 list the peer with its current URL in --initial-cluster"
-            );
-        }
-        Err(Self::not_yet())
-    }
-
-    async fn status(
-        &self,
-        _: Request<v1::MemberStatusRequest>,
-    ) -> Result<Response<v1::MemberStatusResponse>, Status> {
-        Err(Self::not_yet())
-    }
-
-    type AppendEntriesStream = EmptyStream<v1::AppendEntriesResponse>;
-
-    async fn append_entries(
-        &self,
-        _: Request<Streaming<v1::AppendEntriesRequest>>,
-    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        Err(Self::not_yet())
-    }
-
-    async fn request_vote(
-        &self,
-        _: Request<v1::RequestVoteRequest>,
-    ) -> Result<Response<v1::RequestVoteResponse>, Status> {
-        Err(Self::not_yet())
-    }
-
-    async fn timeout_now(
-        &self,
-        _: Request<v1::TimeoutNowRequest>,
-    ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
-        Err(Self::not_yet())
-    }
-
-    async fn liveness(
-        &self,
-        _: Request<Streaming<v1::LivenessRequest>>,
-    ) -> Result<Response<v1::LivenessResponse>, Status> {
-        Err(Self::not_yet())
-    }
-
-    type ForwardStream = EmptyStream<v1::ForwardResponse>;
-
-    async fn forward(
-        &self,
-        _: Request<Streaming<v1::ForwardRequest>>,
-    ) -> Result<Response<Self::ForwardStream>, Status> {
-        Err(Self::not_yet())
-    }
-
-    type InstallSnapshotStream = EmptyStream<v1::InstallSnapshotResponse>;
-
-    async fn install_snapshot(
-        &self,
-        _: Request<Streaming<v1::InstallSnapshotRequest>>,
-    ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
-        Err(Self::not_yet())
-    }
-}
-
-/// Decides whether to admit, refuse or allow the bootstrap of the node that sent a join request, given `membership`.
-pub(crate) fn evaluate_join(
-    cluster: ClusterId,
-    membership: &Membership,
-    asks: &v1::JoinRequest,
-) -> JoinVerdict {
-    let bootstrap_cluster = Some(ClusterId::new(asks.cluster_id)).filter(|cluster| cluster.get() != 0);
-    let joining_node =
-        lograft_node::Joiner { name: &asks.name, incarnation: asks.incarnation, bootstrap_cluster };
-    let name = &asks.name;
-    match lograft_node::check_join(cluster, membership, joining_node) {
-        // The message suggests replacing the one member before it suggests restoring the whole cluster, because a
-        // restore discards all writes since the backup.
-        JoinVerdict::Refused(_) if asks.is_restored => JoinVerdict::Refused(format!(
-            "that member belongs to cluster {cluster}, but {name} was restored from a backup. If only {name} has lost its data, give it \
-             an empty directory and run `lograft member replace {name}`. Only if the backup is to replace the whole cluster, stop \
-             each member of cluster {cluster}, and restore the backup there, too"
-        )),
-        JoinVerdict::Awaited if asks.is_restored => JoinVerdict::Refused(format!(
-            "that member belongs to cluster {cluster}, which expects {name} to join with an empty directory, not a restored backup: \
-             start {name} with an empty data directory"
-        )),
-        // Feature level 0 marks a probe from a node that has already bootstrapped its own cluster. Never admit it.
-        JoinVerdict::Awaited if asks.feature_level == 0 => JoinVerdict::Refused(format!(
-            "cluster {cluster} expects {name} to join with an empty directory after `lograft member replace` or `add`: move \
-             this data directory away and restart the node"
-        )),
-        verdict => verdict,
-    }
 }
 
 #[cfg(test)]

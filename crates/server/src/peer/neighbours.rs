@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use lograft_node::{Header, MemberStatus};
 use prost::Message;
 use tokio::time::timeout;
@@ -35,23 +36,29 @@ impl Neighbours {
         Self { dialer, channels: Arc::default() }
     }
 
-    /// Fetches a member's status. `own` identifies this node.
+    /// Fetches a member's `StatusResponse`, or with `samples_since_ms` its `NodeSamples`. `own` identifies this node.
     ///
     /// # Errors
     /// Returns a description of the failure if the member is unreachable, times out or refuses the request.
-    pub(crate) async fn status(
-        &self,
+    pub(crate) async fn fetch<M: Message + Default>(
+        self,
         own: Header,
-        member: &MemberStatus,
-    ) -> Result<v1::StatusResponse, String> {
-        let answer = self.ask(own, member).await;
+        member: MemberStatus,
+        samples_since_ms: Option<u64>,
+    ) -> Result<M, String> {
+        let answer = self.ask(own, &member, samples_since_ms).await;
         if answer.is_err() {
             self.channels().retain(|url, _| !member.peer_urls.contains(url));
         }
-        answer
+        M::decode(answer?).map_err(|error| error.to_string())
     }
 
-    async fn ask(&self, own: Header, member: &MemberStatus) -> Result<v1::StatusResponse, String> {
+    async fn ask(
+        &self,
+        own: Header,
+        member: &MemberStatus,
+        samples_since_ms: Option<u64>,
+    ) -> Result<Bytes, String> {
         let url = member.peer_urls.first().ok_or("the member has no known peer URL")?;
         let known = self.channels().get(url).cloned();
         let channel = match known {
@@ -70,11 +77,11 @@ impl Neighbours {
             from: own.node.get(),
             to: member.id.get(),
             run_id: 0,
+            samples_since_ms,
         };
         let answer = timeout(STATUS_TIMEOUT, RaftClient::new(channel).status(request)).await;
         let answer = answer.map_err(|_| format!("no response within {} ms", STATUS_TIMEOUT.as_millis()))?;
-        let answer = answer.map_err(|status| wording::status_message(&status))?.into_inner();
-        v1::StatusResponse::decode(answer.status).map_err(|error| error.to_string())
+        Ok(answer.map_err(|status| wording::status_message(&status))?.into_inner().status)
     }
 
     fn channels(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Channel>> {

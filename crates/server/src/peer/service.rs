@@ -36,6 +36,8 @@ use lograft_proto::v1::raft_server::Raft;
 /// Provides the status that this node reports to other members.
 pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
     fn status(&self) -> futures_util::future::BoxFuture<'_, Result<v1::StatusResponse, Status>>;
+
+    fn samples(&self, since_ms: u64) -> v1::NodeSamples;
 }
 
 /// How long a member tries to confirm that its membership is current before it refuses a joining node.
@@ -392,7 +394,7 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::MemberStatusRequest>,
     ) -> Result<Response<v1::MemberStatusResponse>, Status> {
-        let v1::MemberStatusRequest { cluster_id, from, to, run_id } = *request.get_ref();
+        let v1::MemberStatusRequest { cluster_id, from, to, run_id, samples_since_ms } = *request.get_ref();
         let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
         if from == self.actor.identity().node {
             // A request with this node's own id as the sender is a probe: the member is testing whether a URL leads
@@ -411,8 +413,11 @@ impl Raft for RaftService {
         let Some(source) = &self.status_source else {
             return Err(Status::unimplemented("this node does not serve status requests"));
         };
-        let status = source.status().await?.encode_to_vec().into();
-        Ok(Response::new(v1::MemberStatusResponse { status }))
+        let status = match samples_since_ms {
+            Some(since_ms) => source.samples(since_ms).encode_to_vec(),
+            None => source.status().await?.encode_to_vec(),
+        };
+        Ok(Response::new(v1::MemberStatusResponse { status: status.into() }))
     }
 
     type AppendEntriesStream = BoxStream<v1::AppendEntriesResponse>;

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -58,6 +59,8 @@ pub(crate) struct OutgoingBody {
     body: axum::body::Body,
     /// The part of the current frame that has not been passed to the HTTP library yet.
     rest: Bytes,
+    /// The most bytes that are passed to the HTTP library at once.
+    part_bytes: usize,
     request: OpenRequest,
     reservation: Option<Reservation>,
     /// Set while the body waits to be polled. The HTTP library stops polling while the client's flow-control window is
@@ -72,7 +75,30 @@ impl OutgoingBody {
         reservation: Option<Reservation>,
     ) -> Self {
         let unpolled = Some(request.0.unread(UNPOLLED_BYTES));
-        Self { body, rest: Bytes::new(), request, reservation, unpolled }
+        Self { body, rest: Bytes::new(), part_bytes: PART_BYTES, request, reservation, unpolled }
+    }
+
+    /// Passes on each frame in one piece, so that it becomes one chunk of an HTTP/1.1 response.
+    pub(super) const fn keep_frames_whole(&mut self) {
+        self.part_bytes = usize::MAX;
+    }
+
+    /// Keeps the reservation until the HTTP library has written `headers`, which are the last part of the response:
+    /// its trailers, or its head if it has no body.
+    ///
+    /// The library drops the body as soon as it has queued them, so one of their values becomes the owner of the
+    /// reservation.
+    pub(super) fn hold_until_written(&self, headers: &mut HeaderMap) {
+        let size_bytes = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        let Some(value) = headers.values_mut().next() else { return };
+        let sent = Sent {
+            bytes: value.clone(),
+            _unread: self.request.0.unread(size_bytes),
+            _held: self.reservation.clone().map(|reservation| (ResponsePermit::default(), reservation)),
+        };
+        *value = HeaderValue::from_maybe_shared(Bytes::from_owner(sent)).expect("the value is unchanged");
+        // HPACK never indexes a sensitive value. Its table would keep the reservation for the life of the connection.
+        value.set_sensitive(true);
     }
 }
 
@@ -90,7 +116,12 @@ impl Body for OutgoingBody {
                 match ready!(Pin::new(&mut self.body).poll_frame(context)).transpose()?.map(Frame::into_data)
                 {
                     Some(Ok(bytes)) => bytes,
-                    Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
+                    Some(Err(mut frame)) => {
+                        if let Some(trailers) = frame.trailers_mut() {
+                            self.hold_until_written(trailers);
+                        }
+                        return Poll::Ready(Some(Ok(frame)));
+                    }
                     None => return Poll::Ready(None),
                 };
             let usage = &self.request.0;
@@ -101,7 +132,7 @@ impl Body for OutgoingBody {
             self.rest = Bytes::from_owner(Sent { _unread: usage.unread(bytes.len()), _held: held, bytes });
         }
         self.unpolled = Some(self.request.0.unread(UNPOLLED_BYTES));
-        let bytes = self.rest.len().min(PART_BYTES);
+        let bytes = self.rest.len().min(self.part_bytes);
         let part =
             if bytes == self.rest.len() { std::mem::take(&mut self.rest) } else { self.rest.split_to(bytes) };
         Poll::Ready(Some(Ok(Frame::data(part))))
@@ -124,15 +155,15 @@ impl Body for OutgoingBody {
 
 /// A chunk of a response that was passed to the HTTP library. Until the library drops the chunk, the response's memory
 /// stays reserved and the bytes count as unread by the client.
-struct Sent {
-    bytes: Bytes,
+struct Sent<B> {
+    bytes: B,
     _unread: Unread,
     _held: Option<(ResponsePermit, Reservation)>,
 }
 
-impl AsRef<[u8]> for Sent {
+impl<B: AsRef<[u8]>> AsRef<[u8]> for Sent<B> {
     fn as_ref(&self) -> &[u8] {
-        &self.bytes
+        self.bytes.as_ref()
     }
 }
 
@@ -162,5 +193,36 @@ mod tests {
         assert_eq!(usage.unread_bytes(), 2 * PART_BYTES + 1);
         drop(parts);
         assert_eq!(usage.unread_bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn trailers_are_unread_until_they_are_dropped() {
+        let usage = Arc::new(ConnectionUsage::default());
+        let mut trailers = HeaderMap::new();
+        tonic::Status::not_found("no such key").add_header(&mut trailers).expect("a valid status");
+        let mut body =
+            OutgoingBody::new(axum::body::Body::new(Trailers(Some(trailers.clone()))), usage.begin(), None);
+        let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+        let sent = frame.expect("a frame").expect("it is in memory").into_trailers().expect("trailers");
+        assert_eq!(sent, trailers);
+        drop(body);
+        assert!(usage.unread_bytes() > 0);
+        drop(sent);
+        assert_eq!(usage.unread_bytes(), 0);
+    }
+
+    /// A body that has only trailers.
+    struct Trailers(Option<HeaderMap>);
+
+    impl Body for Trailers {
+        type Data = Bytes;
+        type Error = axum::Error;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+            Poll::Ready(self.0.take().map(|trailers| Ok(Frame::trailers(trailers))))
+        }
     }
 }

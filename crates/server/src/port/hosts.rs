@@ -8,12 +8,18 @@
 //! own names. Browsers use HTTP/2 only over TLS, and with TLS the certificate proves the name. So only plaintext
 //! HTTP/1.1 is checked, and gRPC clients may use any name.
 //!
-//! Caveat: the DNS server of the browser's own network can also resolve names without a dot, which are allowed.
+//! A proxy may replace `Host` or the protocol. A browser's write still has the page's host name in `Origin`, so that is
+//! checked too, on every connection.
+//!
+//! Caveats: a read has no `Origin`, so a plaintext proxy that replaces `Host` or the protocol must check the name
+//! itself. Names without a dot and private addresses are allowed, so an attacker within the browser's own network is
+//! not stopped.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::http::header::HOST;
+use axum::http::header::{HOST, ORIGIN};
 use axum::http::{Request, Version};
 
 use lograft_config::{HttpUrl, ServerConfig};
@@ -56,18 +62,29 @@ impl Hosts {
         let headers =
             request.headers().get_all(HOST).iter().map(|host| String::from_utf8_lossy(host.as_bytes()));
         let mut names = headers.chain(uri.authority().map(|authority| authority.as_str().into()));
-        match names.find(|host| !self.allows(host)) {
-            Some(host) => {
-                let host = quote(without_port(&host));
-                let message = format!(
-                    "host name {host} is not allowed: use the node's IP address, or start the node with \
-                     --allowed-host {}",
-                    if host.len() <= MAX_SUGGESTED_BYTES { host.trim_matches('"') } else { "NAME" }
-                );
-                Err(Error::rejected(Reason::ForbiddenOrigin, message))
-            }
-            None => Ok(()),
+        names.try_for_each(|host| self.check_name(&host))
+    }
+
+    /// Checks the host name of the page that sent a same-origin request, unless the page was loaded over TLS.
+    ///
+    /// # Errors
+    /// [`Reason::ForbiddenOrigin`] if the host name is not allowed.
+    pub(super) fn check_origin<B>(&self, request: &Request<B>) -> Result<(), Error> {
+        let header =
+            |name| request.headers().get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let Some(origin) = header(ORIGIN) else { return Ok(()) };
+        let Some(page) = origin.strip_prefix("http://") else { return Ok(()) };
+        // A page at an attacker's own address can have a preflight cached by a name that it then rebinds to a proxy.
+        let host = header(HOST).or_else(|| request.uri().authority().map(|host| host.as_str().into()));
+        let name = comparable(without_port(page));
+        if host.is_none_or(|host| host != page) && is_public_address(&name) && !self.0.contains(&name) {
+            return Err(forbidden(page));
         }
+        self.check_name(page)
+    }
+
+    fn check_name(&self, host: &str) -> Result<(), Error> {
+        if self.allows(host) { Ok(()) } else { Err(forbidden(host)) }
     }
 
     /// Whether `host`, which may include a port, is an IP address, a private name or one of the node's own names.
@@ -80,6 +97,24 @@ impl Hosts {
         domain.bytes().all(|byte| byte.is_ascii_digit())
             || PRIVATE_DOMAINS.contains(&domain)
             || self.0.iter().any(|own| *own == host || (own.starts_with('.') && host.ends_with(own)))
+    }
+}
+
+fn forbidden(host: &str) -> Error {
+    let host = quote(without_port(host));
+    let message = format!(
+        "host name {host} is not allowed: use the node's IP address, or start the node with --allowed-host {}",
+        if host.len() <= MAX_SUGGESTED_BYTES { host.trim_matches('"') } else { "NAME" }
+    );
+    Error::rejected(Reason::ForbiddenOrigin, message)
+}
+
+/// Whether `host` is an IP address that a site on the internet can have.
+fn is_public_address(host: &str) -> bool {
+    match host.trim_matches(['[', ']']).parse().map(|address: IpAddr| address.to_canonical()) {
+        Ok(IpAddr::V4(address)) => !(address.is_loopback() || address.is_private()),
+        Ok(IpAddr::V6(address)) => !(address.is_loopback() || address.is_unique_local()),
+        Err(_) => false,
     }
 }
 

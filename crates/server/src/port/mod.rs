@@ -14,6 +14,7 @@
 //!
 //! Each port has its own guards, so that a flood of clients cannot lock out peers.
 
+mod authority;
 mod body;
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
@@ -214,7 +215,9 @@ impl Port {
         if self.tls.is_none() {
             self.hosts.check(request)?;
         }
-        if is_grpc(request) && is_foreign(request.headers(), request.uri()) {
+        if !is_foreign(request.method(), request.headers(), request.uri()) {
+            self.hosts.check_origin(request)?;
+        } else if is_grpc(request) {
             return Err(foreign_origin());
         }
         let (Some(own), Some(meant)) =

@@ -11,6 +11,7 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
+use super::authority::AuthorityRepair;
 use super::usage::ConnectionUsage;
 
 /// Once this many bytes are buffered, they are sent before another write is accepted.
@@ -75,6 +76,7 @@ struct Inner<S> {
     is_crowded: bool,
     turn: Turn,
     pause: Option<Pin<Box<Sleep>>>,
+    authority: AuthorityRepair,
 }
 
 /// Whether a connection may read, or must yield to the others.
@@ -108,6 +110,7 @@ impl<S: AsyncWrite + Unpin> PacedStream<S> {
             is_crowded: true,
             turn: Turn::Own,
             pause: None,
+            authority: AuthorityRepair::new(),
         })))
     }
 
@@ -161,6 +164,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
         let before = buffer.filled().len();
         let max_bytes = if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { u64::MAX };
         let result = Pin::new(&mut (&mut inner.stream).take(max_bytes)).poll_read(context, buffer);
+        inner.authority.apply(&mut buffer.filled_mut()[before..]);
         let read = buffer.filled().len() - before;
         inner.read_bytes = if result.is_pending() { 0 } else { inner.read_bytes + read };
         result

@@ -13,10 +13,11 @@ use axum::http::header::{CONNECTION, DATE};
 use axum::http::{HeaderValue, Request, Response, Version};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use http_body::Body as _;
 use hyper::body::Incoming;
 use lograft_actor::Activity;
 use lograft_api::grpc::is_grpc;
-use lograft_api::{Served, Session};
+use lograft_api::{Served, Session, WholeFrames};
 use lograft_os::clock::system_time;
 use lograft_service::Error;
 use tonic::codegen::Service as _;
@@ -144,6 +145,15 @@ impl Future for Responding {
             let date = HeaderValue::try_from(httpdate::fmt_http_date(system_time()));
             response.headers_mut().insert(DATE, date.expect("an HTTP date should be ASCII"));
         }
-        Poll::Ready(Ok(response.map(|body| OutgoingBody::new(body, request, reservation))))
+        let (mut head, body) = response.into_parts();
+        let mut body = OutgoingBody::new(body, request, reservation);
+        if self.is_closing.is_some() && head.extensions.get::<WholeFrames>().is_some() {
+            body.keep_frames_whole();
+        }
+        // Over HTTP/1.1, the library does not queue heads: a connection has one response at a time.
+        if self.is_closing.is_none() && body.is_end_stream() {
+            body.hold_until_written(&mut head.headers);
+        }
+        Poll::Ready(Ok(Response::from_parts(head, body)))
     }
 }

@@ -32,6 +32,7 @@ use lograft_proto::{FOUND_MOD_REVISION, OUTCOME};
 
 mod admission;
 mod endings;
+mod library_errors;
 mod members;
 mod ports;
 mod wire;
@@ -189,14 +190,15 @@ async fn keys_outside_the_limits_are_invalid_and_exactly_the_limit_works() {
 #[tokio::test]
 async fn values_over_the_limit_are_invalid_and_exactly_the_limit_works() {
     let (_port, mut kv) = port().await;
-    kv.set(set("k", "v".repeat(MIB))).await.unwrap();
+    let limit = Limits::default().max_value_bytes;
+    kv.set(set("k", "v".repeat(limit))).await.unwrap();
     let stored = kv.get(get("k")).await.unwrap().into_inner().kv.unwrap();
-    assert_eq!(stored.value.len(), MIB);
-    let message = "value is 1048577 bytes, the limit is 1048576 (--max-value-bytes)";
-    assert_invalid(&kv.set(set("k", "v".repeat(MIB + 1))).await.unwrap_err(), message);
+    assert_eq!(stored.value.len(), limit);
+    let message = "value is 1572865 bytes, the limit is 1572864 (--max-value-bytes)";
+    assert_invalid(&kv.set(set("k", "v".repeat(limit + 1))).await.unwrap_err(), message);
     // The limit is in bytes, not characters.
-    let message = "value is 1048578 bytes, the limit is 1048576 (--max-value-bytes)";
-    assert_invalid(&kv.set(set("k", "ä".repeat(MIB / 2 + 1))).await.unwrap_err(), message);
+    let message = "value is 1572866 bytes, the limit is 1572864 (--max-value-bytes)";
+    assert_invalid(&kv.set(set("k", "ä".repeat(limit / 2 + 1))).await.unwrap_err(), message);
 }
 
 /// A Set with exactly this size on the wire.
@@ -215,9 +217,9 @@ async fn requests_over_the_limit_are_invalid_and_exactly_the_limit_is_read() {
     let port = Port::open(limits).await;
     let mut kv = KvClient::new(port.channel().await);
     kv.set(set_of_wire_size(limits.max_request_bytes)).await.unwrap();
-    for bytes in [limits.max_request_bytes + 1, 2 * MIB, 5 * MIB, 24 * MIB] {
+    for bytes in [limits.max_request_bytes + 1, 3 * MIB, 5 * MIB, 24 * MIB] {
         let refused = kv.set(set_of_wire_size(bytes)).await.unwrap_err();
-        let message = format!("request is {bytes} bytes, the limit is 1572864 (--max-request-bytes)");
+        let message = format!("request is {bytes} bytes, the limit is 2097152 (--max-request-bytes)");
         assert_invalid(&refused, &message);
     }
     assert_eq!(port.script.seen().len(), 1, "a refused request reached the node");
@@ -526,14 +528,23 @@ async fn reflection_streams_are_limited_and_leave_slots_for_lease_holders() {
     LeaseClient::new(port.channel().await).keep_alive(tokio_stream::pending()).await.unwrap();
 }
 
-const LISTED: [&str; 7] = [
+const LISTED: [&str; 16] = [
+    "etcdserverpb.Auth",
+    "etcdserverpb.Cluster",
+    "etcdserverpb.KV",
+    "etcdserverpb.Lease",
+    "etcdserverpb.Maintenance",
+    "etcdserverpb.Watch",
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",
     "lograft.v1.Auth",
     "lograft.v1.Cluster",
+    "lograft.v1.History",
     "lograft.v1.Kv",
     "lograft.v1.Lease",
+    "v3electionpb.Election",
+    "v3lockpb.Lock",
 ];
 
 const LISTED_TO_PEERS: [&str; 4] = [

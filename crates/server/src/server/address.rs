@@ -294,6 +294,7 @@ impl OwnAddress {
                 from: node,
                 to: node,
                 run_id: self.run_id,
+                samples_since_ms: None,
             };
             RaftClient::new(channel).status(request).await.err()
         };

@@ -245,7 +245,7 @@ fn member_meta(
                 added_index,
                 members,
                 initial_members,
-                // The operator gave the peer URL when adding the member, so the cluster already has it.
+                // Record the peer URL as advertised: the operator gave it to the cluster when adding this member.
                 peer_url: Some(config.peer_url.to_string()),
                 cluster_token: token.map(str::to_owned),
                 ..new
@@ -396,4 +396,41 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
         "recovered the log"
     );
     Ok(OpenDirectory { directory, files, start_state, log, recovered })
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_config::Layers;
+
+    use super::*;
+
+    fn config(token: Option<&str>) -> ServerConfig {
+        let flags =
+            [("name", "n1"), ("initial-cluster", "n1=http://127.0.0.1:2380,n2=http://127.0.0.1:2382")];
+        let flags = flags.into_iter().chain(token.map(|token| ("initial-cluster-token", token)));
+        let flags: Vec<_> = flags.map(|(flag, value)| (flag.to_owned(), value.to_owned())).collect();
+        ServerConfig::from_layers(&Layers::load(&flags, &|_| None).unwrap()).unwrap()
+    }
+
+    /// The cluster token that a node records when it joins the cluster `identity`.
+    fn recorded_token(config: &ServerConfig, identity: Identity) -> Option<String> {
+        let (added_index, members, initial_members) = (LogIndex::ZERO, Vec::new(), Vec::new());
+        let joined = JoinResult::Joined(JoinedMember { identity, added_index, members, initial_members });
+        member_meta(config, new_meta(config), joined, Path::new("n1.lograft")).unwrap().cluster_token
+    }
+
+    #[test]
+    fn an_initial_member_that_joins_late_records_even_the_default_cluster_token() {
+        for config in [config(None), config(Some("blue"))] {
+            let own = config.bootstrap_identity(0).unwrap().identity;
+            assert_eq!(recorded_token(&config, own).as_deref(), Some(config.cluster_token()));
+        }
+    }
+
+    #[test]
+    fn an_added_member_records_only_a_cluster_token_that_was_given() {
+        let other = Identity { cluster: ClusterId::new(7), node: NodeId::new(8) };
+        assert_eq!(recorded_token(&config(None), other), None);
+        assert_eq!(recorded_token(&config(Some("blue")), other).as_deref(), Some("blue"));
+    }
 }

@@ -7,7 +7,7 @@ use crate::peer::{Neighbours, StatusSource};
 use crate::port::Audience;
 use crate::tls::Tls;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
-use lograft_api::{PeerStatus, status_response};
+use lograft_api::{PeerStatus, node_samples, status_response};
 use lograft_config::HttpUrl;
 use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
@@ -66,8 +66,16 @@ impl PeerStatus for Neighbours {
         own: Header,
         member: MemberStatus,
     ) -> BoxFuture<'static, Result<v1::StatusResponse, String>> {
-        let neighbours = self.clone();
-        async move { neighbours.status(own, &member).await }.boxed()
+        self.clone().fetch(own, member, None).boxed()
+    }
+
+    fn samples(
+        &self,
+        own: Header,
+        member: MemberStatus,
+        since_ms: u64,
+    ) -> BoxFuture<'static, Result<v1::NodeSamples, String>> {
+        self.clone().fetch(own, member, Some(since_ms)).boxed()
     }
 }
 
@@ -77,6 +85,10 @@ impl StatusSource for Service {
             .map_ok(status_response)
             .map_err(|error| Status::unavailable(error.message()))
             .boxed()
+    }
+
+    fn samples(&self, since_ms: u64) -> v1::NodeSamples {
+        node_samples(self.recording_for_peer(since_ms))
     }
 }
 

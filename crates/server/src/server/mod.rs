@@ -15,7 +15,7 @@ pub mod systemd;
 use std::net::SocketAddr;
 use std::num::NonZero;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -43,7 +43,6 @@ use lograft_actor::traces::Traces;
 use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
 use lograft_api::FrontEnd;
 use lograft_config::{HttpUrl, ServerConfig, Timings};
-use lograft_os::clock::system_time;
 use lograft_service::audit::AuditLog;
 use lograft_service::{Service, ServiceConfig, Timing};
 
@@ -62,6 +61,7 @@ const MAX_CLIENT_THREADS: usize = 4;
 #[derive(Debug)]
 pub struct Server {
     handle: NodeHandle,
+    service: Service,
     client_addresses: Vec<SocketAddr>,
     actor: tokio::task::JoinHandle<ActorEnd>,
     stop_actor: Option<oneshot::Sender<()>>,
@@ -106,7 +106,6 @@ impl Server {
             peers.set_cluster(meta.cluster_id);
         }
         let metrics = open_metrics(&config)?;
-        background.spawn(Arc::clone(&metrics).keep_recent().boxed());
         let reader = log.reader();
         let (log, log_reports) = spawn_log(log, Arc::clone(&metrics));
         let client_runtime = client_runtime(config.client_threads);
@@ -161,8 +160,9 @@ impl Server {
             tasks: JoinSet::new(),
         };
         background.spawn(supervisor.run().boxed());
+        background.spawn(service.clone().monitor().boxed());
         if config.disable_auth {
-            background.spawn(disable_auth::disable(service).map(drop).boxed());
+            background.spawn(disable_auth::disable(service.clone()).map(drop).boxed());
         }
         let mut moving = JoinSet::new();
         moving.spawn(own_address.announce(handle.clone(), dialer));
@@ -172,6 +172,7 @@ impl Server {
         info!(node = %config.name, clients = %joined(&client_addresses), peers = %joined(&peer_addresses), "listening");
         Ok(Self {
             handle,
+            service,
             client_addresses,
             actor,
             stop_actor: Some(stop_actor),
@@ -204,6 +205,7 @@ impl Server {
         let end = tokio::select! {
             () = &mut stop => {
                 info!("shutting down");
+                self.service.end_campaigns().await;
                 if let Some(stop_actor) = self.stop_actor.take() {
                     // Ignore the error: the send fails only if the actor has already exited.
                     let _ = stop_actor.send(());
@@ -376,7 +378,9 @@ fn member_ports(
 ) -> Ports {
     let peers =
         peer_router(service.handle().clone(), Gate::new(raft.with_status_source(Arc::new(service.clone()))));
-    let api = || Routes::Api(FrontEnd::new(service.clone(), Arc::new(neighbours.clone())));
+    let api = || {
+        Routes::Api(FrontEnd::new(service.clone(), Arc::new(neighbours.clone()), config.etcd_version.clone()))
+    };
     let mut ports = Ports::new(config, api(), api(), peers);
     let clients = ports.clients.with_metrics(service.handle().metrics()).with_audit_log(audit);
     ports.clients = clients.with_replaced_cluster(meta.replaces).with_cluster(meta.cluster_id);
@@ -409,7 +413,6 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         name: meta.name.clone(),
         client_urls: config.advertise_client_urls.iter().map(HttpUrl::to_string).collect(),
         is_restored: meta.restored_from.is_some(),
-        started_us: system_time().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64),
         listed_peers: address::listed_peers(config, meta),
         peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
         has_peer_tls: config.peer_tls.is_some(),

@@ -2,7 +2,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use lograft_client::{Client, Error, Options, TlsFiles, v1};
+use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
 use lograft_node::limits::Limits;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, SanType};
 use tempfile::TempDir;
@@ -65,7 +65,7 @@ async fn open(files: PortTls) -> (scripted_node::Port, Arc<Tls>) {
 }
 
 async fn get(endpoint: String, tls: TlsFiles) -> Result<(), Error> {
-    let client = Client::new(&Options { endpoints: vec![endpoint], tls, ..Options::default() })?;
+    let client = RawClient::new(&Options { endpoints: vec![endpoint], tls, ..Options::default() })?;
     client.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await.map(drop)
 }
 
@@ -160,7 +160,7 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_never() {
     let (port, tls) = open(old.port_files("node", None)).await;
     let endpoint = || format!("https://{}", port.address);
     let options = Options { endpoints: vec![endpoint()], tls: old.client_files(None), ..Options::default() };
-    let connected = Client::new(&options).unwrap();
+    let connected = RawClient::new(&options).unwrap();
     let read = async || connected.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await;
     read().await.unwrap();
     let files = Pair::at(old.dir.path(), "node");

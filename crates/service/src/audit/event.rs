@@ -151,7 +151,18 @@ impl AuditEvent {
                 change.target = name.cloned();
                 action
             }
-            Command::CompactTombstones { .. } | Command::Bump { .. } | Command::Checkpoint(_) => return None,
+            Command::Compact { revision } => {
+                change.target = Some(revision.to_string());
+                "compact"
+            }
+            Command::LimitHistory { limit_bytes } => {
+                change.target = Some(limit_bytes.to_string());
+                "history limit"
+            }
+            Command::CompactTombstones { .. }
+            | Command::EvictHistory { .. }
+            | Command::Bump { .. }
+            | Command::Checkpoint(_) => return None,
         };
         Some(change)
     }

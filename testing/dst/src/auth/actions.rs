@@ -2,7 +2,7 @@
 
 use lograft::client::v1::change_auth_request::Change;
 use lograft::client::v1::op::Op;
-use lograft::client::{Client, v1};
+use lograft::client::{RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 
 use super::OWN;
@@ -98,7 +98,7 @@ impl Action {
 /// A client, with or without a token.
 pub(super) struct Caller {
     pub(super) name: &'static str,
-    pub(super) client: Client,
+    pub(super) client: RawClient,
     /// The endpoint for HTTP requests.
     pub(super) endpoint: String,
     pub(super) token: Option<String>,

@@ -11,12 +11,17 @@ use super::model::Answer;
 use super::requests::{MISSING_LEASE, Operation, is_in_range, is_listed};
 use crate::Map;
 
-/// Executes an operation on the keys at `revision`. Returns the expected answer and the resulting keys.
-pub(super) fn execute(operation: &Operation, before: &Map, revision: u64) -> (Answer, Map) {
-    let mut execution = Execution { before, keys: before.clone(), next: revision + 1 };
+/// The changed keys with their new values (`None`: deleted), in the order of their operations.
+pub(super) type Changes = Vec<(String, Option<v1::KeyValue>)>;
+
+/// Executes an operation on the keys at `revision`. Returns the expected answer and the changed keys.
+pub(super) fn execute(operation: &Operation, before: &Map, revision: u64) -> (Answer, Changes) {
+    let mut execution = Execution { before, keys: before.clone(), changes: Vec::new(), next: revision + 1 };
     match check_conditions(operation, before).and_then(|()| execution.run(&operation.op)) {
-        Ok(result) => (Answer::Done(revision + u64::from(execution.keys != *before), result), execution.keys),
-        Err(refusal) => (refusal, before.clone()),
+        Ok(result) => {
+            (Answer::Done(revision + u64::from(!execution.changes.is_empty()), result), execution.changes)
+        }
+        Err(refusal) => (refusal, Vec::new()),
     }
 }
 
@@ -39,6 +44,7 @@ struct Execution<'a> {
     /// The keys before the operation. Comparisons at every nesting depth read these.
     before: &'a Map,
     keys: Map,
+    changes: Changes,
     /// The revision that this operation's changes get.
     next: u64,
 }
@@ -52,12 +58,14 @@ impl Execution<'_> {
             }
             Op::Delete(delete) => {
                 let prev = self.keys.remove(&delete.key);
+                self.changes.extend(prev.iter().map(|kv| (kv.key.clone(), None)));
                 let (deleted, prev_kv) = (prev.is_some().into(), prev.filter(|_| delete.prev_kv));
                 OpResult::Delete(v1::DeleteResponse { header, deleted, prev_kv })
             }
             Op::DeleteRange(v1::DeleteRangeRequest { prefix, start, end, prev_kv, .. }) => {
                 let removed = self.keys.extract_if(.., |key, _| is_in_range(key, prefix, start, end));
                 let removed: Vec<_> = removed.map(|(_, kv)| kv).collect();
+                self.changes.extend(removed.iter().map(|kv| (kv.key.clone(), None)));
                 let (deleted, prev_kvs) = (removed.len() as u64, if *prev_kv { removed } else { Vec::new() });
                 OpResult::DeleteRange(v1::DeleteRangeResponse { header, deleted, prev_kvs, more: false })
             }
@@ -89,6 +97,7 @@ impl Execution<'_> {
             version: prev.version + 1,
             ..prev
         };
+        self.changes.push((set.key.clone(), Some(kv.clone())));
         Ok(self.keys.insert(set.key.clone(), kv))
     }
 
@@ -102,6 +111,10 @@ impl Execution<'_> {
         let mut kvs: Vec<_> = self.keys.values().filter(is_selected).cloned().collect();
         if list.count_only {
             return v1::ListResponse { count: Some(kvs.len() as u64), ..Default::default() };
+        }
+        // The sort is stable, so reversing before and after it leaves ties in ascending key order.
+        if list.reverse && list.sort() != Sort::Key {
+            kvs.reverse();
         }
         kvs.sort_by_key(|kv| match list.sort() {
             Sort::Key => 0,

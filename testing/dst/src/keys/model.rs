@@ -21,6 +21,8 @@ pub(crate) enum Answer {
     NoLease,
     /// The key of a Set with `keep_value` or `keep_lease` does not exist.
     NoKey,
+    /// The requested revision was compacted; holds the oldest revision that can be read.
+    Compacted(u64),
 }
 
 impl Answer {
@@ -76,18 +78,22 @@ pub(super) struct Call {
 pub(super) struct History {
     /// The versions of each key by revision; `None` marks a deletion.
     keys: BTreeMap<String, BTreeMap<u64, Option<KeyValue>>>,
+    /// The keys that each revision changed, in the order of their operations.
+    changed: BTreeMap<u64, Vec<String>>,
     /// For each revision after the first, how many calls were answered before its write was sent.
     sent_after: Vec<usize>,
     last: u64,
+    /// Whether the cluster's history is so small that it evicts changes.
+    pub(super) is_limited: bool,
 }
 
 impl History {
     /// Replays the calls that changed a key, and checks that their revisions are consecutive.
-    pub(super) fn from_calls(calls: &[Call]) -> Result<Self, Violation> {
+    pub(super) fn from_calls(calls: &[Call], is_limited: bool) -> Result<Self, Violation> {
         let writes = calls.iter().filter_map(|call| Some((call.answer.changed_at()?, call)));
         let mut writes: Vec<_> = writes.collect();
         writes.sort_by_key(|(revision, _)| *revision);
-        let mut history = Self { last: 1, ..Self::default() };
+        let mut history = Self { last: 1, is_limited, ..Self::default() };
         for (revision, call) in writes {
             require!(revision > history.last, "two writes returned revision {revision}: {call:?}");
             require!(
@@ -96,9 +102,9 @@ impl History {
                 history.last + 1
             );
             let before = history.shared_keys_at(history.last);
-            let (_, after) = execute(&call.operation, &before, history.last);
-            for key in before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key)) {
-                history.keys.entry(key.clone()).or_default().insert(revision, after.get(key).cloned());
+            for (key, kv) in execute(&call.operation, &before, history.last).1 {
+                history.changed.entry(revision).or_default().push(key.clone());
+                history.keys.entry(key).or_default().insert(revision, kv);
             }
             history.sent_after.push(call.known.calls);
             history.last = revision;
@@ -111,6 +117,17 @@ impl History {
         let expected = |at| execute(&call.operation, &self.shared_keys_at(at), at).0;
         let possible_writes = self.sent_after.iter().take_while(|answered| **answered <= position).count();
         let mut possible = call.known.revision..=1 + possible_writes as u64;
+        if let Some(past) = call.operation.past_revision() {
+            let is_correct = match &call.answer {
+                Answer::Done(present, result) => {
+                    possible.contains(present) && expected(past) == Answer::Done(past, result.clone())
+                }
+                Answer::Compacted(oldest) => self.is_limited && (past + 1..=*possible.end()).contains(oldest),
+                Answer::ConditionFailed(_) | Answer::NoLease | Answer::NoKey => false,
+            };
+            require!(is_correct, "{call:?} should be {:?}, as of {possible:?}", expected(past));
+            return Ok(());
+        }
         let Answer::Done(revision, _) = &call.answer else {
             require!(
                 possible.any(|at| expected(at) == call.answer),
@@ -141,20 +158,20 @@ impl History {
             .collect()
     }
 
-    /// The changes to `keys` in the revisions `after + 1..=through`, in order.
+    /// The changes to `keys` in the revisions `after + 1..=through`, in the order of their operations.
     pub(super) fn events(&self, keys: &Range<String>, after: u64, through: u64) -> Vec<Event> {
-        let mut events = BTreeMap::new();
-        for (key, changes) in self.keys.range(keys.clone()) {
-            for (&revision, kv) in
-                changes.range(after + 1..).take_while(|(revision, _)| **revision <= through)
-            {
+        let mut events = Vec::new();
+        for (&revision, changed) in
+            self.changed.range(after + 1..).take_while(|(revision, _)| **revision <= through)
+        {
+            for key in changed.iter().filter(|key| keys.contains(*key)) {
+                let kv = self.get(key, revision).cloned();
                 let r#type = if kv.is_some() { event::Type::Set } else { event::Type::Delete }.into();
                 let gone = || KeyValue { key: key.clone(), mod_revision: revision, ..Default::default() };
-                let (kv, prev_kv) =
-                    (Some(kv.clone().unwrap_or_else(gone)), self.get(key, revision - 1).cloned());
-                events.insert((revision, key), Event { r#type, kv, prev_kv });
+                let prev_kv = self.get(key, revision - 1).cloned();
+                events.push(Event { r#type, kv: Some(kv.unwrap_or_else(gone)), prev_kv });
             }
         }
-        events.into_values().collect()
+        events
     }
 }

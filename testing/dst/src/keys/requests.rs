@@ -56,6 +56,16 @@ impl Operation {
             || leaves(&self.op).iter().any(|op| matches!(op, Op::Set(set) if is_at_risk(set)))
     }
 
+    /// The past revision that the request reads, if any.
+    pub(super) fn past_revision(&self) -> Option<u64> {
+        match &self.op {
+            Op::Get(v1::GetRequest { revision, .. }) | Op::List(v1::ListRequest { revision, .. }) => {
+                Some(*revision).filter(|revision| *revision > 0)
+            }
+            Op::Set(_) | Op::Delete(_) | Op::DeleteRange(_) | Op::Txn(_) => None,
+        }
+    }
+
     /// The request's `if_lease` fence, if any.
     pub(crate) fn fence(&self) -> Option<u64> {
         match &self.op {
@@ -183,6 +193,17 @@ impl Generator {
         let operation = Operation::from(self.txn(false, 1, &mut 8, &mut 0));
         // A lagging node may not have the lease yet.
         if operation.may_be_stale() { operation } else { operation.with_fence(self.maybe_lease()) }
+    }
+
+    /// A Get or a List as of a revision up to `newest`.
+    pub(super) fn past_read(&mut self, newest: u64) -> Operation {
+        let mut op = self.lookup(&[0, 1, 2, 5]);
+        if let Op::Get(v1::GetRequest { revision, .. }) | Op::List(v1::ListRequest { revision, .. }) = &mut op
+        {
+            let max_age = self.chance.pick(&[5, 40, newest]).min(newest);
+            *revision = newest - self.chance.below(max_age);
+        }
+        op.into()
     }
 
     /// Generates a Set, Delete or DeleteRange, with a bitmask of the keys that it may change.

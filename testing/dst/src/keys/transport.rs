@@ -1,11 +1,11 @@
-//! Sends operations either through the client library (gRPC) or over HTTP.
+//! Sends operations through the client library (gRPC), over HTTP or through etcd's API.
 
 use std::fmt;
 
 use lograft::client::v1::compare::{Operand, Result as Relation};
 use lograft::client::v1::op::Op;
 use lograft::client::v1::op_result::Result as OpResult;
-use lograft::client::{Client, Error, FOUND_MOD_REVISION, v1};
+use lograft::client::{Error, FOUND_MOD_REVISION, RawClient, Reason, v1};
 use serde_json::{Value, json};
 
 use super::model::Answer;
@@ -15,9 +15,11 @@ use crate::revision_of;
 
 /// How requests reach the cluster.
 pub(crate) enum Transport {
-    Library(Client),
+    Library(RawClient),
     /// HTTP, with the endpoint and an optional token.
     Http(String, Option<String>),
+    /// etcd's gRPC API at this endpoint. It has no request ids.
+    Etcd(String),
 }
 
 /// Why a request has no [`Answer`].
@@ -35,6 +37,7 @@ impl fmt::Display for Transport {
         match self {
             Self::Library(_) => f.write_str("gRPC"),
             Self::Http(endpoint, _) => write!(f, "HTTP to {endpoint}"),
+            Self::Etcd(endpoint) => write!(f, "etcd's API at {endpoint}"),
         }
     }
 }
@@ -47,19 +50,26 @@ impl Transport {
                 let response = send_http(endpoint, token.as_deref(), operation, id).await;
                 http_answer(operation, response.ok_or(Failure::Unknown)?).await
             }
+            Self::Etcd(endpoint) => super::etcd::send(endpoint, operation).await,
             Self::Library(client) => match by_library(client, operation.clone(), id.to_owned()).await {
                 Ok(answer) => Ok(answer),
                 Err(Error::ConditionFailed { found, .. }) => Ok(Answer::ConditionFailed(found)),
+                Err(error) if let Some(oldest) = error.oldest_revision() => Ok(Answer::Compacted(oldest)),
+                Err(error) if error.reason() == Some(Reason::FutureRevision) && operation.may_be_stale() => {
+                    Err(Failure::NotApplied)
+                }
                 Err(Error::UnknownOutcome(_)) => Err(Failure::Unknown),
-                Err(Error::BadConnection(_) | Error::Failed(_)) => Err(Failure::NotApplied),
+                Err(
+                    Error::BadConnection(_) | Error::Failed(_) | Error::Rejected(_) | Error::LeaseExpired(_),
+                ) => Err(Failure::NotApplied),
                 Err(Error::Denied(_)) => Err(Failure::Denied),
-                Err(Error::Invalid(why)) => panic!("{operation:?} is invalid: {why}"),
+                Err(error) => panic!("{operation:?} is invalid: {error}"),
             },
         }
     }
 }
 
-async fn by_library(client: &Client, operation: Operation, request_id: String) -> Result<Answer, Error> {
+async fn by_library(client: &RawClient, operation: Operation, request_id: String) -> Result<Answer, Error> {
     /// Separates a response from its header.
     macro_rules! done {
         ($variant:ident, $response:expr) => {{
@@ -117,12 +127,12 @@ fn to_json(op: &Op) -> (&'static str, Value) {
         }
         Op::Delete(delete) => ("delete", fields!(delete, key, prev_kv)),
         Op::DeleteRange(delete) => ("delete_range", fields!(delete, prefix, start, end, prev_kv, limit)),
-        Op::Get(get) => ("get", fields!(get, key, serializable)),
+        Op::Get(get) => ("get", fields!(get, key, serializable, revision)),
         Op::List(list) => {
             #[rustfmt::skip]
             let mut object = fields!(
                 list, prefix, start, end, start_after, limit, keys_only, count_only, serializable, reverse,
-                min_mod_revision, max_mod_revision, min_create_revision, max_create_revision
+                min_mod_revision, max_mod_revision, min_create_revision, max_create_revision, revision
             );
             object["sort"] = json!(list.sort().as_str_name());
             ("list", object)
@@ -212,6 +222,8 @@ async fn http_answer(operation: &Operation, mut response: http::Response) -> Res
             assert_eq!(response.number("etag"), etag, "the ETag of {operation:?}");
             Ok(Answer::Done(revision, from_json(to_json(&operation.op).0, &document)))
         }
+        _ if let Some(oldest) = document["oldest_revision"].as_u64() => Ok(Answer::Compacted(oldest)),
+        _ if document["reason"] == "FUTURE_REVISION" && operation.may_be_stale() => Err(Failure::NotApplied),
         (412, _) if let Some(found) = response.number(FOUND_MOD_REVISION) => {
             assert_eq!(response.number("etag").unwrap_or(0), found, "the ETag of {operation:?}");
             Ok(Answer::ConditionFailed(found))

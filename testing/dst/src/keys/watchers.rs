@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lograft::client::v1::event::Type;
-use lograft::client::{Client, Error, v1};
+use lograft::client::{RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::Position;
 use serde_json::Value;
@@ -81,7 +81,7 @@ pub(super) fn spawn(
 }
 
 /// Repeatedly opens a watch at the current revision. Without faults, none may start at a stale revision.
-pub(super) async fn begin_now(client: Client, seen: Shared, verdict: Verdict) {
+pub(super) async fn begin_now(client: RawClient, seen: Shared, verdict: Verdict) {
     while !locked(&seen).has_ended {
         let known = locked(&seen).newest;
         let mut watch = client.watch(v1::WatchRequest { key: "never".to_owned(), ..Default::default() });
@@ -142,7 +142,7 @@ pub(super) fn wait_through_an_install(cluster: &mut Cluster) -> Result<(), Viola
 }
 
 impl Watcher {
-    async fn run(&mut self, kind: u64, of_all: &Client, of_each: &[Client], endpoints: &[String]) {
+    async fn run(&mut self, kind: u64, of_all: &RawClient, of_each: &[RawClient], endpoints: &[String]) {
         loop {
             let (node, stay) = (self.chance.index(endpoints.len()), self.chance.pick(&[1, 2, 5, 40]));
             let has_ended = match kind {
@@ -198,7 +198,7 @@ impl Watcher {
     }
 
     /// Receives up to `responses` responses through the client library. Returns whether the final revision was reached.
-    async fn by_library(&mut self, client: &Client, responses: u64) -> bool {
+    async fn by_library(&mut self, client: &RawClient, responses: u64) -> bool {
         let mut watch = client.watch(self.resumed()).with_silence(Duration::from_secs(2));
         for _ in 0..responses {
             match watch.next().await {
@@ -207,7 +207,9 @@ impl Watcher {
                         return true;
                     }
                 }
-                Err(Error::Invalid(_)) if self.transcript.request.no_coalesce => return true,
+                Err(error) if error.oldest_revision().is_some() && self.transcript.request.no_coalesce => {
+                    return true;
+                }
                 Err(error) => assert!(error.is_transient(), "{error}"),
             }
         }
@@ -256,6 +258,7 @@ fn parse_sse_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1:
         complete_revision: Position::parse(&position)
             .map_or(from_revision.saturating_sub(1), |position| position.complete.get()),
         position,
+        fragment: data["fragment"] == true,
     }
 }
 
@@ -289,6 +292,10 @@ impl Transcript {
                 require!(
                     !request.no_coalesce || !reported.is_whole(),
                     "{name} received a diff although it opted out: {response:?}"
+                );
+                require!(
+                    history.is_limited || !reported.is_whole(),
+                    "{name} received a diff although the history is complete: {response:?}"
                 );
                 require!(
                     response.events.iter().all(is_wanted),

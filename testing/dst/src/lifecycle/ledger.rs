@@ -1,10 +1,10 @@
-//! Clients that write a sequence of unique keys, and the check that no acknowledged write is lost.
+//! Clients that write a sequence of unique keys, and the check that no acknowledged write is lost, nor its history.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft::client::Client;
+use lograft::client::{Error, RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 
 use crate::cluster::Cluster;
@@ -18,6 +18,8 @@ pub(crate) struct Ledger(Arc<Mutex<Promises>>);
 struct Promises {
     /// The keys whose writes were acknowledged. Each has its name as its value.
     keys: BTreeSet<String>,
+    /// The key and revision of each acknowledged write to a register.
+    overwrites: Vec<(String, u64)>,
     /// The ids of the clusters that have acknowledged a write.
     clusters: BTreeSet<u64>,
     has_ended: bool,
@@ -46,7 +48,7 @@ impl Ledger {
     }
 
     /// Writes unique keys in a loop, and reads back a register that only this client writes.
-    async fn write(self, client: Client, verdict: Verdict, mut chance: Chance) {
+    async fn write(self, client: RawClient, verdict: Verdict, mut chance: Chance) {
         let name = format!("{:08x}", chance.seed() >> 32);
         let (register, mut newest) = (format!("register/{name}"), 0);
         for count in 1_u64.. {
@@ -59,6 +61,7 @@ impl Ledger {
                 promises.clusters.insert(header.cluster_id);
                 if key == register {
                     newest = header.revision;
+                    promises.overwrites.push((key, newest));
                 } else {
                     promises.keys.insert(key);
                 }
@@ -94,9 +97,40 @@ impl Ledger {
                 lost.and_then(|key| found.get(key))
             );
             before = found;
+            let overwrites = locked(&self.0).overwrites.clone();
+            cluster.wait(
+                &format!("{name} serves its history"),
+                check_history(cluster.client(&[node]), overwrites),
+            )??;
         }
         let clusters = &locked(&self.0).clusters;
         require!(clusters.len() <= 1, "two clusters have acknowledged writes: {clusters:?}");
         Ok(before)
+    }
+}
+
+/// Checks that a sample of the writes to registers can be read at their revisions.
+async fn check_history(client: RawClient, overwrites: Vec<(String, u64)>) -> Result<(), Violation> {
+    for (key, revision) in overwrites.iter().step_by(overwrites.len() / 5 + 1) {
+        let found = get_at(&client, key, *revision).await.map(|kv| kv.map(|kv| kv.mod_revision));
+        require!(
+            matches!(found, Ok(Some(at)) if at == *revision),
+            "{key} at its revision {revision} is {found:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Reads a key as of a revision. Retries transient errors.
+pub(super) async fn get_at(
+    client: &RawClient,
+    key: &str,
+    revision: u64,
+) -> Result<Option<v1::KeyValue>, Error> {
+    loop {
+        match client.get(v1::GetRequest { revision, ..get_request(key) }).await {
+            Err(error) if error.is_transient() => sleep_ms(100).await,
+            result => return result.map(|response| response.kv),
+        }
     }
 }

@@ -4,15 +4,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use lograft::client::v1::change_auth_request::Change;
-use lograft::client::{Client, Error, v1};
+use lograft::client::{Client, Error, Mirror, RawClient, v1};
 
+use super::ledger::get_at;
 use super::{Ledger, Lifecycle, WRITERS};
 use crate::cluster::DISK_STOPPED;
 use crate::faults::Fault;
-use crate::{Violation, get_request, read_all, require, retry, revision_of, set_request};
+use crate::{Violation, read_all, require, retry, revision_of, set_request, sleep_ms};
 
 const BACKUP: &str = "/backup/taken.db";
 const LEASE: u64 = 7;
+/// Revisions must stay below this, because Lua's JSON library keeps only 14 digits.
+const REVISION_LIMIT: u64 = 10_u64.pow(14);
 
 /// The replicated state other than keys, which a restore must preserve.
 #[derive(Debug, PartialEq)]
@@ -25,7 +28,7 @@ struct Metadata {
 }
 
 impl Metadata {
-    async fn make(client: Client) -> Self {
+    async fn make(client: RawClient) -> Self {
         retry(|| {
             client.change_auth(Change::SetRole(v1::Role {
                 name: "kept".to_owned(),
@@ -44,7 +47,7 @@ impl Metadata {
         Self::read(client).await
     }
 
-    async fn read(client: Client) -> Self {
+    async fn read(client: RawClient) -> Self {
         let set =
             v1::SetRequest { lease: LEASE, request_id: "kept".to_owned(), ..set_request("attached", "") };
         Self {
@@ -61,7 +64,7 @@ impl Metadata {
 }
 
 /// The file that `lograft backup` would write, and its revision.
-async fn take_backup(client: &Client) -> Result<(Vec<u8>, u64), Error> {
+async fn take_backup(client: &RawClient) -> Result<(Vec<u8>, u64), Error> {
     let (mut chunks, mut file) = (client.backup(false).await?, Vec::new());
     while let Some(chunk) = chunks.next().await? {
         file.extend_from_slice(&chunk.data);
@@ -73,10 +76,11 @@ async fn take_backup(client: &Client) -> Result<(Vec<u8>, u64), Error> {
 }
 
 /// Checks that the restored cluster rejects client state from the lost cluster, whose last response header is `lost`.
-async fn check_stale_state_is_rejected(client: Client, lost: v1::Header) -> Result<(), Violation> {
-    let present = retry(|| client.get(get_request("lost"))).await.header.unwrap_or_default().revision;
+async fn check_stale_state_is_rejected(client: RawClient, lost: v1::Header) -> Result<(), Violation> {
+    // With a change after the restore, the history has something from which an old watch could wrongly continue.
+    let new = retry(|| client.set(set_request("lost", "anew"))).await.header.unwrap_or_default();
     // The second revision stands for an earlier restore of the same backup that drew higher revisions.
-    for revision in [lost.revision, present + (1 << 32)] {
+    for revision in [lost.revision, new.revision + (1 << 32)] {
         let mut watch = client.watch(v1::WatchRequest {
             key: "lost".to_owned(),
             position: revision.to_string(),
@@ -84,7 +88,6 @@ async fn check_stale_state_is_rejected(client: Client, lost: v1::Header) -> Resu
         });
         while !watch.next().await.is_ok_and(|response| response.restart) {}
     }
-    let new = retry(|| client.set(set_request("lost", "anew"))).await.header.unwrap_or_default();
     require!(new.cluster_id != lost.cluster_id, "the restored cluster has the id of the old one");
     require!(
         new.revision > lost.revision + (1 << 32),
@@ -92,6 +95,48 @@ async fn check_stale_state_is_rejected(client: Client, lost: v1::Header) -> Resu
         new.revision,
         lost.revision
     );
+    require!(new.revision < REVISION_LIMIT, "revision {} has too many digits", new.revision);
+    Ok(())
+}
+
+/// Checks that a restored cluster has the history of its backup, and none of the revisions that the restore skipped.
+/// `backup` is the revision of the backup, and `lost` the last revision of the lost cluster.
+async fn check_history_is_restored(client: RawClient, backup: u64, lost: u64) -> Result<(), Violation> {
+    // The key has not changed since before the backup.
+    let read = |revision| get_at(&client, "attached", revision);
+    let found = read(lost).await;
+    let restored = found.as_ref().err().and_then(Error::oldest_revision).unwrap_or(0);
+    require!(restored > lost, "revision {lost} was lost, but reads as {found:?}");
+    for revision in [backup + 1, restored - 1] {
+        let found = read(revision).await;
+        require!(
+            found.as_ref().is_err_and(|error| error.oldest_revision() == Some(restored)),
+            "the restore at {restored} skipped revision {revision}, which reads as {found:?}"
+        );
+    }
+    let kept = read(restored).await;
+    require!(matches!(kept, Ok(Some(_))), "the first revision after the restore reads as {kept:?}");
+    let kept = kept.ok().flatten().unwrap_or_default();
+    for (revision, expected) in
+        [(backup, Some(&kept)), (kept.mod_revision, Some(&kept)), (kept.create_revision - 1, None)]
+    {
+        let found = read(revision).await;
+        require!(
+            found.as_ref().is_ok_and(|found| found.as_ref() == expected),
+            "revision {revision} is in the backup of revision {backup}, but reads as {found:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that a mirror of the lost cluster, whose last revision is `lost`, becomes a copy of the restored cluster.
+async fn check_mirror_follows(client: Client, mirror: Mirror, lost: u64) -> Result<(), Violation> {
+    while mirror.snapshot().revision() < lost + (1 << 31) {
+        sleep_ms(100).await;
+    }
+    let copy = mirror.snapshot();
+    let listed = retry(|| client.list("log/").at_revision(copy.revision()).into_future()).await;
+    require!(copy.iter().eq(&listed), "a mirror differs from the keys at its revision {}", copy.revision());
     Ok(())
 }
 
@@ -101,6 +146,10 @@ impl Lifecycle<'_> {
         let client = self.cluster.client(&nodes);
         let belongings =
             self.cluster.wait("the cluster gets a role and a lease", Metadata::make(client.clone()))?;
+        let follower = Client::from(self.cluster.client(&nodes));
+        let mirror = self
+            .cluster
+            .wait("a mirror is loaded", async move { retry(|| follower.mirror("log/")).await })?;
         // The backup's source node may lag.
         let from = self.chance.pick(&nodes);
         if self.chance.percent(50)
@@ -142,6 +191,11 @@ impl Lifecycle<'_> {
             "an old watch starts over",
             check_stale_state_is_rejected(client.clone(), lost.header.unwrap_or_default()),
         )??;
+        let source = self.cluster.client(&[self.chance.pick(&nodes)]);
+        let history = check_history_is_restored(source, revision, revision_of(lost.header));
+        self.cluster.wait("the history is restored", history)??;
+        let follows = check_mirror_follows(client.clone().into(), mirror, revision_of(lost.header));
+        self.cluster.wait("a mirror follows the restore", follows)??;
         let found = self.cluster.wait("the restored cluster serves", read_all(client.clone(), "log/"))?;
         let missing = acknowledged.iter().find(|key| !found.contains_key(*key));
         require!(missing.is_none(), "{missing:?} was acknowledged before the backup, and is not in it");

@@ -40,7 +40,6 @@ impl World<'_> {
             self.plan_flush(at);
         }
         self.check_turn(at)?;
-        self.machines[at].publish_changes(effects.replaced, effects.changes);
         if let Some(peers) = effects.peers {
             self.link(at, &peers);
         }

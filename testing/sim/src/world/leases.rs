@@ -36,7 +36,8 @@ impl World<'_> {
         if self.scenario.message_us + self.scenario.turn_us + self.scenario.append_us > SHORT_TERM_US / 10 {
             return Ok(());
         }
-        let (lease, ttl_us) = (LeaseId::new(1), TTL_TERMS * SHORT_TERM_US);
+        // No holder uses this id. A holder's grant may still be on its way.
+        let (lease, ttl_us) = (LeaseId::new(1000), TTL_TERMS * SHORT_TERM_US);
         let (leader, token) = (self.wait_for_a_serving_leader()?, ClientToken(self.number()));
         let earliest_us = self.now_us + ttl_us;
         let grant = Command::Grant { lease, ttl_ms: ttl_us / 1000, label: None };

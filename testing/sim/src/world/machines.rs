@@ -6,9 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use lograft_kv::{Change, Window};
 use lograft_node::{Event, HandshakeInfo, Node};
-use lograft_types::{Identity, LogIndex, Membership, NodeId, Revision, level};
+use lograft_types::{Identity, LogIndex, Membership, NodeId, level};
 
 use super::{Append, SimEvent, World};
 use crate::Violation;
@@ -45,8 +44,8 @@ pub(crate) struct Machine {
     pub(crate) generation: u64,
     /// `None` while the node is down.
     pub(crate) node: Option<Node>,
-    /// The store's most recent changes, which serve watches.
-    pub(crate) window: Window,
+    /// How far the machine's wall clock is ahead of the slowest possible one.
+    pub(super) wall_clock_offset_ms: u64,
     pub(super) mailbox: Vec<Event>,
     pub(super) turn_planned: bool,
     /// When the log will process its queue; `None` if nothing is scheduled.
@@ -96,7 +95,7 @@ impl Machine {
             handshakes: BTreeMap::new(),
             generation: 0,
             node: None,
-            window: Window::new(0, Revision::EMPTY_STORE),
+            wall_clock_offset_ms: 0,
             mailbox: Vec::new(),
             turn_planned: false,
             append: None,
@@ -112,14 +111,6 @@ impl Machine {
             report_at_us: 0,
             reports_late_until_us: 0,
         }
-    }
-
-    /// Publishes applied changes to watches. `replaced` is the revision of a snapshot that was loaded before them.
-    pub(super) fn publish_changes(&mut self, replaced: Option<Revision>, changes: Vec<Change>) {
-        if let Some(present) = replaced {
-            self.window.restart(present);
-        }
-        self.window.extend(changes);
     }
 
     /// Returns the information that the node sends about itself in a handshake.
@@ -176,6 +167,11 @@ impl World<'_> {
         limit.expect("there is always a set of voters")
     }
 
+    /// Sets a machine's wall clock to a random time within the scenario's skew.
+    pub(super) fn step_wall_clock(&mut self, at: usize) {
+        self.machines[at].wall_clock_offset_ms = self.timing.below(self.scenario.wall_clock_skew_ms);
+    }
+
     /// Recovers a machine's disk and starts its node.
     pub(super) fn start(&mut self, at: usize) -> Result<(), Violation> {
         let machine = &self.machines[at];
@@ -203,9 +199,8 @@ impl World<'_> {
         self.note(|| format!("n{} starts with {:?}, last {last:?}", at + 1, recovered.hard_state));
         let config = self.config(at);
         self.checks.map("a snapshot", &snapshot.store)?;
-        let window = Window::new(self.scenario.window_bytes, snapshot.store.revision());
+        self.step_wall_clock(at);
         let machine = &mut self.machines[at];
-        machine.window = window;
         machine.ticks = 0;
         machine.node = Some(Node::new(config, snapshot, recovered, &report));
         let generation = machine.generation;

@@ -37,6 +37,9 @@ async fn the_etag_is_the_mod_revision_and_a_condition_of_writes() {
         ("DELETE", "if-match", "\"3\"", "", 412, "If-Match is \"3\", but the key's ETag is \"4\"", "f"),
         ("DELETE", "if-match", "\"4\"", "", 200, "", "none"),
         ("PUT", "if-none-match", "*", "g", 200, "", "g"),
+        // A proxy that compresses a response weakens its ETag.
+        ("PUT", "if-match", "W/\"6\"", "h", 200, "", "h"),
+        ("PUT", "if-match", "W/\"6\"", "i", 412, "If-Match is \"6\", but the key's ETag is \"7\"", "h"),
         ("DELETE", "if-match", "*", "", 200, "", "none"),
     ] {
         let answer = edge.with(method, path, &[(name, value)], body).await;
@@ -100,11 +103,34 @@ async fn pages_of_other_sites_neither_read_nor_change_anything() {
         (&[("sec-fetch-site", "same-origin"), ("origin", "https://keys.example"), ("host", "n1")], 200),
         (&[("sec-fetch-site", "none")], 200),
     ] {
-        assert_eq!(edge.with("PUT", "/v1/kv/k", headers, "v").await.status(), status, "{headers:?}");
+        assert_eq!(edge.with("POST", "/v1/txn", headers, "{}").await.status(), status, "{headers:?}");
         let read = edge.with("GET", "/v1/kv/k", headers, "").await;
         assert_eq!(read.status(), status, "{headers:?}");
         assert_eq!(read.header("cross-origin-resource-policy"), "same-origin");
         assert_eq!(edge.with("GET", "/livez", headers, "").await.status(), 200, "{headers:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_needs_a_preflight_is_accepted_with_the_host_of_a_proxy() {
+    let edge = Edge::new();
+    let proxied = [("origin", "http://10.0.0.9"), ("host", "lograft_http")];
+    for (method, path, content_type, status) in [
+        ("PUT", "/v1/kv/k", "text/plain", 200),
+        ("DELETE", "/v1/kv/k", "text/plain", 200),
+        ("POST", "/v1/txn", "application/json; charset=utf-8", 200),
+        ("POST", "/v3/kv/txn", "application/json", 200),
+        // Any site can send these without a preflight.
+        ("POST", "/v1/txn", "text/plain; application/json", 403),
+        ("POST", "/v1/txn", "application/x-www-form-urlencoded", 403),
+        ("POST", "/v3/kv/txn", "text/plain", 403),
+    ] {
+        let mut headers = [&proxied[..], &[("content-type", content_type)]].concat();
+        assert_eq!(edge.with(method, path, &headers, "{}").await.status(), status, "{method} {path}");
+        let preflight = edge.with("OPTIONS", path, &proxied, "").await;
+        assert_eq!((preflight.status(), preflight.header("access-control-allow-origin")), (403, ""));
+        headers.push(("sec-fetch-site", "cross-site"));
+        assert_eq!(edge.with(method, path, &headers, "{}").await.status(), 403, "{method} {path}");
     }
 }
 
@@ -143,7 +169,6 @@ async fn a_condition_that_a_write_cannot_have_is_refused_and_never_ignored() {
     let only_star = "If-None-Match is \"2\", but on a write it can only be * (no such key)".to_owned();
     for (path, headers, message) in [
         (plain, &[("if-match", "\"2\", \"3\"")][..], if_match_error("\"2\", \"3\"")),
-        (plain, &[("if-match", "W/\"2\"")], if_match_error("W/\"2\"")),
         (plain, &[("if-match", "2")], if_match_error("2")),
         (plain, &[("if-match", "\"0\"")], if_match_error("\"0\"")),
         (plain, &[("if-match", "\"02\"")], if_match_error("\"02\"")),
@@ -211,7 +236,8 @@ async fn a_read_of_what_the_client_has_gets_304() {
         ("if-none-match", "nonsense", 200),
         ("if-match", "\"2\"", 200),
         ("if-match", "*", 200),
-        ("if-match", "W/\"2\"", 412),
+        ("if-match", "W/\"2\"", 200),
+        ("if-match", "W/\"3\"", 412),
         ("if-match", "\"3\"", 412),
     ] {
         for method in ["GET", "HEAD"] {

@@ -126,11 +126,13 @@ async fn a_malformed_member_change_gets_a_one_line_error() {
 #[tokio::test]
 async fn probes_distinguish_liveness_from_readiness() {
     let edge = Edge::new();
-    for (path, body) in [("/livez", "ok\n"), ("/readyz", "ok\n"), ("/health", "{\"health\":\"true\"}\n")] {
+    let healthy = "{\"health\":\"true\",\"reason\":\"\"}\n";
+    for (path, body) in [("/livez", "ok\n"), ("/readyz", "ok\n"), ("/health", healthy)] {
         let answer = edge.get(path).await;
         assert_eq!((answer.status(), answer.body.as_str()), (200, body), "{path}");
     }
-    assert_eq!(edge.get("/version").await.json(), json!({ "lograft": "1.2.3", "api": "v1" }));
+    let versions = json!({ "lograft": "1.2.3", "api": "v1", "etcdserver": "3.5.30", "etcdcluster": "3.5.0" });
+    assert_eq!(edge.get("/version").await.json(), versions);
 
     // A prober waits one second by default.
     for path in ["/readyz", "/health"] {
@@ -143,6 +145,14 @@ async fn probes_distinguish_liveness_from_readiness() {
     edge.script.fail_with(why.clone());
     edge.script.lose_leader(true);
     assert_eq!(edge.get("/livez").await.status(), 200, "a node without a leader is alive");
+    for (path, status) in [
+        ("/livez?verbose&exclude=a", 200),
+        ("/readyz?exclude=a&exclude=linearizable_read", 200),
+        ("/health?exclude=NOSPACE&serializable=true", 200),
+        ("/health?exclude=NOSPACE&serializable=false", 503),
+    ] {
+        assert_eq!(edge.get(path).await.status(), status, "{path}");
+    }
     let ready = edge.get("/readyz").await;
     assert_eq!((ready.status(), ready.body), (503, format!("{why}\n")));
     let health = edge.get("/health").await;

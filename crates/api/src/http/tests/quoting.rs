@@ -25,7 +25,7 @@ const REQUESTS: &[(&str, &str, &str)] = &[
     ("PUT /v1/kv/k", "if-none-match: @", ""),
     ("PUT /v1/kv/k", "idempotency-key: @", ""),
     ("PUT /v1/kv/k", "content-encoding: @", ""),
-    ("PUT /v1/kv/k", "origin: http://@", ""),
+    ("POST /v1/txn", "origin: http://@", ""),
     ("GET /v1/watch", "last-event-id: @", ""),
     ("POST /v1/txn", "", "@"),
     ("POST /v1/txn", "", r#""@""#),

@@ -4,7 +4,7 @@ use crate::Command;
 /// The example at the head of the module, without its line breaks.
 const EXAMPLE: &str = concat!(
     r#"{"command":"TXN","#,
-    r#""compare":[{"key":"a","result":"EQUAL","mod_revision":7},{"prefix":"b/","result":"EQUAL","version":0}],"#,
+    r#""compare":[{"key":"a","result":"EQUAL","mod_revision":7},{"start":"b/","end":"b0","result":"EQUAL","version":0}],"#,
     r#""success":[{"command":"SET","key":"a","value":"1"},{"command":"DELETE_RANGE","start":"b/","end":"b0"}],"#,
     r#""failure":[{"command":"GET","key":"a"},{"command":"TXN","compare":[],"success":[],"failure":[]}]}"#,
 );
@@ -38,7 +38,9 @@ fn transaction_decode_errors_name_the_problem() {
     let missing = CommandError::Missing { command: "TXN", field: "compare" };
     assert_eq!(Command::decode(br#"{"command":"TXN"}"#), Err(missing));
     for compare in [
-        r#"{"key":"a","prefix":"a","result":"EQUAL","version":1}"#,
+        r#"{"key":"a","start":"a","result":"EQUAL","version":1}"#,
+        r#"{"key":"a","end":"b","result":"EQUAL","version":1}"#,
+        r#"{"end":"b","result":"EQUAL","version":1}"#,
         r#"{"result":"EQUAL","version":1}"#,
         r#"{"key":"a","result":"SAME","version":1}"#,
         r#"{"key":"a","result":"EQUAL"}"#,

@@ -1,12 +1,14 @@
 //! A store round-trips through its snapshot lines, and no other lines produce the same store.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::Command;
+use crate::testing::{Step, steps};
+use crate::{Command, KeyRange, Op, Selection, Txn, UserRef};
 
 fn all_lines(store: &Store) -> Vec<u8> {
     let mut lines = store.lines();
@@ -50,6 +52,11 @@ fn lines_have_a_fixed_format() {
     let store =
         store_of(&[(b"b", b"say \"hi\"\n"), (b"a", b"old"), (b"a", "é".as_bytes()), (b"\xff", b"\0\0\0\0")]);
     let expected = concat!(
+        "{\"change\":2,\"time_ms\":0,\"key\":\"b\",\"absent_since\":0}\n",
+        "{\"change\":3,\"time_ms\":0,\"key\":\"a\",\"absent_since\":0}\n",
+        r#"{"change":4,"time_ms":0,"key":"a","value":"old","create_revision":3,"mod_revision":3,"version":1}"#,
+        "\n",
+        "{\"change\":5,\"time_ms\":0,\"key64\":\"/w==\",\"absent_since\":0}\n",
         r#"{"key":"a","value":"é","create_revision":3,"mod_revision":4,"version":2}"#,
         "\n",
         r#"{"key":"b","value":"say \"hi\"\n","create_revision":2,"mod_revision":2,"version":1}"#,
@@ -66,7 +73,8 @@ fn lines_have_a_fixed_format() {
 #[test]
 fn tombstones_come_before_the_keys() {
     let mut store = store_of(&[(b"a", b""), (b"b", b""), (b"\xff", b""), (b"c", b"")]);
-    store.enable_tombstones();
+    store.apply_command(store.applied().next(), &Command::LimitHistory { limit_bytes: 1 });
+    store.apply_command(store.applied().next(), &Command::CompactTombstones { through: store.revision() });
     for key in [&b"b"[..], b"\xff", b"a"] {
         let delete = Command::Delete { key: Bytes::copy_from_slice(key), if_mod_revision: None };
         store.apply_command(store.applied().next(), &delete);
@@ -76,6 +84,7 @@ fn tombstones_come_before_the_keys() {
         "{\"deleted\":\"a\",\"revision\":8}\n",
         "{\"deleted\":\"b\",\"revision\":6}\n",
         "{\"deleted64\":\"/w==\",\"revision\":7}\n",
+        "{\"history_limit_bytes\":1,\"compacted\":0,\"restored\":0,\"archived\":8,\"time_ms\":0,\"floor_time_ms\":0}\n",
         "{\"key\":\"c\",\"value\":\"\",\"create_revision\":5,\"mod_revision\":5,\"version\":1}\n",
     );
     assert_eq!(String::from_utf8(all_lines(&store)).unwrap(), expected);
@@ -89,15 +98,121 @@ fn tombstones_come_before_the_keys() {
     let refused =
         |lines: &[&str]| parse(lines.concat().as_bytes(), 1, &store).expect_err("the lines are invalid");
     assert_eq!(refused(&[lines[1], lines[0]]), LineError::BlocksOutOfOrder);
-    assert_eq!(refused(&[lines[0], lines[4], lines[1]]), LineError::BlocksOutOfOrder);
-    assert_eq!(refused(&[lines[1]]), LineError::Tombstones { found: 1 }, "tombstones are not enabled");
-    assert_eq!(
-        refused(&["{\"forgotten\":6}\n", lines[2]]),
-        LineError::Tombstones { found: 1 },
-        "already compacted"
-    );
+    assert_eq!(refused(&[lines[0], lines[5], lines[1]]), LineError::BlocksOutOfOrder);
+    assert!(matches!(refused(&["{\"forgotten\":0}\n"]), LineError::Malformed { .. }));
     let [found, revision] = [9, 8].map(Revision::new);
     assert_eq!(refused(&[lines[0], &later]), LineError::Revision { found, revision });
+}
+
+/// Returns a store with a record of every kind, and its lines.
+fn with_history() -> (Store, [&'static str; 7]) {
+    let mut store = store_of(&[(b"a", b"1"), (b"b", b"2"), (b"b", b"3")]);
+    let success = vec![Op::DeleteRange { range: KeyRange::default(), prev_kv: false }];
+    let delete = Command::Txn(Txn { success, ..Txn::default() });
+    for (command, time_ms) in [
+        (Command::Authenticated(UserRef::User("ann".to_owned()), Box::new(delete)), 70),
+        (set(b"a", b""), 80),
+        (Command::Compact { revision: Revision::new(4) }, 90),
+    ] {
+        Step { command, time_ms: Some(time_ms) }.apply(&mut store);
+    }
+    let lines = [
+        r#"{"deleted":"b","revision":5}"#,
+        r#"{"history_limit_bytes":0,"compacted":4,"restored":0,"archived":0,"time_ms":90,"floor_time_ms":0}"#,
+        r#"{"change":4,"time_ms":0,"key":"b","size":1,"create_revision":3,"mod_revision":3,"version":1}"#,
+        concat!(
+            r#"{"change":5,"time_ms":70,"user":"ann","delete":true,"#,
+            r#""key":"a","value":"1","create_revision":2,"mod_revision":2,"version":1}"#
+        ),
+        r#"{"change":5,"op":1,"delete":true,"key":"b","value":"3","create_revision":3,"mod_revision":4,"version":2}"#,
+        r#"{"change":6,"time_ms":80,"key":"a","absent_since":5}"#,
+        r#"{"key":"a","value":"","create_revision":6,"mod_revision":6,"version":1}"#,
+    ];
+    (store, lines)
+}
+
+#[test]
+fn the_history_comes_directly_before_the_keys() {
+    let (store, lines) = with_history();
+    assert_eq!(String::from_utf8(all_lines(&store)).unwrap(), lines.join("\n") + "\n");
+}
+
+#[test]
+fn other_spellings_of_a_change_and_impossible_changes_are_refused() {
+    let good = with_history().1.join("\n") + "\n";
+    for (from, to) in [
+        (r#""op":1"#, r#""op":0"#),
+        (r#""op":1"#, r#""op":4294967296"#),
+        (r#""op":1"#, r#""op":1,"user":"ann""#),
+        (r#""time_ms":70"#, r#""time_ms":070"#),
+        (r#""time_ms":80,"#, ""),
+        (r#""user":"ann""#, r#""user":"""#),
+        (r#""user":"ann""#, r#""user":"\u0061nn""#),
+        (r#""user":"ann""#, r#""user64":"YW5u""#),
+        (r#""user":"ann""#, r#""user64":"/w==""#),
+        (r#""delete":true"#, r#""delete":false"#),
+        (r#""key":"b","size""#, r#""key":"","size""#),
+        (r#""size":1"#, r#""size":4294967296"#),
+        (r#""size":1"#, r#""size":1,"value":"2""#),
+        (r#""value":"3""#, r#""value64":"Mw==""#),
+        (r#""mod_revision":4"#, r#""mod_revision":5"#),
+        (r#""version":2"#, r#""version":0"#),
+        (r#""absent_since":5"#, r#""absent_since":6"#),
+        (
+            r#"{"change":6,"time_ms":80,"key":"a","absent_since":5"#,
+            r#"{"change":1,"time_ms":80,"key":"a","absent_since":0"#,
+        ),
+        (
+            r#""compacted":4,"restored":0,"archived":0,"time_ms":90"#,
+            r#""compacted":0,"restored":0,"archived":0,"time_ms":0"#,
+        ),
+        (r#""compacted":4,"restored":0"#, r#""restored":0,"compacted":4"#),
+        (r#""restored":0,"#, ""),
+    ] {
+        let found = error(&good.replacen(from, to, 1));
+        assert!(matches!(found, LineError::Malformed { .. }), "{to}: {found}");
+    }
+}
+
+#[test]
+fn a_history_with_a_gap_or_a_contradiction_is_refused() {
+    let (store, lines) = with_history();
+    let good = lines.join("\n") + "\n";
+    let without = |line: usize| good.replace(&format!("{}\n", lines[line]), "");
+    for (what, lines, revision) in [
+        ("a revision is missing", without(3).replace(&format!("{}\n", lines[4]), ""), 6),
+        ("a revision's first change is missing", without(3), 5),
+        ("the last revision is missing", without(5), 6),
+        ("a position is skipped", good.replace(r#""op":1"#, r#""op":2"#), 5),
+        ("the time goes backwards", good.replace(r#""time_ms":80"#, r#""time_ms":69"#), 6),
+        ("a key changes twice", good.replace(r#""key":"b","value""#, r#""key":"a","value""#), 5),
+        ("only some values were dropped", good.replace(r#""value":"3""#, r#""size":1"#), 5),
+    ] {
+        let expected = LineError::History { revision: Revision::new(revision) };
+        for block_bytes in [1, 10_000] {
+            assert_eq!(parse(lines.as_bytes(), block_bytes, &store).unwrap_err(), expected, "{what}");
+        }
+        let mut check = StoreCheck::default();
+        let added = check.add(BlockCheck::parse(lines.as_bytes()).unwrap());
+        assert_eq!(added.and_then(|()| check.state_hash(store.revision())), Err(expected), "{what}");
+    }
+}
+
+#[test]
+fn a_history_may_have_gaps_only_up_to_the_last_restore() {
+    let mut store = store_of(&[(b"a", b"")]);
+    let restore = |revision| Command::Bump { revision: Revision::new(revision) };
+    for (command, restored) in
+        [(restore(10), 10), (set(b"a", b""), 10), (restore(20), 20), (set(b"a", b""), 20)]
+    {
+        store.apply_command(store.applied().next(), &command);
+        let lines = String::from_utf8(all_lines(&store)).unwrap();
+        let read = parse(lines.as_bytes(), 1, &store).unwrap();
+        assert_eq!((read.state_hash(), read.history_status()), (store.state_hash(), store.history_status()));
+        let [field, earlier] = [restored, restored - 1].map(|revision| format!("\"restored\":{revision}"));
+        let refused = parse(lines.replace(&field, &earlier).as_bytes(), 1, &store).unwrap_err();
+        assert!(matches!(refused, LineError::History { .. }), "{refused}");
+    }
 }
 
 #[test]
@@ -134,8 +249,25 @@ fn lines_come_in_chunks_from_a_point_in_time_view() {
         store.apply_command(store.applied().next(), &set(b"00000", b"changed"));
         store.apply_command(store.applied().next(), &set(format!("0{count}-new").as_bytes(), b""));
     }
-    assert_eq!((total.len() as u64, count), (size_bytes, 3000));
+    assert_eq!((total.len() as u64, count), (size_bytes, 2 * 3000));
     assert_eq!(total, before);
+}
+
+#[test]
+fn an_evicted_value_is_freed_once_its_line_was_produced() {
+    let value = [b'v'; 1000];
+    let mut store = store_of(&[(&b"a"[..], &value[..]); 200]);
+    let [first, last] =
+        [2, 200].map(|revision| store.get_at(b"a", Revision::new(revision)).unwrap().unwrap());
+    let references = || [&first, &last].map(Arc::strong_count);
+    let (expected, mut lines, mut out) = (all_lines(&store), store.lines(), Vec::new());
+    store.apply_command(store.applied().next(), &Command::Compact { revision: store.revision() });
+    assert_eq!(references(), [2, 2]);
+    lines.next(&mut out);
+    assert_eq!(references(), [1, 2]);
+    while lines.next(&mut out) > 0 {}
+    assert_eq!(references(), [1, 1]);
+    assert_eq!(out, expected);
 }
 
 #[test]
@@ -190,6 +322,8 @@ fn an_unknown_line_type_is_reported() {
         good.replace("\"version\":2", "\"version\":2,\"quo\\nta\":7"),
         "{\"lease\":7,\"granted\":12,\"ttl_ms\":5,\"left_ms\":5,\"holder\":\"ann\"}\n".to_owned(),
         "{\"forgotten\":7,\"since\":5}\n".to_owned(),
+        "{\"history_limit_bytes\":7,\"max_age_ms\":5}\n".to_owned(),
+        "{\"change\":2,\"time_ms\":0,\"key\":\"a\",\"absent_since\":0,\"reason\":\"undo\"}\n".to_owned(),
         "{\"request\":\"1f0c\",\"index\":14,\"digest\":1,\"revision\":4,\"effect\":\"Appended\"}\n"
             .to_owned(),
         "{\"access\":{\"enabled\":true,\"roles\":{},\"users\":{},\"groups\":{}}}\n".to_owned(),
@@ -217,7 +351,7 @@ fn the_state_hash_is_what_the_documentation_says() {
         assert_eq!(hash_of(&lines), hash, "{line}");
     }
     let kinds: BTreeSet<_> = lines.lines().filter_map(|line| line.split('"').nth(1)).collect();
-    assert_eq!(kinds.len(), 9, "{kinds:?}");
+    assert_eq!(kinds.len(), 11, "{kinds:?}");
 }
 
 #[test]
@@ -275,11 +409,9 @@ proptest! {
 
     /// A store round-trips through its lines, whatever bytes it holds and however the lines are split into blocks.
     #[test]
-    fn a_store_round_trips_through_its_lines(history in history(), remembers: bool, block_bytes in 1_usize..2000) {
+    fn a_store_round_trips_through_its_lines(history in history(), limit_bytes in prop_oneof![Just(0), 1..5000_u64], block_bytes in 1_usize..2000) {
         let mut store = Store::new();
-        if remembers {
-            store.enable_tombstones();
-        }
+        store.apply_command(store.applied().next(), &Command::LimitHistory { limit_bytes });
         for command in &history {
             store.apply_command(store.applied().next(), command);
         }
@@ -307,7 +439,6 @@ proptest! {
         block_bytes in 1_usize..300,
     ) {
         let mut store = Store::new();
-        store.enable_tombstones();
         for command in &history {
             store.apply_command(store.applied().next(), command);
         }
@@ -318,6 +449,43 @@ proptest! {
         let read = parse(&out, block_bytes, &store).expect("a store's own snapshot lines are valid");
         prop_assert_eq!(&read, &store);
         prop_assert_eq!(read.recompute_hash(), store.state_hash());
+    }
+
+    /// A store that is rebuilt from its lines at any point has the same history, and then evicts the same records.
+    #[test]
+    fn a_rebuilt_store_has_the_same_history_and_evolves_identically(
+        steps in steps(),
+        rebuilt_at: prop::sample::Index,
+        chunk_bytes in 0_usize..600,
+        block_bytes in 1_usize..600,
+    ) {
+        let (earlier, later) = steps.split_at(rebuilt_at.index(steps.len() + 1));
+        let mut store = Store::new();
+        for step in earlier {
+            step.apply(&mut store);
+        }
+        let (mut lines, mut out, mut check) = (store.lines(), Vec::new(), StoreCheck::default());
+        let mut checked = 0;
+        while lines.next_chunk(chunk_bytes, &mut out) > 0 {
+            check.add(BlockCheck::parse(&out[checked..]).unwrap()).unwrap();
+            checked = out.len();
+        }
+        prop_assert_eq!(check.state_hash(store.revision()), Ok(store.state_hash()));
+        prop_assert_eq!(store.emptied().state_hash(), store.state_hash());
+        let mut read = parse(&out, block_bytes, &store).expect("a store's own snapshot lines are valid");
+        prop_assert_eq!((read.size_bytes(), store.size_bytes()), (out.len() as u64, out.len() as u64));
+        prop_assert_eq!(read.recompute_hash(), store.state_hash());
+        let all = Selection { limit: u32::MAX, max_bytes: usize::MAX, ..Selection::default() };
+        for revision in (1..store.revision().get()).map(Revision::new) {
+            prop_assert_eq!(read.page_at(&all, revision), store.page_at(&all, revision));
+        }
+        let summary = |store: &Store| (store.state_hash(), store.size_bytes(), store.history_status());
+        prop_assert_eq!(summary(&read), summary(&store));
+        for step in later {
+            prop_assert_eq!(step.apply(&mut read), step.apply(&mut store));
+            prop_assert_eq!(summary(&read), summary(&store));
+        }
+        prop_assert_eq!(all_lines(&read), all_lines(&store));
     }
 
     /// The same pairs have the same lines, whatever happened to other keys before and in whatever order the map grew.
@@ -342,6 +510,13 @@ proptest! {
                 store.apply_command(store.applied().next(), &delete);
             }
         }
+        // The history and the tombstones record the order, so both stores discard them.
+        for store in [&mut one, &mut other] {
+            let (evict, through) = (Command::LimitHistory { limit_bytes: 1 }, store.revision());
+            for command in [evict, Command::CompactTombstones { through }, Command::LimitHistory { limit_bytes: 0 }] {
+                store.apply_command(store.applied().next(), &command);
+            }
+        }
         let blocks = [StoreBlock::parse(&all_lines(&other)).expect("a store's own snapshot lines are valid")];
         let mut other = Store::assemble(blocks, other.applied(), other.revision()).expect("a store's own snapshot lines are valid");
         for (key, value) in pairs.iter().rev() {
@@ -362,11 +537,11 @@ proptest! {
         byte: u8,
     ) {
         let mut store = Store::new();
-        store.enable_tombstones();
         for command in &history {
             store.apply_command(store.applied().next(), command);
         }
         let mut lines = all_lines(&store);
+        prop_assume!(!lines.is_empty());
         let at = at.index(lines.len());
         let before = std::mem::replace(&mut lines[at], byte);
         if let Ok(read) = parse(&lines, 300, &store) {

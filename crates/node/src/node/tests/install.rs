@@ -29,14 +29,13 @@ fn loaded(bench: &mut Bench, index: u64) {
 }
 
 #[test]
-fn watchers_are_notified_that_the_map_was_replaced() {
+fn watchers_get_no_store_until_the_installed_one_is_loaded() {
     let mut bench = three_nodes();
     receive(&mut bench, 9);
     bench.persist();
     assert!(bench.node.loaded_store().is_none());
     loaded(&mut bench, 9);
-    assert_eq!(bench.replaced, Some(store_at(9).revision()));
-    assert!(bench.node.loaded_store().is_some());
+    assert_eq!(bench.node.loaded_store(), Some(&store_at(9)));
 }
 
 fn value(bench: &Bench, token: ClientToken) -> Option<u64> {
@@ -552,7 +551,6 @@ fn store_with_every_line_kind() -> Store {
         Command::Idempotent(request_id("second"), Box::new(delete(b"b"))),
     ];
     let mut store = Store::new();
-    store.enable_tombstones();
     for (command, index) in commands.iter().zip(1..) {
         store.apply_command(LogIndex::new(index), command);
     }
@@ -630,7 +628,7 @@ fn a_snapshot_with_lines_of_a_newer_version_is_refused_as_newer() {
     };
     let file = write(header(&store), Box::new(newer));
     let error = load_checked(&file).expect_err("the snapshot is rejected");
-    let reason = "block 0: line 2: unknown type of line \"quota\": use a newer lograft";
+    let reason = "block 0: line 5: unknown type of line \"quota\": use a newer lograft";
     assert!(error.contains("was written by a newer version") && error.ends_with(reason), "{error}");
     assert!(matches!(load(&file, 1), Err(SnapshotError::Newer { .. })));
 }

@@ -7,7 +7,7 @@ use super::*;
 use crate::memberships::decode;
 
 /// The least distance between the revision of a backup and that of the restored cluster.
-const REVISION_GAP: u64 = 1 << 40;
+const REVISION_GAP: u64 = 1 << 36;
 
 mod disks;
 mod levels;
@@ -610,17 +610,21 @@ fn a_restored_cluster_raises_its_revision_before_the_first_write() {
 
 #[test]
 fn a_later_restore_of_the_same_backup_begins_above_an_earlier_one() {
-    let first_revision = |started_us| {
+    let first_revision = |time_ms| {
         let mut bench = Bench::new(&[N1]);
-        (bench.node.config.is_restored, bench.node.config.started_us) = (true, started_us);
+        bench.node.config.is_restored = true;
+        bench.node.set_wall_clock(time_ms);
         let first = bench.ask(set("k", "v"));
         bench.ticks(160);
         (0..4).for_each(|_| bench.persist());
         bench.applied(first).expect("the write was applied").get()
     };
-    let (year_2027, minute) = (1_798_761_600_000_000, 60_000_000);
-    assert_eq!(first_revision(year_2027 + minute), first_revision(year_2027) + minute);
-    for wrong_clock in [minute, 1000 * year_2027] {
+    let (year_2027, minute) = (1_798_761_600_000, 60_000);
+    assert_eq!(first_revision(year_2027 + minute), first_revision(year_2027) + 100 * minute);
+    let year = 365 * 24 * 60 * minute;
+    let by_year: Vec<u64> = (0..30).map(|years| first_revision(year_2027 + years * year)).collect();
+    assert!(by_year.is_sorted_by(|earlier, later| earlier < later && *later < 10_u64.pow(14)), "{by_year:?}");
+    for wrong_clock in [minute, year_2027 + 31 * year, 1000 * year_2027, u64::MAX] {
         assert!((REVISION_GAP..3 * REVISION_GAP).contains(&first_revision(wrong_clock)), "{wrong_clock}");
     }
 }

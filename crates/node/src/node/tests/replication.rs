@@ -64,7 +64,7 @@ fn a_follower_has_its_write_before_it_applies_anything() {
     let mut effects = bench.node.begin_turn([Event::PeerRequest { envelope, reply_to: ReplyTo(7), request }]);
     assert_eq!((effects.writes.len(), bench.node.applied().get()), (1, 0));
     bench.node.end_turn(&mut effects);
-    assert_eq!((effects.changes.len(), bench.node.applied().get()), (1, 1));
+    assert_eq!((bench.node.store().len(), bench.node.applied().get()), (1, 1));
 }
 
 /// Lets `ms` pass while n2 acknowledges only heartbeats. Returns the write blockers.

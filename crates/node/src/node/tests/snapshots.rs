@@ -43,6 +43,12 @@ fn write(bench: &mut Bench, value: &str) {
     bench.persist();
 }
 
+/// Limits the history to nothing, so that overwriting a key does not grow the state.
+fn disable_history(bench: &mut Bench) {
+    bench.ask(ClientRequest::Write(lograft_kv::Command::LimitHistory { limit_bytes: 1 }));
+    bench.persist();
+}
+
 #[test]
 fn pitfall_37_an_added_node_writes_no_snapshot_with_the_membership_from_its_join() {
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(1));
@@ -104,6 +110,8 @@ fn a_snapshot_is_due_after_both_the_entry_and_byte_thresholds() {
 #[test]
 fn a_snapshot_is_due_when_the_log_has_grown_by_a_quarter_of_the_state() {
     let mut bench = alone_within(every(1));
+    disable_history(&mut bench);
+    write(&mut bench, "v");
     bench.ask(set("large", &"x".repeat(10_000)));
     bench.persist();
     while bench.snapshot.is_some() {
@@ -378,7 +386,8 @@ fn pitfall_54_a_shutdown_answers_pending_snapshot_requests() {
 #[test]
 fn the_log_is_compacted_to_the_older_of_two_snapshots() {
     let mut bench = alone_within(every(1_000_000));
-    (0..3).for_each(|_| write(&mut bench, "v"));
+    disable_history(&mut bench);
+    (0..2).for_each(|_| write(&mut bench, "v"));
     bench.ask(ClientRequest::Snapshot);
     bench.written();
     bench.ticks(100);
@@ -419,6 +428,7 @@ fn the_tail_is_shorter_by_what_the_log_grew_while_the_snapshot_was_written() {
     // Returns how many entries covered by the older snapshot remain in the log.
     let kept = |grown: u32| {
         let mut bench = alone_within(every(1_000_000));
+        disable_history(&mut bench);
         set_all(&mut bench, 0..100);
         bench.ask(ClientRequest::Snapshot);
         let older = bench.written().header.last.index.get();
@@ -443,7 +453,10 @@ fn pitfall_41_entries_covered_by_an_installed_snapshot_are_compacted_only_when_d
         let received = Some(bench.node.memberships.latest().clone());
         bench.peer(N2, install(N2, 1, id(index), received));
     }
-    bench.turn([Event::SnapshotLoaded { id: info(id(5)).id, store: Ok(Box::new(store_at(5))) }]);
+    bench.turn([Event::SnapshotLoaded {
+        id: info(id(5)).id,
+        store: Ok(Box::new(without_history(&store_at(5)))),
+    }]);
     bench.ticks(200);
     assert_eq!(
         (bench.compact, bench.retained_snapshots.take()),
@@ -465,7 +478,8 @@ fn an_abandoned_transfer_releases_no_entries_that_another_one_needs() {
     recovered.committed = LogIndex::new(20);
     let members = [N1, N2, N3].map(|id| Member { id, name: "n".to_owned(), peer_urls: Vec::new() });
     let files = vec![info(id(20)), info(id(10))];
-    let state = StartState { store: store_at(20), membership: Membership::first(&members), files };
+    let state =
+        StartState { store: without_history(&store_at(20)), membership: Membership::first(&members), files };
     let mut bench = Bench::started(state, recovered, Limits::default());
     bench.node.snapshots.start_transfer(N3, info(id(5)), view!(bench.node));
     bench.node.snapshots.start_transfer(N2, info(id(15)), view!(bench.node));

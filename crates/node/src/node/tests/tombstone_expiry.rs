@@ -1,4 +1,4 @@
-//! Tests of tombstone expiry, and of the changes published to watchers.
+//! Tests of tombstone expiry.
 
 use bytes::Bytes;
 use lograft_types::Revision;
@@ -8,6 +8,10 @@ use super::*;
 fn delete(key: &'static str) -> ClientRequest {
     let key = Bytes::from_static(key.as_bytes());
     ClientRequest::Write(lograft_kv::Command::Delete { key, if_mod_revision: None })
+}
+
+fn limit_history(limit_bytes: u64) -> ClientRequest {
+    ClientRequest::Write(lograft_kv::Command::LimitHistory { limit_bytes })
 }
 
 fn write(bench: &mut Bench, request: ClientRequest) {
@@ -29,32 +33,30 @@ fn tombstones_expire_after_the_retention_period() {
     for key in ["a", "b"] {
         write(&mut bench, set(key, "value"));
     }
-    assert_eq!(
-        bench.node.store().compacted_through(),
-        Some(Revision::new(1)),
-        "the first configuration enables tombstones"
-    );
+    write(&mut bench, limit_history(1));
     write(&mut bench, delete("a"));
     pass(&mut bench, 300);
     write(&mut bench, delete("b"));
     pass(&mut bench, 330);
-    assert_eq!(bench.node.store().compacted_through(), Some(Revision::new(1)));
+    assert_eq!(bench.node.store().compacted_through(), Revision::new(0));
     pass(&mut bench, 30);
-    assert_eq!(bench.node.store().compacted_through(), Some(Revision::new(4)), "b was deleted later");
+    assert_eq!(bench.node.store().compacted_through(), Revision::new(4), "b was deleted later");
     pass(&mut bench, 300);
-    assert_eq!(bench.node.store().compacted_through(), Some(Revision::new(5)));
+    assert_eq!(bench.node.store().compacted_through(), Revision::new(5));
     let last = bench.node.raft().last();
     pass(&mut bench, 2_000);
     assert_eq!(bench.node.raft().last(), last, "no tombstones are left, so nothing is proposed");
 }
 
 #[test]
-fn every_change_is_published_after_it_is_applied() {
-    let mut bench = alone();
-    write(&mut bench, set("k", "value"));
-    write(&mut bench, delete("nothing"));
-    write(&mut bench, delete("k"));
-    let published: Vec<_> =
-        bench.changes.iter().map(|change| (change.revision.get(), change.stored.is_some())).collect();
-    assert_eq!(published, [(2, true), (3, false)]);
+fn tombstones_do_not_expire_while_the_history_needs_them() {
+    let mut bench = alone_within(Limits { tombstone_retention_ms: 6_400, ..Limits::default() });
+    write(&mut bench, set("a", "value"));
+    write(&mut bench, delete("a"));
+    let last = bench.node.raft().last();
+    pass(&mut bench, 1_000);
+    assert_eq!(bench.node.raft().last(), last, "nothing is proposed");
+    write(&mut bench, limit_history(1));
+    pass(&mut bench, 30);
+    assert_eq!(bench.node.store().compacted_through(), Revision::new(3));
 }

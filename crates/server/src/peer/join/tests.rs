@@ -1,7 +1,12 @@
 //! Tests how members answer join requests, and how a joining node interprets the answers.
 
-use super::*;
+use std::sync::Arc;
+
+use lograft_proto::v1::raft_server::Raft;
 use lograft_types::level;
+use tonic::Request;
+
+use super::*;
 
 const CLUSTER: ClusterId = ClusterId::new(9);
 

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::http;
-use lograft_client::{Client, Options};
+use lograft_client::{Options, RawClient};
 use lograft_node::limits::{KIB, Limits, MIB};
 use lograft_service::Reason;
 use lograft_service::admission::MAX_EXECUTING;
@@ -230,7 +230,7 @@ async fn an_idle_connection_closes_gracefully_and_one_with_a_request_stays_open(
 async fn an_old_connection_ends_in_order_and_no_client_sees_an_error() {
     let port = Port::open_with(Limits::default(), 99, Timeouts { age: SHORT, ..LONG }).await;
     let options = Options { endpoints: vec![port.address.to_string()], ..Options::default() };
-    let client = Client::new(&options).unwrap();
+    let client = RawClient::new(&options).unwrap();
     let mut watch = client.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });
     watch.next().await.expect("the watch starts");
     let begun = Instant::now();

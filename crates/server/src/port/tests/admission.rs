@@ -354,3 +354,19 @@ async fn a_page_of_tiny_pairs_counts_with_their_overhead() {
     let reserved_bytes = port.reserved_bytes();
     assert!(reserved_bytes >= list.read().await.unwrap().body_bytes);
 }
+
+#[tokio::test]
+async fn a_waiting_write_counts_with_its_encoded_copy_unless_it_is_small() {
+    let port = Port::open(long_timeout_limits()).await;
+    port.script.hold();
+    for protocol in PROTOCOLS {
+        for (value_bytes, expected) in [(3 * KIB, 0..10 * KIB), (MIB, 2 * MIB..2 * MIB + 16 * KIB)] {
+            port.script.clear_seen();
+            let exchange = RawRequest::set(protocol, value_bytes).send(&port).await;
+            until("the node has the write", || writes(&port) == 1).await;
+            assert!(expected.contains(&port.reserved_bytes()), "{protocol:?}: {}", port.reserved_bytes());
+            drop(exchange);
+            released(&port).await;
+        }
+    }
+}

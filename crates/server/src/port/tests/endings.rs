@@ -254,3 +254,48 @@ async fn token_revoked_on_a_stream(protocol: Protocol) {
     released(&port).await;
     ends_with(&port, &mut exchange, Some(Reason::Unauthenticated)).await;
 }
+
+/// HTTP/2 flow control does not apply to headers, so only a full socket keeps such a response in the server.
+#[tokio::test]
+async fn an_error_without_a_body_is_counted_until_it_is_written() {
+    const PADDING_BYTES: usize = 12 * KIB;
+    let port = open().await;
+    fill(&port).await;
+    let round_trips = async || {
+        for _ in 0..50 {
+            RawRequest::set(Protocol::Http1, 1).send(&port).await.read().await.unwrap();
+        }
+    };
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(256 << 10).unwrap();
+    let (mut unread, writer) = socket.connect(port.address).await.unwrap().into_split();
+    // The client's HTTP library reads from a pipe that stays empty, instead of from the socket.
+    let (silent, _open) = tokio::io::duplex(1);
+    let mut builder = h2::client::Builder::new();
+    builder.initial_window_size(1 << 30).initial_connection_window_size(1 << 30);
+    let (mut sender, connection) = builder.handshake(tokio::io::join(silent, writer)).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let mut send = async |request: RawRequest| {
+        std::future::poll_fn(|context| sender.poll_ready(context)).await.unwrap();
+        let head = http::Request::from_parts(request.head, ());
+        let (response, mut body) = sender.send_request(head, false).unwrap();
+        body.send_data(bytes::Bytes::from(request.body), true).unwrap();
+        (response, body)
+    };
+    let _list = send(RawRequest::list(Protocol::Http2)).await;
+    unread.read_exact(&mut [0; KIB]).await.unwrap();
+    // The round trips give the server time to fill the socket.
+    round_trips().await;
+    let list_bytes = port.reserved_bytes();
+    assert!(list_bytes >= LIST_BYTES, "{list_bytes}");
+
+    port.script.clear_seen();
+    port.script.fail_with(RequestError::NoLeader { waited_ms: 5000 });
+    let _error = send(RawRequest::set(Protocol::Grpc, 1).header("padding", &"p".repeat(PADDING_BYTES))).await;
+    until("the node has the write", || writes(&port) == 1).await;
+    round_trips().await;
+    assert!(port.reserved_bytes() > list_bytes + PADDING_BYTES, "{} {list_bytes}", port.reserved_bytes());
+    connection.abort();
+    drop(unread);
+    released(&port).await;
+}

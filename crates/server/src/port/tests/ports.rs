@@ -69,6 +69,27 @@ async fn a_page_of_another_site_calls_nothing() {
     assert!(port.script.seen().is_empty());
 }
 
+/// nginx replaces `Host` by default, so only `Origin` has the page's host name.
+#[tokio::test]
+async fn a_rebound_page_cannot_write_through_a_proxy() {
+    let (port, _) = port().await;
+    for (origin, status) in [
+        ("http://evil.example", 403),
+        ("http://203.0.113.7", 403),
+        ("http://[2001:db8::7]:81", 403),
+        ("http://10.0.0.9:8080", 200),
+    ] {
+        for line in ["PUT /v1/kv/k", "POST /v3/kv/txn"] {
+            let request = format!(
+                "{line} HTTP/1.1\r\nhost: lograft_http\r\norigin: {origin}\r\nconnection: close\r\n\
+                 content-type: application/json\r\ncontent-length: 2\r\n\r\n{{}}"
+            );
+            let answer = http1(&port, request.as_bytes()).await;
+            assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{origin}: {line}: {answer}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn an_unknown_service_or_method_is_unimplemented() {
     let (clients, _) = port().await;

@@ -1,0 +1,113 @@
+//! Background jobs: the disk I/O and other slow work that must not block the actor.
+//!
+//! Each job runs on another thread. Its result, if it has one, returns to the actor as an [`Event`].
+
+use std::sync::Arc;
+
+use lograft_kv::Store;
+use lograft_node::{Effects, Event, Load};
+use lograft_storage::{HostOs, LogReader};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use crate::metrics::Metrics;
+use crate::snapshot_files::SnapshotFiles;
+use crate::tasks::{blocking, spawn};
+
+/// The capacity of the queue of results. It is small, because few jobs run at a time.
+const QUEUE_CAPACITY: usize = 16;
+
+/// Starts background jobs. See the [module](self).
+#[derive(Debug)]
+pub(crate) struct Jobs {
+    reader: LogReader<HostOs>,
+    files: SnapshotFiles,
+    metrics: Arc<Metrics>,
+    done: mpsc::Sender<Event>,
+}
+
+impl Jobs {
+    /// Also returns the queue of results.
+    pub(crate) fn new(
+        reader: LogReader<HostOs>,
+        files: SnapshotFiles,
+        metrics: Arc<Metrics>,
+    ) -> (Self, mpsc::Receiver<Event>) {
+        let (done, results) = mpsc::channel(QUEUE_CAPACITY);
+        (Self { reader, files, metrics, done }, results)
+    }
+
+    /// Starts the jobs in `effects` that work on the store or on snapshot files.
+    pub(crate) fn start(&self, effects: Effects, now: Instant) {
+        if let Some(order) = effects.snapshot {
+            let (done, metrics) = (self.done.clone(), Arc::clone(&self.metrics));
+            let written = self.files.write(order);
+            spawn(async move {
+                let result = written.await;
+                metrics.snapshot_seconds.observe(now.elapsed().as_secs_f64());
+                // Ignore the error: the actor may have stopped.
+                drop(done.send(Event::SnapshotWritten(result)).await);
+            });
+        }
+        if let Some(entry) = effects.long_entry {
+            self.spawn_job(move || Some(Event::Applied(entry.apply())));
+        }
+        if let Some(id) = effects.load_snapshot {
+            let files = self.files.clone();
+            self.spawn_job(move || Some(Event::SnapshotLoaded { id, store: files.load(id).map(Box::new) }));
+        }
+        if let Some(indexes) = effects.retained_snapshots {
+            let files = self.files.clone();
+            self.spawn_job(move || {
+                files.keep(&indexes);
+                None
+            });
+        }
+        if let Some(store) = effects.discarded {
+            self.discard(store);
+        }
+    }
+
+    /// Reads log entries on a blocking thread.
+    pub(crate) fn read_log(&self, load: Load) {
+        let reader = self.reader.clone();
+        let done = self.done.clone();
+        let reading = tokio::spawn(blocking(move || {
+            reader.read(load.first, load.last, load.max_bytes).map_err(|error| error.to_string())
+        }));
+        spawn(async move {
+            // Always send a result: without one, the node would never apply another entry.
+            let entries = reading.await.unwrap_or_else(|panic| Err(panic.to_string()));
+            // Ignore the error: the actor may have stopped.
+            drop(done.send(Event::Loaded { entries }).await);
+        });
+    }
+
+    /// Drops a store on another thread, because that may be slow.
+    pub(crate) fn discard(&self, store: Store) {
+        self.spawn_job(move || {
+            drop(store);
+            None
+        });
+    }
+
+    /// Measures the free disk space on another thread, because the call may hang on a failing disk.
+    pub(crate) fn measure_space(&self) {
+        let files = self.files.clone();
+        self.spawn_job(move || {
+            let free_bytes = files.free_bytes()?;
+            Some(Event::Space { unfinished_bytes: files.unfinished_bytes(), free_bytes })
+        });
+    }
+
+    /// Runs `work` on a thread that may block, and passes the resulting event to the node.
+    fn spawn_job(&self, work: impl FnOnce() -> Option<Event> + Send + 'static) {
+        let done = self.done.clone();
+        spawn(async move {
+            if let Some(event) = blocking(work).await {
+                // Ignore the error: the actor may have stopped.
+                drop(done.send(event).await);
+            }
+        });
+    }
+}

@@ -1,0 +1,123 @@
+//! The Cluster and Maintenance services.
+
+use lograft_node::{Header, WriteBlocker};
+use lograft_proto::etcd::etcdserverpb as pb;
+use lograft_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
+use lograft_service::{Members, Reason, Reply};
+use lograft_types::{ConfiguredMember, NodeId, Revision};
+use tonic::Code;
+
+use super::error::{Failure, NO_LEADER};
+use super::header;
+use crate::call::Call;
+
+/// Lists the members in the order of their ids. Members announce their client URLs when they connect, so those of a
+/// member that has been down since this node started are missing. Clients then leave it out of their endpoints.
+pub(super) async fn member_list(
+    call: Call,
+    request: pb::MemberListRequest,
+) -> Result<pb::MemberListResponse, Failure> {
+    let Reply { header: at, value: Members { membership, status } } =
+        call.service().members_for_client(&call.context, !request.linearizable).await?;
+    let known = status.map(|status| status.members).unwrap_or_default();
+    let convert = |member: ConfiguredMember| pb::Member {
+        id: member.id.get(),
+        client_ur_ls: known
+            .iter()
+            .find(|known| known.id == member.id)
+            .map_or(member.client_urls, |known| known.client_urls.clone()),
+        is_learner: membership.learners.contains(&member.id),
+        name: member.name,
+        peer_ur_ls: member.peer_urls,
+    };
+    let mut members: Vec<_> = membership.members.into_iter().map(convert).collect();
+    members.sort_by_key(|member| member.id);
+    Ok(pb::MemberListResponse { header: header(Header { revision: Revision::new(0), ..at }), members })
+}
+
+pub(super) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
+    let summary = call.service().summary(&call.context).await?;
+    // etcdctl divides by the size.
+    let size = summary.state_bytes.max(1).cast_signed();
+    let error = |blocker: &WriteBlocker| match blocker {
+        WriteBlocker::NoLeader => NO_LEADER.to_owned(),
+        blocker => blocker.to_string(),
+    };
+    Ok(pb::StatusResponse {
+        header: header(summary.header),
+        version: call.front_end.etcd_version.clone(),
+        db_size: size,
+        db_size_in_use: size,
+        leader: summary.leader.map_or(0, NodeId::get),
+        raft_index: summary.commit_index.get(),
+        raft_term: summary.header.term.get(),
+        raft_applied_index: summary.applied_index.get(),
+        errors: summary.write_blockers.iter().map(error).collect(),
+        is_learner: summary.is_learner,
+        ..Default::default()
+    })
+}
+
+/// Reports NOSPACE while this node rejects writes for lack of disk space. The alarm clears itself.
+pub(super) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Failure> {
+    let summary = call.service().summary(&call.context).await?;
+    let is_listed = match AlarmAction::try_from(request.action) {
+        Ok(AlarmAction::Get) => matches!(request.alarm(), pb::AlarmType::None | pb::AlarmType::Nospace),
+        Ok(AlarmAction::Deactivate) => false,
+        Ok(AlarmAction::Activate) => {
+            let text =
+                "Lograft does not offer activating an alarm: a node reports NOSPACE while its disk is full";
+            return Err(Failure::Protocol(Code::Unimplemented, text));
+        }
+        Err(_) => return Err(Failure::invalid("the alarm request has an unknown action")),
+    };
+    let is_full = |blocker: &WriteBlocker| {
+        matches!(blocker, WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. })
+    };
+    let alarm =
+        pb::AlarmMember { member_id: summary.header.node.get(), alarm: pb::AlarmType::Nospace.into() };
+    let alarms = (is_listed && summary.write_blockers.iter().any(is_full)).then_some(alarm);
+    Ok(pb::AlarmResponse { header: header(summary.header), alarms: alarms.into_iter().collect() })
+}
+
+/// Does nothing, because snapshots have no free space to reclaim. etcd's response has no header either.
+pub(super) async fn defragment(
+    call: Call,
+    _: pb::DefragmentRequest,
+) -> Result<pb::DefragmentResponse, Failure> {
+    call.service().summary(&call.context).await?;
+    Ok(pb::DefragmentResponse { header: None })
+}
+
+pub(super) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse, Failure> {
+    let pb::HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest { revision: 0 }).await?;
+    Ok(pb::HashResponse { header, hash })
+}
+
+pub(super) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Failure> {
+    let revision = (request.revision > 0).then(|| Revision::new(request.revision.cast_unsigned()));
+    let Reply { header: at, value } = call.service().pairs_hash(&call.context, revision).await?;
+    Ok(pb::HashKvResponse {
+        header: header(at),
+        hash: value.hash as u32,
+        compact_revision: match value.compacted.get() {
+            0 => -1,
+            compacted => compacted.cast_signed(),
+        },
+        hash_revision: value.revision.get().cast_signed(),
+    })
+}
+
+/// Unlike in etcd, any member accepts the request.
+pub(super) async fn move_leader(
+    call: Call,
+    request: pb::MoveLeaderRequest,
+) -> Result<pb::MoveLeaderResponse, Failure> {
+    match call.service().transfer_leadership(&call.context, &request.target_id.to_string()).await {
+        Ok(reply) => Ok(pb::MoveLeaderResponse { header: header(reply.header) }),
+        Err(error) if error.reason == Reason::MemberNotFound => {
+            Err(Failure::Protocol(Code::FailedPrecondition, "etcdserver: bad leader transferee"))
+        }
+        Err(error) => Err(error.into()),
+    }
+}

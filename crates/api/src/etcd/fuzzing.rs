@@ -1,0 +1,97 @@
+//! A fuzz target for `testing/fuzz` that sends arbitrary bytes as requests of etcd's API.
+
+use std::pin::pin;
+
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{Request, StatusCode};
+use futures_util::{FutureExt, StreamExt};
+use lograft_node::limits::Limits;
+use lograft_service::Reason;
+use serde_json::Value;
+use tonic::Status;
+
+use super::error::REASON;
+use super::output::prefix;
+use super::{gateway, is_etcd};
+use crate::Session;
+use crate::fuzzing::{keeps_to, run};
+
+/// The most requests sent from one input.
+const MAX_REQUESTS: usize = 8;
+
+/// How often the scripted node gets to run before a call counts as waiting, like an idle watch or a contended lock.
+const TURNS: usize = 64;
+
+/// Sends each line of the input as a request: a path, a space and a body. The body is JSON for a path of the gateway,
+/// and a protobuf message for any other. Returns a label for the outcome of the last request.
+///
+/// Asserts that no request causes an internal error, that no request over a limit reaches the node, and that the
+/// gateway responds with well-formed JSON.
+pub fn etcd(bytes: &[u8]) -> &'static str {
+    let limits = Limits { max_key_bytes: 24, max_value_bytes: 64, ..Limits::default() };
+    run(limits, async |session, script| {
+        let mut reached = "no request";
+        for request in bytes.split(|byte| *byte == b'\n').filter_map(parse).take(MAX_REQUESTS) {
+            reached = exchange(session, request).await;
+        }
+        script.seen().iter().for_each(|(request, _)| keeps_to(request, &limits));
+        reached
+    })
+}
+
+fn parse(line: &[u8]) -> Option<Request<Body>> {
+    let mut parts = line.splitn(2, |byte| *byte == b' ');
+    let (path, body) = (str::from_utf8(parts.next()?).ok()?, parts.next()?);
+    let request = if gateway::strip_prefix(path).is_some() {
+        Request::post(path).body(body.to_vec().into())
+    } else {
+        let framed = [&prefix(u32::try_from(body.len()).ok()?), body].concat();
+        Request::post(path).header(CONTENT_TYPE, "application/grpc").body(framed.into())
+    };
+    request.ok().filter(|request| is_etcd(request.uri().path()))
+}
+
+/// Returns the output of `future`, or `None` if it waits for something that will not happen.
+async fn unless_waiting<T>(future: impl Future<Output = T>) -> Option<T> {
+    let mut future = pin!(future);
+    for _ in 0..TURNS {
+        if let Some(output) = future.as_mut().now_or_never() {
+            return Some(output);
+        }
+        tokio::task::yield_now().await;
+    }
+    None
+}
+
+async fn exchange(session: &Session, request: Request<Body>) -> &'static str {
+    let is_grpc = crate::grpc::is_grpc(&request);
+    let Some(served) = unless_waiting(session.serve(request)).await else { return "waiting" };
+    let (head, body) = served.response.into_parts();
+    let (mut frames, mut text) = (body.into_data_stream(), Vec::new());
+    while let Some(Some(frame)) = unless_waiting(frames.next()).await {
+        text.extend(frame.expect("an error is sent in the body"));
+    }
+    // The code does not identify an internal error: etcd has errors of its own with the code UNKNOWN.
+    assert!(head.headers.get(REASON).is_none_or(|reason| reason != Reason::Internal.as_str()), "{head:?}");
+    if is_grpc {
+        return if head.headers.contains_key(Status::GRPC_STATUS) { "grpc error" } else { "grpc" };
+    }
+    let documents = serde_json::Deserializer::from_slice(&text).into_iter::<Value>();
+    let documents: Vec<_> = documents.map(|document| document.expect("a response is JSON")).collect();
+    match &documents[..] {
+        [first, ..] if first["result"].is_object() => "stream",
+        [] => "empty stream",
+        [_] if head.status == StatusCode::OK => "ok",
+        [error] => {
+            assert!(error["code"].is_u64() && error["message"].is_string(), "{error}");
+            "error"
+        }
+        _ => panic!("several documents outside a stream: {documents:?}"),
+    }
+}
+
+#[test]
+fn the_corpus_reaches_every_outcome() {
+    lograft_fuzzing::play("etcd", etcd, &["ok", "error", "stream", "waiting", "grpc", "grpc error"]);
+}

@@ -1,0 +1,323 @@
+//! The KV service: Range, Put, DeleteRange, Txn and Compact.
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream;
+use lograft_kv::{
+    Attachment, Compare, CompareTarget, KeyValue, Op, OpEffect, Operand, Ordering, Page, Revisions,
+    Selection, Sort, Txn, TxnEffect,
+};
+use lograft_node::{Consistency, Header};
+use lograft_proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget as Target, TargetUnion};
+use lograft_proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
+use lograft_proto::etcd::etcdserverpb::request_op::Request;
+use lograft_proto::etcd::etcdserverpb::response_op::Response;
+use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
+use lograft_service::{DeleteRange, Read, Reply, WriteOptions};
+use lograft_types::{LeaseId, Revision};
+use tonic::Code;
+
+use super::error::Failure;
+use super::output::{Output, Skeleton, chunk, measure};
+use super::{Responses, header, key_range, key_value};
+use crate::call::Call;
+
+pub(super) async fn range(call: Call, request: pb::RangeRequest) -> Result<Output, Failure> {
+    let consistency = consistency(request.serializable);
+    let operation = read_operation(request)?;
+    if let Op::Get { key } = operation {
+        let Reply { header: at, value } = call.service().get(&call.context, key, consistency).await?;
+        return Ok(Output::message(&pb::RangeResponse { header: header(at), ..listed(&found(value)) }));
+    }
+    let (range, Read { scans, .. }) = read_one(&call, operation, consistency).await?;
+    Ok(Output::with_scans(Skeleton::Range(range), scans))
+}
+
+/// Sends a range in chunks. Only the last one has the header, `more` and `count`.
+pub(super) async fn range_stream(
+    call: Call,
+    request: pb::RangeRequest,
+) -> Result<Responses<pb::RangeStreamResponse>, Failure> {
+    let consistency = consistency(request.serializable);
+    let (last, Read { mut scans, .. }) = read_one(&call, read_operation(request)?, consistency).await?;
+    let chunks = stream::unfold(scans.pop().flatten(), |scan| async {
+        let mut scan = scan?;
+        Some((chunk(&scan.next().await?), Some(scan)))
+    });
+    let responses = chunks.chain(stream::iter([last]));
+    Ok(responses.map(|range| Ok(pb::RangeStreamResponse { range_response: Some(range) })).boxed())
+}
+
+async fn read_one(
+    call: &Call,
+    operation: Op,
+    consistency: Consistency,
+) -> Result<(pb::RangeResponse, Read), Failure> {
+    let txn = Txn { success: vec![operation], ..Txn::default() };
+    let Reply { header: at, value: mut read } =
+        call.service().read(&call.context, txn, consistency, measure).await?;
+    let Some(OpEffect::Listed(page)) = read.effect.effects.pop() else {
+        unreachable!("a read should return a page")
+    };
+    Ok((pb::RangeResponse { header: header(at), ..listed(&page) }, read))
+}
+
+pub(super) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse, Failure> {
+    let Op::Set { key, value, lease, prev_kv } = put_operation(request)? else {
+        unreachable!("a Put is a Set")
+    };
+    let options = WriteOptions { prev_kv, ..WriteOptions::default() };
+    let reply =
+        call.service().set(&call.context, key, value, lease, options).await.map_err(Failure::for_write)?;
+    Ok(pb::PutResponse { header: header(reply.header), prev_kv: reply.value.as_ref().map(pair) })
+}
+
+pub(super) async fn delete_range(
+    call: Call,
+    request: pb::DeleteRangeRequest,
+) -> Result<pb::DeleteRangeResponse, Failure> {
+    let (service, context) = (call.service(), &call.context);
+    let reply = match delete_operation(request)? {
+        Op::Delete { key, prev_kv } => {
+            service.delete(context, key, WriteOptions { prev_kv, ..WriteOptions::default() }).await
+        }
+        Op::DeleteRange { range, prev_kv } => {
+            service.delete_range(context, DeleteRange { range, prev_kv, ..DeleteRange::default() }).await
+        }
+        _ => unreachable!("a DeleteRange deletes a key or a range"),
+    };
+    let Reply { header: at, value } = reply.map_err(Failure::for_write)?;
+    Ok(pb::DeleteRangeResponse { header: header(at), ..deleted(value.deleted, &value.prev) })
+}
+
+pub(super) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Output, Failure> {
+    let is_serializable = |operation: &pb::RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
+    let operations = || request.success.iter().chain(&request.failure);
+    // Unlike etcd, a transaction that has only comparisons is linearizable.
+    let consistency = consistency(operations().next().is_some() && operations().all(is_serializable));
+    let (service, context, txn) = (call.service(), &call.context, transaction(request)?);
+    if txn.is_write() {
+        let reply = service.txn(context, txn, None, consistency).await.map_err(Failure::for_write)?;
+        return Ok(Output::message(&txn_response(reply.header, &reply.value)));
+    }
+    let Reply { header: at, value } = service.read(context, txn, consistency, measure).await?;
+    Ok(Output::with_scans(Skeleton::Txn(txn_response(at, &value.effect)), value.scans))
+}
+
+pub(super) async fn compact(
+    call: Call,
+    request: pb::CompactionRequest,
+) -> Result<pb::CompactionResponse, Failure> {
+    let revision = positive(request.revision).ok_or(Failure::COMPACTED)?;
+    let at = call.service().compact(&call.context, revision).await.map_err(Failure::for_write)?;
+    Ok(pb::CompactionResponse { header: header(at) })
+}
+
+const fn consistency(is_serializable: bool) -> Consistency {
+    if is_serializable { Consistency::Serializable } else { Consistency::Linearizable }
+}
+
+fn positive(revision: i64) -> Option<Revision> {
+    u64::try_from(revision).ok().filter(|revision| *revision > 0).map(Revision::new)
+}
+
+fn required(key: Bytes) -> Result<Bytes, Failure> {
+    if key.is_empty() { Err(Failure::EMPTY_KEY) } else { Ok(key) }
+}
+
+/// Converts a Range to a Get if it is a plain read of one key, and to a complete List otherwise.
+fn read_operation(request: pb::RangeRequest) -> Result<Op, Failure> {
+    let key = required(request.key)?;
+    let invalid_sort = |_| Failure::invalid("etcdserver: invalid sort option");
+    let reverse = SortOrder::try_from(request.sort_order).map_err(invalid_sort)? == SortOrder::Descend;
+    let sort = match SortTarget::try_from(request.sort_target).map_err(invalid_sort)? {
+        SortTarget::Key => Sort::Key,
+        SortTarget::Version => Sort::Version,
+        SortTarget::Create => Sort::CreateRevision,
+        SortTarget::Mod => Sort::ModRevision,
+        SortTarget::Value => Sort::Value,
+    };
+    // 0 means no bound. Every revision is above a negative minimum, and none is below a negative maximum.
+    let bounds = |min, max: i64| Revisions {
+        min: positive(min),
+        max: (max != 0).then(|| positive(max).unwrap_or_default()),
+    };
+    let (created, modified) = (
+        bounds(request.min_create_revision, request.max_create_revision),
+        bounds(request.min_mod_revision, request.max_mod_revision),
+    );
+    let (revision, keys_only, count_only) =
+        (positive(request.revision), request.keys_only, request.count_only);
+    let is_plain = (created, modified, revision, keys_only, count_only) == Default::default();
+    if request.range_end.is_empty() && is_plain {
+        return Ok(Op::Get { key });
+    }
+    let limit = u32::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(u32::MAX);
+    let all = Selection::all(key_range(key, request.range_end));
+    Ok(Op::List(Selection {
+        created,
+        modified,
+        sort,
+        reverse,
+        limit,
+        keys_only,
+        count_only,
+        revision,
+        ..all
+    }))
+}
+
+fn put_operation(request: pb::PutRequest) -> Result<Op, Failure> {
+    let key = required(request.key)?;
+    if request.ignore_value && !request.value.is_empty() {
+        return Err(Failure::invalid("etcdserver: value is provided"));
+    }
+    let lease = match (request.lease, request.ignore_lease) {
+        (0, false) => Attachment::None,
+        (0, true) => Attachment::Kept,
+        (lease, false) => Attachment::To(LeaseId::new(lease.cast_unsigned())),
+        (_, true) => return Err(Failure::invalid("etcdserver: lease is provided")),
+    };
+    Ok(Op::Set {
+        key,
+        value: (!request.ignore_value).then_some(request.value),
+        lease,
+        prev_kv: request.prev_kv,
+    })
+}
+
+fn delete_operation(request: pb::DeleteRangeRequest) -> Result<Op, Failure> {
+    let (key, prev_kv) = (required(request.key)?, request.prev_kv);
+    Ok(match request.range_end.is_empty() {
+        true => Op::Delete { key, prev_kv },
+        false => Op::DeleteRange { range: key_range(key, request.range_end), prev_kv },
+    })
+}
+
+/// Converts a transaction. The decoder's depth limit bounds the recursion.
+fn transaction(request: pb::TxnRequest) -> Result<Txn, Failure> {
+    let operation = |operation: pb::RequestOp| match operation.request {
+        Some(Request::RequestRange(range)) => read_operation(range),
+        Some(Request::RequestPut(put)) => put_operation(put),
+        Some(Request::RequestDeleteRange(delete)) => delete_operation(delete),
+        Some(Request::RequestTxn(inner)) => transaction(inner).map(Op::Txn),
+        None => Err(Failure::KEY_NOT_FOUND),
+    };
+    Ok(Txn {
+        if_lease: None,
+        compare: request.compare.into_iter().map(compare).collect::<Result<_, _>>()?,
+        success: request.success.into_iter().map(operation).collect::<Result<_, _>>()?,
+        failure: request.failure.into_iter().map(operation).collect::<Result<_, _>>()?,
+    })
+}
+
+fn compare(compare: pb::Compare) -> Result<Compare, Failure> {
+    let key = required(compare.key)?;
+    let keys = match compare.range_end.is_empty() {
+        true => CompareTarget::Key(key),
+        false => CompareTarget::Range(key_range(key, compare.range_end)),
+    };
+    let unknown =
+        |_| Failure::Protocol(Code::InvalidArgument, "the comparison has an unknown result or target");
+    let result = match CompareResult::try_from(compare.result).map_err(unknown)? {
+        CompareResult::Equal => Ordering::Equal,
+        CompareResult::NotEqual => Ordering::NotEqual,
+        CompareResult::Greater => Ordering::Greater,
+        CompareResult::Less => Ordering::Less,
+    };
+    let target = Target::try_from(compare.target).map_err(unknown)?;
+    // An operand that does not belong to the target counts as 0.
+    let number = match (target, compare.target_union) {
+        (Target::Value, Some(TargetUnion::Value(value))) => {
+            return Ok(Compare { keys, result, operand: Operand::Value(value) });
+        }
+        (Target::Version, Some(TargetUnion::Version(number)))
+        | (Target::Create, Some(TargetUnion::CreateRevision(number)))
+        | (Target::Mod, Some(TargetUnion::ModRevision(number)))
+        | (Target::Lease, Some(TargetUnion::Lease(number))) => number,
+        _ => 0,
+    };
+    // Every version and revision is above a negative operand, and none has the highest value.
+    let (result, number) = match result {
+        _ if number >= 0 || target == Target::Lease => (result, number.cast_unsigned()),
+        Ordering::Greater | Ordering::NotEqual => (Ordering::NotEqual, u64::MAX),
+        Ordering::Less | Ordering::Equal => (Ordering::Equal, u64::MAX),
+    };
+    let operand = match target {
+        Target::Version => Operand::Version(number),
+        Target::Create => Operand::CreateRevision(Revision::new(number)),
+        Target::Mod => Operand::ModRevision(Revision::new(number)),
+        Target::Lease => Operand::Lease(LeaseId::new(number)),
+        Target::Value => Operand::Value(Bytes::new()),
+    };
+    Ok(Compare { keys, result, operand })
+}
+
+fn pair(pair: &KeyValue) -> mvccpb::KeyValue {
+    key_value(pair.key.clone(), &pair.stored)
+}
+
+fn found(pair: Option<KeyValue>) -> Page {
+    Page { count: Some(pair.is_some().into()), items: pair.into_iter().collect(), more: false }
+}
+
+fn listed(page: &Page) -> pb::RangeResponse {
+    pb::RangeResponse {
+        more: page.more,
+        count: page.count.unwrap_or_default().cast_signed(),
+        ..chunk(&page.items)
+    }
+}
+
+fn deleted(deleted: u64, prev: &[KeyValue]) -> pb::DeleteRangeResponse {
+    pb::DeleteRangeResponse {
+        header: None,
+        deleted: deleted.cast_signed(),
+        prev_kvs: prev.iter().map(pair).collect(),
+    }
+}
+
+fn txn_response(at: Header, effect: &TxnEffect) -> pb::TxnResponse {
+    let last = at.revision.get().cast_signed();
+    let mut revision = last - i64::from(effect.is_change());
+    pb::TxnResponse { header: header(at), ..results(effect, &mut revision, last) }
+}
+
+/// Converts the results of a transaction. Each has a header with only a revision: `revision`, which becomes `last` with
+/// the first change.
+fn results(effect: &TxnEffect, revision: &mut i64, last: i64) -> pb::TxnResponse {
+    let responses = effect.effects.iter().map(|effect| {
+        if matches!(
+            effect,
+            OpEffect::Set { .. }
+                | OpEffect::Deleted { existed: true, .. }
+                | OpEffect::RangeDeleted { deleted: 1.., .. }
+        ) {
+            *revision = last;
+        }
+        let header = Some(pb::ResponseHeader { revision: *revision, ..Default::default() });
+        let response = match effect {
+            OpEffect::Set { prev } => {
+                Response::ResponsePut(pb::PutResponse { header, prev_kv: prev.as_ref().map(pair) })
+            }
+            OpEffect::Deleted { existed, prev } => Response::ResponseDeleteRange(pb::DeleteRangeResponse {
+                header,
+                ..deleted((*existed).into(), prev.as_slice())
+            }),
+            OpEffect::RangeDeleted { deleted: count, prev } => {
+                Response::ResponseDeleteRange(pb::DeleteRangeResponse { header, ..deleted(*count, prev) })
+            }
+            OpEffect::Got(pair) => {
+                Response::ResponseRange(pb::RangeResponse { header, ..listed(&found(pair.clone())) })
+            }
+            OpEffect::Listed(page) => Response::ResponseRange(pb::RangeResponse { header, ..listed(page) }),
+            OpEffect::Txn(inner) => Response::ResponseTxn(results(inner, revision, last)),
+        };
+        pb::ResponseOp { response: Some(response) }
+    });
+    pb::TxnResponse {
+        header: Some(pb::ResponseHeader::default()),
+        succeeded: effect.succeeded,
+        responses: responses.collect(),
+    }
+}

@@ -1,0 +1,98 @@
+//! The Lease service. TTLs are whole seconds, and ids are signed: both APIs use the same 64 bits.
+
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use lograft_proto::etcd::etcdserverpb as pb;
+use lograft_service::{KeptAlive, Reply};
+use lograft_types::LeaseId;
+use tonic::Code;
+
+use super::error::Failure;
+use super::{Responses, header};
+use crate::call::Call;
+use crate::grpc::transport::Messages;
+
+/// Shorter TTLs are raised to this one, as in etcd with its default election timeout.
+const MIN_TTL_S: i64 = 2;
+
+/// Converts a lease id; `None` for 0, which no lease has.
+pub(super) fn lease_id(id: i64) -> Option<LeaseId> {
+    (id != 0).then(|| LeaseId::new(id.cast_unsigned()))
+}
+
+pub(super) async fn grant(
+    call: Call,
+    request: pb::LeaseGrantRequest,
+) -> Result<pb::LeaseGrantResponse, Failure> {
+    let ttl = request.ttl.max(MIN_TTL_S);
+    let ttl_ms = ttl.cast_unsigned().saturating_mul(1000);
+    if ttl_ms > call.limits().max_lease_ttl_ms {
+        return Err(Failure::Protocol(Code::OutOfRange, "etcdserver: too large lease TTL"));
+    }
+    let granted = call.service().grant(&call.context, lease_id(request.id), ttl_ms, String::new()).await;
+    let Reply { header: at, value: id } = granted.map_err(Failure::for_write)?;
+    Ok(pb::LeaseGrantResponse { header: header(at), id: id.get().cast_signed(), ttl, error: String::new() })
+}
+
+pub(super) async fn revoke(
+    call: Call,
+    request: pb::LeaseRevokeRequest,
+) -> Result<pb::LeaseRevokeResponse, Failure> {
+    let lease = lease_id(request.id).ok_or(Failure::LEASE_NOT_FOUND)?;
+    let reply = call.service().revoke(&call.context, lease).await.map_err(Failure::for_write)?;
+    Ok(pb::LeaseRevokeResponse { header: header(reply.header) })
+}
+
+pub(super) async fn keep_alive(
+    call: Call,
+    requests: Messages<pb::LeaseKeepAliveRequest>,
+    requires_leader: bool,
+) -> Result<Responses<pb::LeaseKeepAliveResponse>, Failure> {
+    let leases = requests.map_ok(|request| LeaseId::new(request.id.cast_unsigned())).boxed();
+    let renewals =
+        call.service().keep_alive_stream(&call.context, leases).await.map_err(Failure::for_stream)?;
+    let responses = stream::try_unfold((call, renewals), move |(call, mut renewals)| async move {
+        let renewal = tokio::select! {
+            biased;
+            () = call.service().handle().feed().leader_lost(), if requires_leader => return Err(Failure::NO_LEADER),
+            renewal = renewals.try_next() => renewal.map_err(Failure::for_stream)?,
+        };
+        Ok(renewal.map(|renewal| (kept_alive(renewal), (call, renewals))))
+    });
+    Ok(responses.boxed())
+}
+
+fn kept_alive(reply: Reply<KeptAlive>) -> pb::LeaseKeepAliveResponse {
+    let KeptAlive { lease, ttl_ms } = reply.value;
+    pb::LeaseKeepAliveResponse {
+        header: header(reply.header),
+        id: lease.get().cast_signed(),
+        ttl: ttl_s(ttl_ms),
+    }
+}
+
+/// Converts a granted TTL. Lograft's own API grants leases of less than a second, which must not look expired.
+fn ttl_s(ttl_ms: u64) -> i64 {
+    (ttl_ms / 1000).max(ttl_ms.min(1)).cast_signed()
+}
+
+pub(super) async fn time_to_live(
+    call: Call,
+    request: pb::LeaseTimeToLiveRequest,
+) -> Result<pb::LeaseTimeToLiveResponse, Failure> {
+    let pb::LeaseTimeToLiveRequest { id, keys } = request;
+    let Reply { header: at, value } =
+        call.service().inspect_lease(&call.context, LeaseId::new(id.cast_unsigned()), keys).await?;
+    let unknown = pb::LeaseTimeToLiveResponse { header: header(at), id, ttl: -1, ..Default::default() };
+    let Some((time, keys)) = value else { return Ok(unknown) };
+    let (ttl, granted_ttl) = ((time.left_ms / 1000).cast_signed(), ttl_s(time.ttl_ms));
+    Ok(pb::LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..unknown })
+}
+
+pub(super) async fn leases(
+    call: Call,
+    _: pb::LeaseLeasesRequest,
+) -> Result<pb::LeaseLeasesResponse, Failure> {
+    let Reply { header: at, value: ids } = call.service().lease_ids(&call.context).await?;
+    let leases = ids.into_iter().map(|id| pb::LeaseStatus { id: id.get().cast_signed() }).collect();
+    Ok(pb::LeaseLeasesResponse { header: header(at), leases })
+}

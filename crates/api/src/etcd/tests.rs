@@ -1,0 +1,47 @@
+use protox::prost_reflect::{DescriptorPool, Kind as FieldKind, MessageDescriptor};
+
+use super::*;
+
+/// Whether a message has a list whose elements take much more memory than their encoding. Numbers do not.
+fn has_costly_lists(message: &MessageDescriptor, depth: usize) -> bool {
+    message.fields().any(|field| match field.kind() {
+        FieldKind::Message(_) | FieldKind::Bytes | FieldKind::String if field.is_list() => true,
+        FieldKind::Message(inner) => depth > 0 && has_costly_lists(&inner, depth - 1),
+        _ => false,
+    })
+}
+
+#[test]
+fn every_method_in_the_descriptors_has_a_row_that_matches_it() {
+    let pool = DescriptorPool::decode(lograft_proto::etcd::DESCRIPTOR_SET).unwrap();
+    let described: Vec<_> =
+        pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
+    for method in &described {
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let row = METHODS.iter().find(|row| row.path == path).unwrap_or_else(|| panic!("{path} has no row"));
+        let kinds: &[Kind] = match (method.is_client_streaming(), method.is_server_streaming()) {
+            (false, false) => &[Kind::Unary, Kind::Waiting],
+            (false, true) => &[Kind::ServerStream],
+            (true, _) => &[Kind::Bidirectional],
+        };
+        assert!(kinds.contains(&row.kind) && is_etcd(&path), "{path}");
+        assert_eq!(row.nesting.is_some(), has_costly_lists(&method.input(), 8), "the decode guard of {path}");
+    }
+    assert_eq!(METHODS.len(), described.len());
+    let mut services: Vec<_> = pool.services().map(|service| service.full_name().to_owned()).collect();
+    services.sort();
+    assert_eq!(services, SERVICES);
+}
+
+#[test]
+fn a_rejection_by_the_port_lets_clients_retry_elsewhere() {
+    let error = Error::rejected(lograft_service::Reason::Bootstrapping, "bootstrapping");
+    let rejection = |path| {
+        let status = tonic::Status::from_header_map(grpc::rejection(path, &error).headers()).unwrap();
+        assert_eq!(status.code(), tonic::Code::Unavailable, "{path}");
+        status.message().to_owned()
+    };
+    assert_eq!(rejection("/etcdserverpb.KV/Range"), "etcdserver: no leader");
+    assert_eq!(rejection("/etcdserverpb.KV/Put"), "there is no connection available");
+    assert_eq!(rejection("/etcdserverpb.Watch/Watch"), "etcdserver: request timed out");
+}

@@ -1,0 +1,136 @@
+//! The Watch service: any number of watches on one stream.
+
+use std::future::ready;
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use lograft_kv::{Change, EventFilter, VersionedValue};
+use lograft_node::Header;
+use lograft_proto::etcd::etcdserverpb::watch_create_request::FilterType;
+use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use lograft_proto::etcd::mvccpb::event::EventType;
+use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
+use lograft_service::{Error, Reason, WatchCommand, WatchRefusal, WatchUpdate};
+use lograft_types::Revision;
+
+use super::error::{Failure, status};
+use super::{Responses, header, key_range, key_value};
+use crate::call::Call;
+use crate::grpc::transport::Messages;
+
+/// The watch id of a response that belongs to no watch, or to all.
+const NO_WATCH: i64 = -1;
+
+/// The size of a fragment, for a client that accepts them: etcd's default limit on a gRPC message.
+const FRAGMENT_BYTES: usize = 2 << 20;
+
+/// Whether the client of a watch accepts a revision in several responses.
+#[derive(Clone, Copy, Debug)]
+struct AcceptsFragments(bool);
+
+pub(super) async fn watch(
+    call: Call,
+    requests: Messages<pb::WatchRequest>,
+    requires_leader: bool,
+) -> Result<Responses<pb::WatchResponse>, Failure> {
+    let commands = requests.try_filter_map(|request| ready(Ok(request.request_union.map(command))));
+    let updates = call.service().watch_set(&call.context, commands.boxed(), requires_leader);
+    let updates = updates.map_err(|error| match error.reason {
+        // Only a stream that requires a leader ends with this reason.
+        Reason::NoLeader => Failure::NO_LEADER,
+        _ => Failure::for_stream(error),
+    });
+    Ok(updates.map_ok(|(at, update)| stream::iter(responses(at, update)).map(Ok)).try_flatten().boxed())
+}
+
+fn command(request: RequestUnion) -> WatchCommand<AcceptsFragments> {
+    let create = match request {
+        RequestUnion::CreateRequest(create) => create,
+        RequestUnion::CancelRequest(cancel) => return WatchCommand::Cancel(cancel.watch_id),
+        RequestUnion::ProgressRequest(_) => return WatchCommand::Progress,
+    };
+    let allows = |filter: FilterType| !create.filters.contains(&filter.into());
+    let filter = EventFilter {
+        sets: allows(FilterType::Noput),
+        deletes: allows(FilterType::Nodelete),
+        prev_kv: create.prev_kv,
+    };
+    // An empty key stands for the smallest one.
+    let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key };
+    WatchCommand::Create {
+        id: Some(create.watch_id).filter(|id| *id != 0),
+        range: key_range(key, create.range_end),
+        start: (create.start_revision != 0)
+            .then(|| Revision::new(create.start_revision.max(0).cast_unsigned())),
+        filter,
+        progress: create.progress_notify,
+        tag: AcceptsFragments(create.fragment),
+    }
+}
+
+fn responses(at: Header, update: WatchUpdate<AcceptsFragments>) -> Vec<pb::WatchResponse> {
+    let of = |watch_id| pb::WatchResponse { header: header(at), watch_id, ..Default::default() };
+    vec![match update {
+        WatchUpdate::Events(id, AcceptsFragments(accepts), changes) => {
+            let mut responses = vec![of(id)];
+            let mut bytes = 0;
+            for change in &changes {
+                let last = responses.last_mut().expect("there is always a response to add to");
+                if accepts && bytes > 0 && bytes + change.encoded_bytes() > FRAGMENT_BYTES {
+                    (last.fragment, bytes) = (true, 0);
+                    responses.push(pb::WatchResponse { events: vec![event(change)], ..of(id) });
+                } else {
+                    last.events.push(event(change));
+                }
+                bytes += change.encoded_bytes();
+            }
+            return responses;
+        }
+        WatchUpdate::Created(id) => pb::WatchResponse { created: true, ..of(id) },
+        WatchUpdate::Refused(refusal) => {
+            let cancel_reason = match refusal {
+                WatchRefusal::InvalidStart => Failure::COMPACTED.status().message().to_owned(),
+                WatchRefusal::EmptyRange => "mvcc: watcher range is empty".to_owned(),
+                WatchRefusal::DuplicateId => {
+                    "mvcc: duplicate watch ID provided on the WatchStream".to_owned()
+                }
+                WatchRefusal::Error(error) => cancel_reason(&error),
+            };
+            pb::WatchResponse { created: true, canceled: true, cancel_reason, ..of(NO_WATCH) }
+        }
+        WatchUpdate::Progress(id) => of(id.unwrap_or(NO_WATCH)),
+        WatchUpdate::Canceled(id) => pb::WatchResponse { canceled: true, ..of(id) },
+        // The header has no revision, because some clients resume after the revision of every response.
+        WatchUpdate::Compacted(id, oldest) => pb::WatchResponse {
+            header: header(Header { revision: Revision::new(0), ..at }),
+            canceled: true,
+            compact_revision: oldest.get().cast_signed(),
+            ..of(id)
+        },
+        WatchUpdate::Failed(id, error) => pb::WatchResponse {
+            header: header(Header { revision: Revision::new(0), ..at }),
+            canceled: true,
+            cancel_reason: cancel_reason(&error),
+            ..of(id)
+        },
+    }]
+}
+
+/// Formats an error as Go prints a gRPC status, which is what clients compare the reason with.
+fn cancel_reason(error: &Error) -> String {
+    let status = status(error);
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+}
+
+fn event(change: &Change) -> mvccpb::Event {
+    let key = Bytes::copy_from_slice(&change.key);
+    let prev_kv = change.prev.as_ref().map(|prev| key_value(key.clone(), prev));
+    let (r#type, kv) = match &change.stored {
+        Some(stored) => (EventType::Put, key_value(key, stored)),
+        None => (
+            EventType::Delete,
+            key_value(key, &VersionedValue { mod_revision: change.revision, ..Default::default() }),
+        ),
+    };
+    mvccpb::Event { r#type: r#type.into(), kv: Some(kv), prev_kv }
+}

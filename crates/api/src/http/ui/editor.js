@@ -1,0 +1,183 @@
+// Edits a value without changing any byte that the user did not change.
+//
+// A textarea turns every line ending into LF, so the original endings and a byte order mark are kept beside it, and put
+// back into the draft. Binary values are shown as hex, and replaced by upload.
+
+import { asText, diffLines, endingName, splitLines } from "./diff.js";
+import { download, h, patch } from "./dom.js";
+import { encode, hex, sameBytes, size } from "./format.js";
+import { formatJson, jsonError, tokens } from "./json.js";
+import { button, reporting } from "./widgets.js";
+
+const BOM = "\ufeff";
+/** Longer texts get neither line numbers nor colors, which would slow down typing. */
+const MAX_DECORATED_CHARS = 20_000;
+const MAX_HEX_BYTES = 16_384;
+/** The largest file that is read at all. The node checks its own, usually lower, limit. */
+const MAX_UPLOAD_BYTES = 64 << 20;
+
+/** Returns `draft` with the line endings of `lines`. A new line gets the most common one. */
+function withEndings(draft, lines) {
+  const endings = lines.map(({ ending }) => ending);
+  const kinds = [...Map.groupBy(endings.filter(Boolean), (ending) => ending)].sort((a, b) => b[1].length - a[1].length);
+  const usual = kinds[0]?.[0] ?? "\n";
+  if (kinds.length < 2) return draft.replaceAll("\n", usual);
+  const edited = draft.split("\n");
+  for (const { a, removed, added } of diffLines(
+    lines.map(({ text }) => text),
+    edited,
+  ).reverse()) {
+    const replaced = endings.splice(a, removed);
+    for (let at = 0; at < added; at += 1) endings.splice(a + at, 0, replaced[at]);
+  }
+  return edited.map((text, at) => (at < edited.length - 1 ? text + (endings[at] || usual) : text)).join("");
+}
+
+function hexDump(bytes) {
+  const rows = [];
+  for (let at = 0; at < Math.min(bytes.length, MAX_HEX_BYTES); at += 16) {
+    const row = [...bytes.subarray(at, at + 16)];
+    const letters = row.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : "·")).join("");
+    rows.push(
+      h("span.soft", hex(at, 6)),
+      `  ${row
+        .map((byte) => hex(byte))
+        .join(" ")
+        .padEnd(47)}  `,
+      h("span.soft", letters),
+      "\n",
+    );
+  }
+  return [
+    rows,
+    bytes.length > MAX_HEX_BYTES &&
+      `\nThese are the first ${size(MAX_HEX_BYTES)}. Download the value to see all of it.`,
+  ];
+}
+
+/** Returns the `element`, an empty container for `actions`, and `load(bytes)`, `value()` and `isDirty()`. */
+export function createEditor({ isWritable, fileName, onchange, onsave }) {
+  /** The saved bytes; those that the text on screen began as, which differ after an upload; and the draft. */
+  let [saved, shown, draft] = [new Uint8Array(), null, new Uint8Array()];
+  let isDirty = false;
+  const [gutter, colors] = [h("pre.gutter", { "aria-hidden": "true" }), h("pre.colors", { "aria-hidden": "true" })];
+  const input = h("textarea", {
+    "aria-label": "Value",
+    wrap: "off",
+    spellcheck: "false",
+    autocapitalize: "off",
+    readonly: !isWritable,
+  });
+  const [text, binary] = [
+    h("div.code", gutter, h("div.code-text", colors, input)),
+    h("pre.hex", { tabindex: 0, role: "group", "aria-label": "Value in hexadecimal" }),
+  ];
+  const [status, actions] = [h("span.editor-status"), h("div.actions")];
+
+  function setDraft(bytes) {
+    draft = bytes;
+    isDirty = !sameBytes(draft, saved);
+  }
+
+  function decorate() {
+    const source = input.value;
+    const isJson = /^\s*[[{]/.test(source) && !/^\s*\[[a-zA-Z_][^\]",]*\]\s*\n/.test(source);
+    const [problem, isDecorated] = [isJson && jsonError(source), source.length <= MAX_DECORATED_CHARS];
+    text.classList.toggle("colored", isJson && isDecorated);
+    colors.replaceChildren(
+      isJson && isDecorated
+        ? h(
+            "span",
+            [...tokens(source)].map((token) => (token.kind ? h(`span.json-${token.kind}`, token.text) : token.text)),
+          )
+        : "",
+    );
+    gutter.textContent = isDecorated
+      ? source
+          .split("\n")
+          .map((_, at) => at + 1)
+          .join("\n")
+      : "";
+    const endings = [...new Set(shown.lines.map(({ ending }) => ending).filter(Boolean))].map(endingName).join(" and ");
+    const validity =
+      isJson && h("span", { class: problem ? "error" : "ok" }, problem ? `Invalid JSON in ${problem}` : "Valid JSON");
+    patch(
+      status,
+      [shown.bom ? "UTF-8 with BOM" : "UTF-8", endings].filter(Boolean).join(" · "),
+      validity && [" · ", validity],
+    );
+    format.hidden = !isJson || !isWritable;
+    format.disabled = Boolean(problem);
+    input.onscroll();
+  }
+
+  function show(bytes) {
+    const source = asText(bytes);
+    setDraft(bytes);
+    [text.hidden, binary.hidden, format.hidden] = [source === null, source !== null, true];
+    if (source === null) {
+      binary.replaceChildren(h("span", hexDump(bytes)));
+      return patch(status, `Binary · ${size(bytes.length)}`);
+    }
+    const bom = source.startsWith(BOM) ? BOM : "";
+    shown = { bom, lines: splitLines(source.slice(bom.length)) };
+    const normalized = shown.lines.map((line) => line.text).join("\n");
+    // Assigning the same text would move the caret.
+    if (input.value !== normalized) input.value = normalized;
+    decorate();
+  }
+
+  input.oninput = () => {
+    setDraft(encode(shown.bom + withEndings(input.value, shown.lines)));
+    decorate();
+    onchange();
+  };
+  input.onscroll = () => {
+    colors.style.translate = `${-input.scrollLeft}px ${-input.scrollTop}px`;
+    gutter.scrollTop = input.scrollTop;
+  };
+
+  function reformat() {
+    input.value = formatJson(input.value, "  ") + (input.value.endsWith("\n") ? "\n" : "");
+    input.oninput();
+  }
+
+  async function upload() {
+    const [file] = chooser.files;
+    if (file.size > MAX_UPLOAD_BYTES)
+      throw new Error(`this file has ${size(file.size)}, which is too large for a value`);
+    show(new Uint8Array(await file.arrayBuffer()));
+    chooser.value = "";
+    onchange();
+  }
+
+  function onkeydown(event) {
+    if (event.key !== "s" || !(event.ctrlKey || event.metaKey)) return;
+    event.preventDefault();
+    onsave();
+  }
+
+  const chooser = h("input", { type: "file", hidden: true, onchange: reporting(upload) });
+  const format = button("Format", reformat, { class: "small quiet" });
+  const tools = [
+    format,
+    button("Download", () => download(fileName, [draft]), { class: "small quiet" }),
+    isWritable && [button("Upload", () => chooser.click(), { class: "small quiet" }), chooser],
+  ];
+  return {
+    element: h(
+      "div.editor",
+      { onkeydown },
+      text,
+      binary,
+      h("div.editor-bar", status, h("div.actions", tools), actions),
+    ),
+    actions,
+    load(bytes) {
+      saved = bytes;
+      show(bytes);
+    },
+    value: () => draft,
+    isDirty: () => isDirty,
+  };
+}

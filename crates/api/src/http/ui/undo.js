@@ -1,0 +1,82 @@
+// Undo. A selection has the parameters of POST /v1/undo: a key or a prefix, and a revision or a period.
+
+import { events } from "./api.js";
+import { h } from "./dom.js";
+import { count, keyOf, plural, showKey } from "./format.js";
+import { badge, openDialog, toast } from "./widgets.js";
+
+const MAX_LISTED = 100;
+
+/** The label, tone and summary of each action. */
+const ACTIONS = {
+  CREATE: ["create", "ok", "to create again"],
+  RESTORE: ["restore", "accent", "to restore"],
+  DELETE: ["delete", "error", "to delete"],
+  SKIP_CHANGED: ["changed later", "", "to leave alone"],
+  SKIP_LEASE_EXPIRED: ["lease ended", "", "to leave alone"],
+};
+
+/** Runs an undo, or its dry run, to the end. */
+async function run(selection, signal, progress) {
+  const result = { listed: [], counts: new Map(), reverted: 0, skipped: 0 };
+  for await (const { keys, total_keys, from_revision, to_revision, atomic } of events(
+    "POST",
+    "/v1/undo",
+    selection,
+    signal,
+  )) {
+    Object.assign(result, { total: total_keys, period: { from_revision, to_revision }, atomic });
+    for (const key of keys) {
+      const [, , summary] = ACTIONS[key.action];
+      result.counts.set(summary, (result.counts.get(summary) ?? 0) + 1);
+      result[key.action.startsWith("SKIP") ? "skipped" : "reverted"] += 1;
+      if (result.listed.length < MAX_LISTED) result.listed.push(key);
+    }
+    progress?.(
+      `${count(result.reverted + result.skipped)} of ${plural(total_keys, "key")}`,
+      result.reverted + result.skipped,
+      total_keys,
+    );
+  }
+  if (result.reverted + result.skipped !== result.total)
+    throw new Error("the undo was interrupted: run it again to finish it");
+  return result;
+}
+
+export async function undoNow(selection, progress) {
+  const { reverted, skipped } = await run(selection, undefined, progress);
+  toast(`Reverted ${plural(reverted, "key")}${skipped ? `, and left ${count(skipped)} alone` : ""}`, {
+    tone: skipped ? "warning" : "ok",
+  });
+}
+
+/** Shows the plan of an undo, and executes exactly that period if the user agrees. */
+export function undoDialog({ key, prefix, ...period }, done) {
+  const keys = { key, prefix: prefix || undefined };
+  const dialog = openDialog(period.revision ? `Undo revision ${count(period.revision)}?` : "Undo these changes?");
+  dialog.prepare(async () => {
+    const plan = await run({ ...keys, ...period, dry_run: true }, dialog.signal);
+    if (!plan.total)
+      return { body: h("p", "There is nothing to undo: the keys already have their earlier state."), cancel: "Close" };
+    const item = (entry) =>
+      h("li", badge({ label: ACTIONS[entry.action][0], tone: ACTIONS[entry.action][1] }), showKey(keyOf(entry)));
+    const execute = () => undoNow({ ...keys, ...plan.period }, dialog.progress).finally(done);
+    return {
+      body: [
+        h("p", `${[...plan.counts].map(([summary, total]) => `${plural(total, "key")} ${summary}`).join(", ")}.`),
+        h(
+          "ul.key-list.plan",
+          plan.listed.map(item),
+          plan.total > MAX_LISTED && h("li.soft", `and ${count(plan.total - MAX_LISTED)} more`),
+        ),
+        h(
+          "p.soft",
+          plan.atomic
+            ? "An undo is a new change, so it can be undone too."
+            : "This takes several transactions, so clients may see a part of it.",
+        ),
+      ],
+      actions: plan.reverted ? [{ label: `Revert ${plural(plan.reverted, "key")}`, run: execute }] : [],
+    };
+  });
+}

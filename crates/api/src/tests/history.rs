@@ -1,0 +1,77 @@
+//! Undo against a scripted node. An undo writes only when its stream is polled, so a test can act between its plan and
+//! its transactions.
+
+use v1::undo_key::Action;
+
+use super::*;
+
+fn undo(revision: u64) -> v1::UndoRequest {
+    v1::UndoRequest { revision, ..Default::default() }
+}
+
+/// Deletes all keys with a prefix, and returns the revision.
+async fn delete_prefix(api: &Client, prefix: &str) -> u64 {
+    let delete = v1::DeleteRangeRequest { prefix: prefix.to_owned(), ..Default::default() };
+    api.delete_range(delete).await.unwrap().header.unwrap().revision
+}
+
+/// Creates and deletes more keys than one transaction of an undo takes. Returns the revision of the deletion.
+async fn delete_many(api: &Client) -> u64 {
+    for number in 0..1001 {
+        api.set(set(&format!("k{number:04}"))).await.unwrap();
+    }
+    delete_prefix(api, "k").await
+}
+
+#[tokio::test]
+async fn an_undo_skips_what_changed_or_expired_after_its_plan() {
+    let api = Client::new();
+    api.grant(grant(7)).await.unwrap();
+    api.set(v1::SetRequest { lease: 7, ..set("k/leased") }).await.unwrap();
+    api.set(set("k/quiet")).await.unwrap();
+    api.set(set("k/rewritten")).await.unwrap();
+    let mut responses = api.undo(undo(delete_prefix(&api, "k/").await)).await.unwrap();
+    assert_eq!(next(&mut responses).await.unwrap().total_keys, 3);
+
+    api.revoke(v1::RevokeRequest { id: 7 }).await.unwrap();
+    api.set(v1::SetRequest { value: "newer".to_owned(), ..set("k/rewritten") }).await.unwrap();
+    let actions: Vec<_> = next(&mut responses).await.unwrap().keys.iter().map(v1::UndoKey::action).collect();
+    assert_eq!(actions, [Action::SkipLeaseExpired, Action::Create, Action::SkipChanged]);
+    assert!(responses.next().await.is_none());
+    let kvs = api.list(v1::ListRequest::default()).await.unwrap().kvs;
+    let pairs: Vec<_> = kvs.iter().map(|kv| (&*kv.key, &*kv.value)).collect();
+    assert_eq!(pairs, [("k/quiet", "v"), ("k/rewritten", "newer")]);
+}
+
+#[tokio::test]
+async fn a_failed_undo_reports_whether_it_may_have_written_and_can_be_repeated() {
+    let api = Client::new();
+    let revision = delete_many(&api).await;
+    for (responses_before, outcome) in [(1, WriteOutcome::NotApplied), (2, WriteOutcome::Unknown)] {
+        let mut responses = api.undo(undo(revision)).await.unwrap();
+        for _ in 0..responses_before {
+            next(&mut responses).await.unwrap();
+        }
+        api.script.fail_with(RequestError::NoLeader { waited_ms: 1 });
+        assert_eq!(error(next(&mut responses).await).outcome, Some(outcome));
+        api.script.recover();
+    }
+    let mut responses = api.undo(undo(revision)).await.unwrap();
+    assert_eq!(next(&mut responses).await.unwrap().total_keys, 1);
+}
+
+#[tokio::test]
+async fn an_undo_that_loses_its_permission_midway_has_an_unknown_outcome() {
+    let api = Client::new().with_users().await;
+    let revision = delete_many(&api).await;
+    let root = api.user("root");
+    root.change(Change::Enabled(true)).await.unwrap();
+    let mut responses = root.undo(undo(revision)).await.unwrap();
+    for _ in 0..2 {
+        next(&mut responses).await.unwrap();
+    }
+    let role = Role { operator: true, ..Role::default() };
+    api.apply_as_root(AccessChange::SetRole { name: "root".to_owned(), role }).await;
+    let denied = error(next(&mut responses).await);
+    assert_eq!((denied.reason, denied.outcome), (Reason::PermissionDenied, Some(WriteOutcome::Unknown)));
+}

@@ -1,0 +1,107 @@
+//! A key with its value and metadata.
+
+use bytes::Bytes;
+use serde::Deserialize;
+
+use crate::{Error, v1};
+
+/// A key with its value and metadata. Keys and values are arbitrary bytes. Cloning is cheap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub(crate) key: Bytes,
+    value: Bytes,
+    revision: u64,
+    create_revision: u64,
+    version: u64,
+    lease: u64,
+}
+
+impl Entry {
+    /// The key.
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// The key as text.
+    ///
+    /// # Errors
+    /// [`Error::Decode`] if the key is not UTF-8.
+    pub fn key_text(&self) -> Result<&str, Error> {
+        str::from_utf8(&self.key).map_err(|_| self.undecodable("the key is not UTF-8"))
+    }
+
+    /// The value.
+    pub fn value(&self) -> &[u8] {
+        &self.value
+    }
+
+    /// Returns the value without copying it.
+    pub fn into_value(self) -> Bytes {
+        self.value
+    }
+
+    /// The value as text.
+    ///
+    /// # Errors
+    /// [`Error::Decode`] if the value is not UTF-8.
+    pub fn text(&self) -> Result<&str, Error> {
+        str::from_utf8(&self.value).map_err(|_| self.undecodable("the value is not UTF-8"))
+    }
+
+    /// Parses the value as JSON. Plain numbers and `true` or `false` are JSON too.
+    ///
+    /// # Errors
+    /// [`Error::Decode`] if the value is not the JSON of a `T`.
+    pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Error> {
+        serde_json::from_slice(&self.value)
+            .map_err(|error| self.undecodable(&format!("the value is not the expected JSON: {error}")))
+    }
+
+    /// The revision of the key's last write (`mod_revision`). Pass it to [`Set::if_revision`](crate::Set::if_revision).
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The revision at which the key was created.
+    pub const fn create_revision(&self) -> u64 {
+        self.create_revision
+    }
+
+    /// The number of writes since the key was created, including the first.
+    pub const fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The id of the lease that the key is attached to.
+    pub const fn lease(&self) -> Option<u64> {
+        if self.lease == 0 { None } else { Some(self.lease) }
+    }
+
+    fn undecodable(&self, problem: &str) -> Error {
+        Error::Decode(format!("key \"{}\": {problem}", self.key.escape_ascii()))
+    }
+}
+
+impl From<v1::KeyValue> for Entry {
+    fn from(pair: v1::KeyValue) -> Self {
+        let either = |text: String, bytes: Bytes| if bytes.is_empty() { text.into() } else { bytes };
+        Self {
+            key: either(pair.key, pair.key_bytes),
+            value: either(pair.value, pair.value_bytes),
+            revision: pair.mod_revision,
+            create_revision: pair.create_revision,
+            version: pair.version,
+            lease: pair.lease,
+        }
+    }
+}
+
+/// Copies a key or value that a caller has passed.
+pub(crate) fn owned(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
+}
+
+/// Returns the revision in a response's header.
+pub(crate) fn revision_of(header: Option<v1::Header>) -> u64 {
+    header.map_or(0, |header| header.revision)
+}

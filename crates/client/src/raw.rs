@@ -1,0 +1,624 @@
+//! The client for the messages of the gRPC API, with failover and retries.
+
+mod call;
+mod endpoint;
+mod failure;
+mod history;
+mod known_cluster;
+mod lease;
+mod watch;
+mod write;
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use lograft_net::wording;
+use prost::Message;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::Channel;
+use tonic::{Request, Streaming};
+
+use call::{Call, decode, next_message};
+use endpoint::Endpoint;
+use failure::Failure;
+pub use history::Undo;
+pub use watch::RawWatch;
+
+use crate::{CLUSTER_ID, Cause, Error, Reason, TlsFiles, v1};
+
+/// After this delay, an attempt is also started on the next endpoint. A healthy endpoint responds in a tenth of this
+/// time, and an election takes several times as long.
+const SLOW_AFTER: Duration = Duration::from_millis(300);
+
+/// The initial and maximum backoff before retrying a temporarily rejected request. An election or a leader shutdown
+/// takes at least tens of milliseconds.
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(320));
+
+/// How often a request is retried because its connection broke. Behind a load balancer, each new connection may reach
+/// another node. The pauses add up to 1.3 s, which is how long it takes to report a rejected client certificate.
+const MAX_RECONNECTS: u32 = 8;
+
+/// Longer timeouts are reduced to this, so that deadlines cannot overflow. gRPC cannot express much more.
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
+
+/// The timeout for each chunk of a backup, which the node reads from disk.
+pub const CHUNK_WITHIN: Duration = Duration::from_secs(60);
+
+/// The cluster's endpoints and the timeouts.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Options {
+    /// `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`, tried in this order.
+    pub endpoints: Vec<String>,
+    /// The files for endpoints with `https://`.
+    pub tls: TlsFiles,
+    /// The bearer token, needed if auth is enabled and no client certificate identifies the user. It is sent only over
+    /// TLS or loopback.
+    pub token: Option<String>,
+    /// Allows sending the token to remote `http://` endpoints in plain text. Use this only if the connection is
+    /// encrypted by other means.
+    pub insecure_token: bool,
+    /// The timeout for the TCP connection to one endpoint, and again for the handshake up to the node's first bytes.
+    /// Only [`Self::command_timeout`] limits the DNS lookup.
+    pub dial_timeout: Duration,
+    /// The timeout for a call, including connecting.
+    pub command_timeout: Duration,
+    /// Whether to give each write a request id, so that it can be retried if its response is lost. Without an id, a
+    /// lost response results in an unknown outcome.
+    pub request_ids: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            endpoints: vec!["127.0.0.1:2379".to_owned()],
+            tls: TlsFiles::default(),
+            token: None,
+            insecure_token: false,
+            dial_timeout: Duration::from_secs(2),
+            command_timeout: Duration::from_secs(5),
+            request_ids: true,
+        }
+    }
+}
+
+impl fmt::Debug for Options {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The token is left out.
+        let mut options = formatter.debug_struct("Options");
+        options.field("endpoints", &self.endpoints).field("tls", &self.tls).finish_non_exhaustive()
+    }
+}
+
+/// The path of the Status RPC.
+const STATUS: &str = "/lograft.v1.Cluster/Status";
+
+/// The result from each endpoint, with the endpoint's address as configured.
+pub type Answers<A> = Vec<(String, Result<A, Error>)>;
+
+/// A client that takes and returns the messages in [`v1`]; see [`Client::raw`](crate::Client::raw).
+///
+/// Concurrent calls and clones share one connection per endpoint. Lease keep-alives share a second connection.
+#[derive(Clone, Debug)]
+pub struct RawClient {
+    endpoints: Arc<[Endpoint]>,
+    /// The same endpoints, with separate connections for leases and locks, so that an unread watch cannot block them.
+    keepers: Arc<[Endpoint]>,
+    command_timeout: Duration,
+    request_ids: bool,
+    /// The `authorization` metadata sent with every request.
+    authorization: Option<AsciiMetadataValue>,
+    /// The index of the endpoint that a call tries first.
+    in_use: Arc<AtomicUsize>,
+    /// The highest revision seen in any write response.
+    seen_revision: Arc<AtomicU64>,
+    /// The cluster that requests are meant for.
+    cluster: Arc<known_cluster::KnownCluster>,
+    /// Called with a message whenever a write is retried after a lost response.
+    log_retry: fn(&str),
+}
+
+impl RawClient {
+    /// Creates a client, which connects when first used.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if there is no endpoint or one is not a valid address.
+    pub fn new(options: &Options) -> Result<Self, Error> {
+        if options.endpoints.is_empty() {
+            return Err(Error::Invalid("no endpoint was given".into()));
+        }
+        let resolver = lograft_net::Resolver::default();
+        let parse =
+            |address: &String| Endpoint::parse(address, options.dial_timeout, &options.tls, &resolver);
+        let parse_all = || options.endpoints.iter().map(parse).collect::<Result<Arc<[Endpoint]>, _>>();
+        let (endpoints, keepers) = (parse_all()?, parse_all()?);
+        if options.tls.are_given() && !endpoints.iter().any(Endpoint::is_tls) {
+            let why = "TLS files are set (by flags, or LOGRAFT_CACERT, LOGRAFT_CERT and LOGRAFT_KEY), but no endpoint uses \
+                       https://: use https://HOST:PORT, or unset the TLS files";
+            return Err(Error::Invalid(why.into()));
+        }
+        if options.token.is_some() && !options.insecure_token {
+            endpoints.iter().try_for_each(Endpoint::check_token_allowed)?;
+        }
+        let authorization = options.token.as_ref().map(|token| {
+            let value = AsciiMetadataValue::try_from(format!("Bearer {token}"));
+            let mut value = value
+                .map_err(|_| Error::Invalid("invalid token: it must be one line of printable text".into()))?;
+            value.set_sensitive(true);
+            Ok(value)
+        });
+        Ok(Self {
+            endpoints,
+            keepers,
+            authorization: authorization.transpose()?,
+            command_timeout: options.command_timeout.min(MAX_TIMEOUT),
+            request_ids: options.request_ids,
+            in_use: Arc::default(),
+            seen_revision: Arc::default(),
+            cluster: Arc::default(),
+            log_retry: |_| {},
+        })
+    }
+
+    /// Returns a client with its own connections, for use on another runtime.
+    pub(crate) fn reconnected(&self) -> Self {
+        let resolver = lograft_net::Resolver::default();
+        let endpoints = || self.endpoints.iter().map(|endpoint| endpoint.unconnected(&resolver)).collect();
+        Self { endpoints: endpoints(), keepers: endpoints(), ..self.clone() }
+    }
+
+    /// Sets a callback that receives a log message whenever a write is retried after a lost response.
+    #[must_use]
+    pub fn with_retry_logger(self, log_retry: fn(&str)) -> Self {
+        Self { log_retry, ..self }
+    }
+
+    /// Reads one key, as of `get.revision` if that is set.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn get(&self, get: v1::GetRequest) -> Result<v1::GetResponse, Error> {
+        self.read("/lograft.v1.Kv/Get", &get).await
+    }
+
+    /// Lists keys in order, as of `list.revision` if that is set. To read more than one page, use [`Self::list_page`].
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn list(&self, list: v1::ListRequest) -> Result<v1::ListResponse, Error> {
+        self.read("/lograft.v1.Kv/List", &list).await
+    }
+
+    /// Returns all roles, users and tokens. With auth enabled, this requires an operator role.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn show_auth(&self) -> Result<v1::ShowAuthResponse, Error> {
+        self.read("/lograft.v1.Auth/Show", &v1::ShowAuthRequest {}).await
+    }
+
+    /// Enables or disables auth, or changes a role, user or token.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if the change may or may not have been made.
+    pub async fn change_auth(
+        &self,
+        change: v1::change_auth_request::Change,
+    ) -> Result<v1::ChangeAuthResponse, Error> {
+        self.write("/lograft.v1.Auth/Change", v1::ChangeAuthRequest { change: Some(change) }).await
+    }
+
+    /// The status of the first endpoint that responds.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
+        self.read(STATUS, &v1::StatusRequest::default()).await
+    }
+
+    /// Takes a snapshot on the first endpoint that responds. [`Options::command_timeout`] limits the wait.
+    ///
+    /// # Errors
+    /// See [`Error`]. After [`Error::Failed`], the node may still be writing the snapshot.
+    pub async fn snapshot(&self) -> Result<v1::SnapshotResponse, Error> {
+        let call = Call::unary("/lograft.v1.Cluster/Snapshot");
+        decode(self.call_once(call, &v1::SnapshotRequest {}).await?.1)
+    }
+
+    /// Transfers leadership to the member with the name or id `to`, or to the most up-to-date member if `to` is empty.
+    /// The request is never sent to two endpoints concurrently.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn transfer_leadership(&self, to: String) -> Result<v1::TransferLeadershipResponse, Error> {
+        let call = Call::unary("/lograft.v1.Cluster/TransferLeadership");
+        decode(self.call_once(call, &v1::TransferLeadershipRequest { to }).await?.1)
+    }
+
+    /// Changes the membership. A change that may have been applied is never retried.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if the change may or may not have been made.
+    pub async fn member_change(
+        &self,
+        changes: Vec<v1::MemberChange>,
+    ) -> Result<v1::MemberChangeResponse, Error> {
+        self.write("/lograft.v1.Cluster/MemberChange", v1::MemberChangeRequest { changes }).await
+    }
+
+    /// Lists the members. With `serializable`, returns the endpoint's local view, which may be stale.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn member_list(&self, serializable: bool) -> Result<v1::MemberListResponse, Error> {
+        self.read("/lograft.v1.Cluster/MemberList", &v1::MemberListRequest { serializable }).await
+    }
+
+    /// Starts a backup on the first endpoint that responds. [`Options::command_timeout`] limits how long the node may
+    /// take to write the snapshot, but not the transfer of the chunks.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn backup(&self, serializable: bool) -> Result<Chunks, Error> {
+        let call = Call::streaming("/lograft.v1.Cluster/Backup");
+        let request = v1::BackupRequest { serializable, stamped: true };
+        Ok(Chunks { stream: self.call_once(call, &request).await?.1 })
+    }
+
+    /// Fetches the status of every endpoint concurrently. The results are in endpoint order.
+    pub async fn statuses(&self) -> Answers<v1::StatusResponse> {
+        self.each(STATUS, &v1::StatusRequest::default()).await
+    }
+
+    /// Like [`Self::statuses`], but each node also reports the status that it fetched from the other members.
+    pub async fn statuses_with_others(&self) -> Answers<v1::StatusResponse> {
+        self.each(STATUS, &v1::StatusRequest { others: true }).await
+    }
+
+    /// Checks concurrently whether each endpoint serves linearizable reads and accepts writes.
+    pub async fn healths(&self) -> Answers<v1::HealthResponse> {
+        self.each("/lograft.v1.Cluster/Health", &v1::HealthRequest {}).await
+    }
+
+    /// Sends the request to all endpoints concurrently.
+    async fn each<A: Message + Default>(&self, method: &'static str, message: &impl Message) -> Answers<A> {
+        let answers = self.each_encoded(Call::unary(method), message.encode_to_vec().into()).await;
+        answers.into_iter().map(|(address, answer)| (address, answer.and_then(decode))).collect()
+    }
+
+    fn each_encoded(&self, call: Call<Bytes>, message: Bytes) -> BoxFuture<'_, Answers<Bytes>> {
+        let deadline = self.deadline();
+        let ask = move |at: usize| {
+            let message = message.clone();
+            async move {
+                let address = self.endpoints[at].address();
+                let answer = self.ask(at, call, message, deadline).await;
+                (address.to_owned(), answer.map_err(|failure| Error::from_read(&[(address, failure)])))
+            }
+        };
+        futures_util::future::join_all((0..self.endpoints.len()).map(ask)).boxed()
+    }
+
+    /// Sends a read and decodes the first successful response from any endpoint.
+    async fn read<A: Message + Default>(
+        &self,
+        method: &'static str,
+        message: &impl Message,
+    ) -> Result<A, Error> {
+        let message = message.encode_to_vec().into();
+        decode(self.read_encoded(self.deadline(), Call::unary(method), message).await?)
+    }
+
+    fn read_encoded(
+        &self,
+        deadline: Instant,
+        call: Call<Bytes>,
+        message: Bytes,
+    ) -> BoxFuture<'_, Result<Bytes, Error>> {
+        let reading = async move {
+            let ask = |at: usize| self.ask(at, call, message.clone(), deadline).boxed();
+            let (mut backoff, mut was_refused) = (Backoff::new(deadline), false);
+            loop {
+                let failures = match self.race(deadline, &[], ask).await {
+                    Ok((_, answer)) => {
+                        self.cluster.responded(call::cluster_of(&answer));
+                        return Ok(answer);
+                    }
+                    Err(failures) => failures,
+                };
+                // Retry only if some node has rejected the read temporarily, or a connection broke.
+                was_refused |= failures.iter().any(|(_, failure)| failure.is_transient_rejection());
+                if !(was_refused || backoff.may_reconnect(&failures)) || !backoff.next().await {
+                    return Err(Error::from_read(&failures));
+                }
+            }
+        };
+        reading.boxed()
+    }
+
+    /// Tries the endpoints sequentially, and returns the first response with the index of its endpoint. Used for
+    /// expensive requests, which must not run on two nodes at once.
+    async fn call_once<A>(&self, call: Call<A>, message: &impl Message) -> Result<(usize, A), Error> {
+        let (deadline, message) = (self.deadline(), Bytes::from(message.encode_to_vec()));
+        let (mut failures, mut asked, mut backoff) = (Vec::new(), Vec::new(), Backoff::new(deadline));
+        while asked.len() < self.endpoints.len() {
+            // Connecting is cheap, so race the connections: a slow endpoint must not delay the others.
+            let connect = |at: usize| self.endpoints[at].channel(deadline).boxed();
+            let at = match self.race(deadline, &asked, connect).await {
+                Ok((at, _)) => at,
+                Err(closed) if asked.is_empty() && backoff.may_reconnect(&closed) && backoff.next().await => {
+                    continue;
+                }
+                Err(unreachable) => {
+                    failures.extend(unreachable);
+                    break;
+                }
+            };
+            asked.push(at);
+            match self.ask(at, call, message.clone(), deadline).await {
+                Ok(answer) => return Ok((at, answer)),
+                Err(failure) => {
+                    let should_continue = failure.another_may_serve();
+                    failures.push((self.endpoints[at].address(), failure));
+                    if !should_continue || deadline <= Instant::now() {
+                        break;
+                    }
+                    self.fail_over(at);
+                }
+            }
+        }
+        Err(Error::from_read(&failures))
+    }
+
+    /// Tries the endpoints in turn until one accepts a streaming call or the command timeout expires.
+    async fn open_stream(
+        &self,
+        call: Call<Streaming<Bytes>>,
+        message: &impl Message,
+    ) -> Result<(usize, Streaming<Bytes>), Error> {
+        let mut backoff = Backoff::new(self.deadline());
+        loop {
+            match self.call_once(call, message).await {
+                Err(error) if error.is_transient() && backoff.next().await => {}
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Connects to an endpoint if necessary, and calls it.
+    async fn ask<A>(
+        &self,
+        at: usize,
+        call: Call<A>,
+        message: Bytes,
+        deadline: Instant,
+    ) -> Result<A, Failure> {
+        let connect = || self.endpoints[at].channel(deadline);
+        match self.call(at, connect().await?, call, message.clone(), deadline).await {
+            // The node was closing the connection (at its maximum age, for example) and did not process the request.
+            Err(Failure::NotConnected { .. }) => {}
+            answer => return answer,
+        }
+        self.call(at, connect().await?, call, message, deadline).await
+    }
+
+    /// Makes one attempt on `channel`. After a timeout or transport error, the request may still have reached the node.
+    async fn call<A>(
+        &self,
+        at: usize,
+        channel: Channel,
+        call: Call<A>,
+        message: Bytes,
+        deadline: Instant,
+    ) -> Result<A, Failure> {
+        let attempt_timeout = deadline.saturating_duration_since(Instant::now());
+        let called = timeout_at(deadline, call.send(channel, self.request(message, deadline))).await;
+        let failure = match called {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(status)) if !failure::is_local(&status) => {
+                if status.metadata().contains_key(CLUSTER_ID) {
+                    self.cluster.refused(at, self.endpoints.len());
+                    // Behind a load balancer, the next connection may reach the right cluster.
+                    self.endpoints[at].disconnect().await;
+                }
+                return Err(Failure::Status(status));
+            }
+            Ok(Err(status)) => Failure::from_status(status, attempt_timeout),
+            Err(_) => Failure::Silent(attempt_timeout),
+        };
+        // The next call must not wait for this connection again.
+        self.endpoints[at].disconnect().await;
+        self.fail_over(at);
+        Err(failure)
+    }
+
+    /// Tries endpoints until one succeeds, starting with the current one and skipping those in `except`. The next
+    /// attempt starts when one fails or is slow, because an endpoint may hang. Returns the index of the first endpoint
+    /// that succeeds, which becomes the current one.
+    ///
+    /// `attempt` may run for several endpoints at a time. Those still running when the race is decided are dropped.
+    async fn race<'a, T: 'a>(
+        &'a self,
+        deadline: Instant,
+        except: &[usize],
+        attempt: impl Fn(usize) -> BoxFuture<'a, Result<T, Failure>>,
+    ) -> Result<(usize, T), Vec<(&'a str, Failure)>> {
+        let count = self.endpoints.len();
+        let first = self.in_use.load(Ordering::Relaxed);
+        let mut untried = (0..count).map(|step| (first + step) % count).filter(|at| !except.contains(at));
+        let mut running: FuturesUnordered<BoxFuture<'a, (usize, Result<T, Failure>)>> =
+            FuturesUnordered::new();
+        let mut tried: Vec<(usize, Option<Failure>)> = Vec::new();
+        let timeout_failure = loop {
+            if let Some(at) = untried.next() {
+                tried.push((at, None));
+                running.push(attempt(at).map(move |outcome| (at, outcome)).boxed());
+            }
+            let (left, now) = (untried.clone().count() as u32, Instant::now());
+            let time_slice = deadline.saturating_duration_since(now) / (left + 2);
+            tokio::select! {
+                biased;
+                Some((at, outcome)) = running.next() => match outcome {
+                    Ok(done) => {
+                        self.in_use.store(at, Ordering::Relaxed);
+                        return Ok((at, done));
+                    }
+                    Err(failure) => {
+                        let should_continue = failure.another_may_serve();
+                        if let Some((_, outcome)) = tried.iter_mut().find(|(tried, _)| *tried == at) {
+                            *outcome = Some(failure);
+                        }
+                        if !should_continue || (left == 0 && running.is_empty()) {
+                            break None;
+                        }
+                        if left > 0 && deadline <= Instant::now() {
+                            break Some(Failure::Silent(self.command_timeout));
+                        }
+                    }
+                },
+                () = sleep_until(deadline) => break Some(Failure::Silent(self.command_timeout)),
+                () = sleep_until(now + SLOW_AFTER.min(time_slice)), if left > 0 => {}
+            }
+        };
+        // If the answer of one endpoint decided the race, leave out those that had not responded yet.
+        let named = |(at, failure): (usize, Option<Failure>)| {
+            Some((self.endpoints[at].address(), failure.or_else(|| timeout_failure.clone())?))
+        };
+        Err(tried.into_iter().filter_map(named).collect())
+    }
+
+    /// Builds a request with the remaining timeout, the bearer token and the cluster id in its metadata.
+    fn request(&self, message: Bytes, deadline: Instant) -> Request<Bytes> {
+        let mut request = Request::new(message);
+        if let Some(cluster) = self.cluster.id() {
+            request.metadata_mut().insert(CLUSTER_ID, cluster.into());
+        }
+        if let Some(authorization) = &self.authorization {
+            request.metadata_mut().insert("authorization", authorization.clone());
+        }
+        request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+        request
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.command_timeout
+    }
+
+    /// Makes the next call begin with the next endpoint, unless another call has switched already.
+    fn fail_over(&self, at: usize) {
+        let next = (at + 1) % self.endpoints.len();
+        // The exchange fails if another call has already failed over.
+        let _ = self.in_use.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
+    }
+}
+
+/// Exponential backoff between the attempts of one call.
+#[derive(Debug)]
+struct Backoff {
+    next: Duration,
+    deadline: Instant,
+    /// The minimum time that must remain for an attempt.
+    attempt: Duration,
+    reconnects: u32,
+}
+
+impl Backoff {
+    fn new(deadline: Instant) -> Self {
+        // A node responds up to a fifth of the timeout early. Retrying in that margin would replace its error with a
+        // timeout.
+        let attempt = deadline.saturating_duration_since(Instant::now()) / 5;
+        Self { next: BACKOFF_RANGE.0, deadline, attempt: attempt.min(SLOW_AFTER), reconnects: 0 }
+    }
+
+    /// Whether one of the failures is a broken connection, and the limit of reconnections allows another.
+    fn may_reconnect(&mut self, failures: &[(&str, Failure)]) -> bool {
+        self.reconnects += 1;
+        self.reconnects <= MAX_RECONNECTS && failures.iter().any(|(_, failure)| failure.is_interruption())
+    }
+
+    /// Whether there is time for another pause and an attempt after it.
+    fn has_time(&self) -> bool {
+        Instant::now() + 2 * self.next + self.attempt < self.deadline
+    }
+
+    /// Sleeps for the next backoff and returns `true`, or returns `false` if no time remains for another attempt.
+    async fn next(&mut self) -> bool {
+        let has_time = self.has_time();
+        if has_time {
+            tokio::time::sleep(self.next).await;
+            self.next = (2 * self.next).min(BACKOFF_RANGE.1);
+        }
+        has_time
+    }
+}
+
+/// The chunks of a backup, in order.
+#[derive(Debug)]
+pub struct Chunks {
+    stream: Streaming<Bytes>,
+}
+
+impl Chunks {
+    /// The next chunk; `None` at the end of the stream. It waits at most [`CHUNK_WITHIN`].
+    ///
+    /// # Errors
+    /// Returns [`Error::Failed`] if the stream was interrupted or timed out.
+    pub async fn next(&mut self) -> Result<Option<v1::BackupChunk>, Error> {
+        match timeout(CHUNK_WITHIN, next_message(&mut self.stream)).await {
+            Ok(Ok(chunk)) => Ok(chunk),
+            Ok(Err(status)) => Err(Error::Failed(wording::status_message(&status).into())),
+            Err(_) => {
+                let seconds = CHUNK_WITHIN.as_secs();
+                Err(Error::Failed(format!("backup stalled: no data received for {seconds} s").into()))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_never_sent_where_others_can_read_it() {
+        let connect = |endpoint: &str, insecure_token| {
+            let endpoints = vec!["127.0.0.1:1".to_owned(), endpoint.to_owned()];
+            let token = Some("lograft_x".to_owned());
+            RawClient::new(&Options { endpoints, token, insecure_token, ..Options::default() })
+        };
+        for here in ["127.0.0.1:2379", "http://localhost:2379", "[::1]:2379"] {
+            assert!(connect(here, false).is_ok(), "{here}");
+        }
+        for elsewhere in ["10.0.0.1:2379", "http://n1:2379", "http://localhost.example:2379"] {
+            let refused = connect(elsewhere, false).expect_err(elsewhere).to_string();
+            assert!(refused.contains(elsewhere) && refused.contains("https://"), "{refused}");
+            assert!(connect(elsewhere, true).is_ok(), "{elsewhere}");
+        }
+    }
+
+    #[tokio::test]
+    async fn neither_the_first_attempt_nor_the_one_after_a_failure_waits_for_a_timer() {
+        let endpoints = vec!["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
+        let client = RawClient::new(&Options { endpoints, ..Options::default() }).unwrap();
+        let attempt = |at| {
+            let outcome = if at == 0 { Err(Failure::unreachable("")) } else { Ok(()) };
+            std::future::ready(outcome).boxed()
+        };
+        assert!(matches!(client.race(client.deadline(), &[], attempt).now_or_never(), Some(Ok((1, ())))));
+    }
+
+    #[test]
+    fn a_request_is_not_sent_again_if_no_node_could_answer_it_in_time() {
+        let mut backoff = Backoff::new(Instant::now() + Duration::from_secs(60));
+        assert!(backoff.has_time());
+        // This much time remains after a node has timed out waiting for a leader.
+        backoff.deadline = Instant::now() + Duration::from_millis(250);
+        assert!(!backoff.has_time());
+    }
+}

@@ -1,0 +1,196 @@
+//! gRPC calls on pre-encoded messages, so that the call machinery is compiled once rather than per message type.
+
+use std::task::{Context, Poll};
+
+use bytes::{Buf, BufMut, Bytes};
+use futures_util::future::BoxFuture;
+use futures_util::future::Map;
+use futures_util::{FutureExt, stream};
+use prost::Message;
+use tonic::body::Body;
+use tonic::client::Grpc;
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::codegen::{Service, StdError, http};
+use tonic::transport::{self, Channel, channel};
+use tonic::{Request, Status, Streaming};
+
+use super::{Error, v1};
+
+/// The largest response: a server may allow values far above the default limit of gRPC clients.
+const MAX_ANSWER_BYTES: usize = 64 << 20;
+
+/// The initial size of a call's encode and decode buffers, which grow as needed. tonic's default is 8 KiB.
+const BUFFER_BYTES: usize = 512;
+
+type ResponseFuture<A> = BoxFuture<'static, Result<A, Status>>;
+
+/// An RPC method and the function that invokes it. `A` is the response: one encoded message or a stream of them.
+pub(super) struct Call<A> {
+    method: &'static str,
+    send: fn(Grpc<Checked>, PathAndQuery, Request<Bytes>) -> ResponseFuture<A>,
+}
+
+impl<A> Clone for Call<A> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<A> Copy for Call<A> {}
+
+impl Call<Bytes> {
+    /// A unary call.
+    pub(super) fn unary(method: &'static str) -> Self {
+        let send = |mut grpc: Grpc<Checked>, path, request| -> ResponseFuture<_> {
+            Box::pin(async move {
+                ready(&mut grpc).await?;
+                Ok(grpc.unary(request, path, RawCodec).await?.into_inner())
+            })
+        };
+        Self { method, send }
+    }
+
+    /// A call to a bidirectional streaming method that sends one request and returns the first response.
+    pub(super) fn first_of_stream(method: &'static str) -> Self {
+        let send = |mut grpc: Grpc<Checked>, path, request: Request<Bytes>| -> ResponseFuture<_> {
+            Box::pin(async move {
+                ready(&mut grpc).await?;
+                let request = request.map(|message| stream::iter([message]));
+                let mut answers = grpc.streaming(request, path, RawCodec).await?.into_inner();
+                answers.message().await?.ok_or_else(|| Status::unavailable("the node is shutting down"))
+            })
+        };
+        Self { method, send }
+    }
+}
+
+impl Call<Streaming<Bytes>> {
+    /// A server-streaming call. Read the responses with [`next_message`].
+    pub(super) fn streaming(method: &'static str) -> Self {
+        let send = |mut grpc: Grpc<Checked>, path, request| -> ResponseFuture<_> {
+            Box::pin(async move {
+                ready(&mut grpc).await?;
+                Ok(grpc.server_streaming(request, path, RawCodec).await?.into_inner())
+            })
+        };
+        Self { method, send }
+    }
+}
+
+impl<A> Call<A> {
+    /// Sends the request on `channel`.
+    pub(super) fn send(self, channel: Channel, request: Request<Bytes>) -> ResponseFuture<A> {
+        let grpc = Grpc::new(Checked(channel)).max_decoding_message_size(MAX_ANSWER_BYTES);
+        (self.send)(grpc, PathAndQuery::from_static(self.method), request)
+    }
+}
+
+/// A channel that fails a call whose response is not gRPC, before tonic tries to decode a proxy's error page.
+struct Checked(Channel);
+
+type HttpResult<E> = Result<http::Response<Body>, E>;
+
+impl Service<http::Request<Body>> for Checked {
+    type Response = http::Response<Body>;
+    type Error = StdError;
+    type Future = Map<channel::ResponseFuture, fn(HttpResult<transport::Error>) -> HttpResult<StdError>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        self.0.poll_ready(context).map_err(StdError::from)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        self.0.call(request).map(|response| {
+            let response = response?;
+            let content_type = response.headers().get(http::header::CONTENT_TYPE);
+            let is_grpc = content_type.is_some_and(|name| name.as_bytes().starts_with(b"application/grpc"));
+            if is_grpc || response.headers().contains_key(Status::GRPC_STATUS) {
+                return Ok(response);
+            }
+            Err(format!("a proxy or web server responded with HTTP {} instead of gRPC", response.status())
+                .into())
+        })
+    }
+}
+
+async fn ready(grpc: &mut Grpc<Checked>) -> Result<(), Status> {
+    grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))
+}
+
+/// The next message of a stream; `None` at its end.
+pub(super) async fn next_message<A: Message + Default>(
+    stream: &mut Streaming<Bytes>,
+) -> Result<Option<A>, Status> {
+    let message = stream.message().await?.map(A::decode).transpose();
+    message.map_err(|error| Status::internal(unreadable(&error)))
+}
+
+/// Decodes a response.
+///
+/// # Errors
+/// Returns [`Error::Failed`] if decoding fails, which suggests a protocol version mismatch.
+pub(super) fn decode<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
+    A::decode(answer).map_err(|error| Error::Failed(unreadable(&error).into()))
+}
+
+/// The header of an encoded response. It is the first field of every response.
+pub(super) fn header_of(answer: &[u8]) -> Option<v1::Header> {
+    const HEADER: u8 = 1 << 3 | 2;
+    v1::Header::decode_length_delimited(answer.strip_prefix(&[HEADER])?).ok()
+}
+
+/// The cluster id in the header of an encoded response, if set.
+pub(super) fn cluster_of(answer: &[u8]) -> Option<u64> {
+    Some(header_of(answer)?.cluster_id).filter(|cluster| *cluster != 0)
+}
+
+fn unreadable(error: &prost::DecodeError) -> String {
+    format!("the response cannot be read: {error}")
+}
+
+/// A codec that passes already encoded messages through unchanged.
+#[derive(Clone, Copy, Default)]
+struct RawCodec;
+
+impl Codec for RawCodec {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for RawCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, BUFFER_BYTES)
+    }
+
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put(message);
+        Ok(())
+    }
+}
+
+impl Decoder for RawCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, BUFFER_BYTES)
+    }
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}

@@ -1,0 +1,237 @@
+//! The address of one node, and the connection to it.
+//!
+//! The kernel accepts connections even for a hung process. A connection therefore counts as established only once the
+//! node has sent its first bytes, which an HTTP/2 server does unprompted. Transparent reconnection is disabled, because
+//! it would send a request on the new connection before that check.
+
+use std::future::ready;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::{Instant, timeout_at};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_util::io::InspectReader;
+use tonic::codegen::http::uri::InvalidUri;
+use tonic::transport::{self, Channel};
+
+use super::failure::Failure;
+use crate::Error;
+use lograft_net::HttpUrl;
+use lograft_net::tls::{self, TlsFiles};
+use lograft_net::wording::{format_rounded, root_cause};
+use lograft_net::{self as net, Duplex, Resolver, Stream};
+
+/// An address to connect to, and the connection in use.
+#[derive(Debug)]
+pub(super) struct Endpoint {
+    address: String,
+    authority: String,
+    resolver: Resolver,
+    /// Whether the connection is safe from eavesdropping: it uses loopback or TLS.
+    is_private: bool,
+    /// The server name to verify and the TLS files; `None` without TLS.
+    tls: Option<(ServerName<'static>, TlsFiles)>,
+    transport: transport::Endpoint,
+    dial_timeout: Duration,
+    /// The lock is held while connecting, so that only one call connects.
+    connection: Mutex<Option<Connection>>,
+}
+
+#[derive(Debug)]
+struct Connection {
+    channel: Channel,
+    /// Tracks whether the connection is open. The stream holds the matching `Arc` and drops it on close.
+    open: Weak<()>,
+}
+
+impl Endpoint {
+    /// Parses `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`.
+    pub(super) fn parse(
+        address: &str,
+        dial_timeout: Duration,
+        files: &TlsFiles,
+        resolver: &Resolver,
+    ) -> Result<Self, Error> {
+        let invalid = |why: String| Error::Invalid(format!("endpoint {why}").into());
+        let url = HttpUrl::parse_endpoint(address).map_err(invalid)?;
+        let named = |why: String| invalid(format!("{address:?}: {why}"));
+        let tls = if url.is_tls() {
+            // Report invalid TLS files now rather than on the first request.
+            files.connector().map_err(named)?;
+            let name = ServerName::try_from(url.host()).map_err(|error| named(error.to_string()))?;
+            Some((name, files.clone()))
+        } else {
+            None
+        };
+        // Our connector handles TLS, so tonic gets an http:// URL.
+        let transport = transport::Endpoint::from_shared(format!("http://{}", url.authority()))
+            .map_err(|error| named(error.to_string()))?
+            .origin(url.to_string().parse().map_err(|error: InvalidUri| named(error.to_string()))?)
+            .initial_stream_window_size(2 << 20)
+            .initial_connection_window_size(8 << 20);
+        let (address, authority) = (address.to_owned(), url.authority());
+        let is_private = url.is_tls() || url.is_loopback();
+        Ok(Self {
+            address,
+            authority,
+            resolver: resolver.clone(),
+            is_private,
+            tls,
+            transport,
+            dial_timeout,
+            connection: Mutex::default(),
+        })
+    }
+
+    /// Returns the same endpoint without a connection.
+    pub(super) fn unconnected(&self, resolver: &Resolver) -> Self {
+        Self {
+            address: self.address.clone(),
+            authority: self.authority.clone(),
+            resolver: resolver.clone(),
+            tls: self.tls.clone(),
+            transport: self.transport.clone(),
+            connection: Mutex::default(),
+            ..*self
+        }
+    }
+
+    /// The address as given.
+    pub(super) fn address(&self) -> &str {
+        &self.address
+    }
+
+    pub(super) fn is_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    /// Checks that a bearer token may be sent to this endpoint.
+    ///
+    /// # Errors
+    /// Fails if the endpoint is remote and does not use TLS.
+    pub(super) fn check_token_allowed(&self) -> Result<(), Error> {
+        if self.is_private {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "{}: refusing to send the token unencrypted: use https:// or omit the token; if the connection is encrypted \
+             by other means, pass --insecure-token",
+            self.address
+        ).into()))
+    }
+
+    /// Returns the open connection, connecting first if necessary. The error describes why connecting failed.
+    pub(super) async fn channel(&self, deadline: Instant) -> Result<Channel, Failure> {
+        let Ok(mut connection) = timeout_at(deadline, self.connection.lock()).await else {
+            return Err(Failure::unreachable("timed out waiting for a connection"));
+        };
+        if let Some(connection) = connection.as_ref().filter(|connection| connection.open.strong_count() > 0)
+        {
+            return Ok(connection.channel.clone());
+        }
+        *connection = None;
+        let is_interrupted = AtomicBool::new(false);
+        let fresh = self.connect(deadline, &is_interrupted).await;
+        let fresh = fresh
+            .map_err(|why| Failure::NotConnected { why, is_interrupted: is_interrupted.into_inner() })?;
+        Ok(connection.insert(fresh).channel.clone())
+    }
+
+    /// Drops the connection, so that the next call reconnects.
+    pub(super) async fn disconnect(&self) {
+        *self.connection.lock().await = None;
+    }
+
+    /// Opens a connection. Only `deadline` limits the DNS lookup; TCP and the handshake each get the dial timeout.
+    /// Sets `is_interrupted` once a server has accepted the connection, unless TLS then rejects that server.
+    async fn connect(&self, deadline: Instant, is_interrupted: &AtomicBool) -> Result<Connection, String> {
+        let tls = match &self.tls {
+            Some((name, files)) => Some((name.clone(), files.connector()?)),
+            None => None,
+        };
+        let target = timeout_at(deadline, self.resolver.resolve(&self.authority)).await;
+        let target = target.map_err(|_| "the DNS lookup timed out")?.map_err(|error| error.to_string())?;
+        let handshake = |stream| self.handshake(stream, tls.clone(), deadline, is_interrupted).boxed();
+        let limit = self.stage_timeout(deadline);
+        match timeout_at(deadline, target.connect(limit, handshake)).await {
+            Ok(connected) => connected.map_err(|error| root_cause(&error)),
+            Err(_) => Err(format!("no connection within {}", format_rounded(limit))),
+        }
+    }
+
+    fn stage_timeout(&self, deadline: Instant) -> Duration {
+        self.dial_timeout.min(deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Starts TLS and HTTP/2 on a new connection, and waits for the node's first bytes.
+    async fn handshake(
+        &self,
+        stream: Stream,
+        tls: Option<(ServerName<'static>, TlsConnector)>,
+        deadline: Instant,
+        is_interrupted: &AtomicBool,
+    ) -> io::Result<Connection> {
+        is_interrupted.store(true, Ordering::Relaxed);
+        let tls_error = |error: io::Error| {
+            is_interrupted.store(error.kind() != io::ErrorKind::InvalidData, Ordering::Relaxed);
+            tls::client_handshake_error(error)
+        };
+        let handshake = async {
+            let stream: Box<dyn Duplex> = match tls {
+                Some((name, connector)) => {
+                    Box::new(connector.connect(name, stream).await.map_err(tls_error)?)
+                }
+                None => stream,
+            };
+            let ((first, first_bytes), open) = (oneshot::channel(), Arc::new(()));
+            let mut stream = Some(notify_on_first_read(stream, first, Arc::clone(&open)));
+            let once = move || {
+                ready(stream.take().ok_or_else(|| io::Error::other("the connection was lost"))).boxed()
+            };
+            let channel = net::channel(self.transport.clone(), Box::new(once)).await;
+            let channel = channel.map_err(|error| io::Error::other(root_cause(&error)))?;
+            first_bytes.await.map_err(|_| io::Error::other(self.why_closed()))?;
+            Ok(Connection { channel, open: Arc::downgrade(&open) })
+        };
+        let limit = self.stage_timeout(deadline);
+        timeout_at(deadline.min(Instant::now() + limit), handshake).await.unwrap_or_else(|_| {
+            Err(io::Error::other(format!(
+                "connected, but the node sent no response within {}",
+                format_rounded(limit)
+            )))
+        })
+    }
+
+    fn why_closed(&self) -> String {
+        match &self.tls {
+            None => "the node closed the connection immediately".to_owned(),
+            Some((_, files)) => files.diagnose_client_cert().unwrap_or_else(|| {
+                "the node closed the connection immediately: it may require another certificate (--cert, --key)"
+                    .to_owned()
+            }),
+        }
+    }
+}
+
+/// Wraps `stream` to signal `first` when the first bytes arrive. Holds `open` until the stream is dropped.
+fn notify_on_first_read(
+    stream: Box<dyn Duplex>,
+    first: oneshot::Sender<()>,
+    open: Arc<()>,
+) -> Box<dyn Duplex> {
+    let mut watching = Some(first);
+    let on_read = move |bytes: &[u8]| {
+        let _kept = &open;
+        // At EOF, the callback receives an empty slice.
+        if let Some(first) = watching.take_if(|_| !bytes.is_empty()) {
+            // The caller may have stopped waiting.
+            let _ = first.send(());
+        }
+    };
+    Box::new(InspectReader::new(stream, on_read))
+}

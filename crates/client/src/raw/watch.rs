@@ -1,0 +1,105 @@
+//! Watches that resume on another node after a failure.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+use tonic::Streaming;
+
+use super::call::{Call, next_message};
+use super::{Error, RawClient, v1};
+
+/// A node that sends nothing for this long is considered failed. Nodes send progress notifications every 10 seconds.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// A watch that resumes on the next endpoint if its node fails, is partitioned or shuts down. No change is duplicated
+/// or skipped, except that after a long disconnection the watch receives a coalesced diff. If the cluster was replaced
+/// by a different one, the watch restarts with a snapshot of the range.
+#[derive(Debug)]
+pub struct RawWatch {
+    client: RawClient,
+    /// The request for the next connection, updated with the latest position.
+    request: v1::WatchRequest,
+    /// The open stream and the index of its endpoint, which may differ from the client's current endpoint.
+    stream: Option<(usize, Streaming<Bytes>)>,
+    silence: Duration,
+    /// The id of the cluster that the request's revision and position refer to.
+    cluster: Option<u64>,
+}
+
+impl RawClient {
+    /// Creates a watch, which connects on first use. A revision or position in the request is taken to refer to the
+    /// cluster that last responded to this client or, if none has, to the first cluster that responds.
+    pub fn watch(&self, request: v1::WatchRequest) -> RawWatch {
+        let request = v1::WatchRequest { progress: true, ..request };
+        let cluster = self.cluster.id().filter(|_| request.from_revision > 0 || !request.position.is_empty());
+        RawWatch { client: self.clone(), request, stream: None, silence: SILENCE, cluster }
+    }
+}
+
+impl RawWatch {
+    /// Sets how long a node may be silent before the watch fails over. The default is 30 seconds; nodes send progress
+    /// notifications every 10 seconds.
+    #[must_use]
+    pub fn with_silence(self, silence: Duration) -> Self {
+        Self { silence, ..self }
+    }
+
+    /// Waits for the next response, which may be a progress notification without events. A revision above 3 MiB arrives
+    /// in several responses, all but the last with `fragment` set.
+    ///
+    /// # Errors
+    /// See [`Error`]. [`Error::BadConnection`] and [`Error::Failed`] mean that no endpoint served the watch within
+    /// [`Options::command_timeout`](super::Options::command_timeout); the next call retries. [`Error::Compacted`] is
+    /// returned if `no_coalesce` is set and the required changes were compacted.
+    pub async fn next(&mut self) -> Result<v1::WatchResponse, Error> {
+        loop {
+            let (at, stream) = match &mut self.stream {
+                Some(connected) => connected,
+                none => {
+                    let call = Call::streaming("/lograft.v1.Kv/Watch");
+                    none.insert(self.client.open_stream(call, &self.request).await?)
+                }
+            };
+            let at = *at;
+            match timeout(self.silence, next_message::<v1::WatchResponse>(stream)).await {
+                Ok(Ok(Some(response))) => {
+                    let cluster = response.header.as_ref().map(|header| header.cluster_id);
+                    self.client.cluster.responded(cluster);
+                    if self.cluster.is_some_and(|own| Some(own) != cluster) && !response.restart {
+                        self.start_over()?;
+                        continue;
+                    }
+                    self.cluster = cluster;
+                    self.request.position.clone_from(&response.position);
+                    return Ok(response);
+                }
+                // The connection may be dead, or blocked by unread data of other watches.
+                Err(_) => self.client.endpoints[at].disconnect().await,
+                Ok(Ok(None)) => {}
+                Ok(Err(status)) => {
+                    if let Some(error) = Error::from_watch(&status) {
+                        return Err(error);
+                    }
+                }
+            }
+            // Resume on the next endpoint.
+            self.stream = None;
+            self.client.fail_over(at);
+        }
+    }
+
+    /// Restarts the watch with a snapshot of the range, because its position belongs to a different cluster.
+    fn start_over(&mut self) -> Result<(), Error> {
+        self.stream = None;
+        if self.request.no_coalesce {
+            return Err(Error::Invalid(
+                "cannot resume the watch: the endpoints now belong to a different cluster".into(),
+            ));
+        }
+        self.cluster = None;
+        self.request.position.clear();
+        (self.request.initial, self.request.from_revision) = (true, 0);
+        Ok(())
+    }
+}

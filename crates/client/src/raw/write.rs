@@ -1,0 +1,335 @@
+//! Writes and their retries. A write is applied at most once, however often it is sent.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use prost::Message;
+use tokio::time::Instant;
+
+use super::call::{Call, cluster_of, decode, header_of};
+use super::failure::Failure;
+use super::{Backoff, Cause, Error, RawClient, v1};
+use crate::Outcome;
+use lograft_net::wording::format_rounded;
+
+/// The timeout for the first attempt of a retryable write. It doubles with each retry.
+///
+/// 1 s is longer than an election, so nodes that are merely busy do not receive every write twice.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A request that modifies the cluster's state.
+pub(super) trait Write: Send {
+    fn encoded(&self) -> Bytes;
+
+    /// The fields that the cluster deduplicates retries by: `request_id` and `issued_revision`. `None` if there are
+    /// none.
+    fn mark(&mut self) -> Option<(&mut String, &mut u64)> {
+        None
+    }
+
+    /// Whether a retry is safe without a request id, even if an earlier attempt is applied late.
+    fn is_repeatable(&self) -> bool {
+        false
+    }
+
+    /// Prepares another attempt.
+    fn renew(&mut self) {}
+}
+
+/// A lease grant with a random id. Each attempt uses a new id, so that a delayed attempt cannot resurrect an expired
+/// lease; it only creates an unused one.
+pub(super) struct DrawnGrant {
+    pub(super) request: v1::GrantRequest,
+    /// Used to revoke the leases of earlier attempts, which count against quotas.
+    pub(super) client: RawClient,
+}
+
+/// The revocation of a lease with a random id. The id is never reused, so retries are safe.
+pub(super) struct DrawnRevoke(pub(super) v1::RevokeRequest);
+
+impl Write for DrawnGrant {
+    fn encoded(&self) -> Bytes {
+        self.request.encoded()
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    fn renew(&mut self) {
+        // Keep the id positive as an i64, for languages without unsigned integers.
+        let before = std::mem::replace(&mut self.request.id, rand::random_range(1..=i64::MAX as u64));
+        if before != 0 {
+            let client = self.client.clone();
+            // If revoking fails, the lease expires on its own.
+            tokio::spawn(async move { drop(client.revoke_drawn(before).await) });
+        }
+    }
+}
+
+impl Write for DrawnRevoke {
+    fn encoded(&self) -> Bytes {
+        self.0.encoded()
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+}
+
+/// Implements [`Write`] for requests that have a request id.
+macro_rules! writes {
+    ($($request:ident),+) => {$(
+        impl Write for v1::$request {
+            fn encoded(&self) -> Bytes {
+                self.encode_to_vec().into()
+            }
+
+            fn mark(&mut self) -> Option<(&mut String, &mut u64)> {
+                Some((&mut self.request_id, &mut self.issued_revision))
+            }
+        }
+    )+};
+}
+
+writes!(SetRequest, DeleteRequest, DeleteRangeRequest, TxnRequest);
+
+/// Implements [`Write`] for requests without a request id, which are not retried after a lost response.
+macro_rules! writes_once {
+    ($($request:ident),+) => {$(
+        impl Write for v1::$request {
+            fn encoded(&self) -> Bytes {
+                self.encode_to_vec().into()
+            }
+        }
+    )+};
+}
+
+writes_once!(ChangeAuthRequest, MemberChangeRequest, GrantRequest, RevokeRequest);
+writes_once!(SetHistoryLimitRequest, CompactRequest);
+
+/// Decodes the response to a write. If decoding fails, the write's outcome is unknown.
+fn written<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
+    decode(answer).map_err(|error| Error::UnknownOutcome(format!("outcome unknown: {error}").into()))
+}
+
+impl RawClient {
+    /// Stores a value.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be stored.
+    pub async fn set(&self, set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
+        self.write("/lograft.v1.Kv/Set", set).await
+    }
+
+    /// Removes a key.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be removed.
+    pub async fn delete(&self, delete: v1::DeleteRequest) -> Result<v1::DeleteResponse, Error> {
+        self.write("/lograft.v1.Kv/Delete", delete).await
+    }
+
+    /// Removes all keys of a range.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if they may or may not be removed.
+    pub async fn delete_range(
+        &self,
+        delete: v1::DeleteRangeRequest,
+    ) -> Result<v1::DeleteRangeResponse, Error> {
+        self.write("/lograft.v1.Kv/DeleteRange", delete).await
+    }
+
+    /// Executes a transaction.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not have taken effect.
+    pub async fn txn(&self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, Error> {
+        self.write("/lograft.v1.Kv/Txn", txn).await
+    }
+
+    /// Sends a write, and retries after a lost response if it has a request id. See [`super::Options::request_ids`].
+    pub(super) async fn write<A: Message + Default>(
+        &self,
+        method: &'static str,
+        mut message: impl Write,
+    ) -> Result<A, Error> {
+        let encoded = self.write_encoded(Call::unary(method), &mut message).await?;
+        let revision = header_of(&encoded).map_or(0, |header| header.revision);
+        let answer = written(encoded)?;
+        self.seen_revision.fetch_max(revision, Ordering::Relaxed);
+        Ok(answer)
+    }
+
+    fn write_encoded<'a>(
+        &'a self,
+        call: Call<Bytes>,
+        message: &'a mut dyn Write,
+    ) -> BoxFuture<'a, Result<Bytes, Error>> {
+        self.send_until_answered(call, message).boxed()
+    }
+
+    async fn send_until_answered(&self, call: Call<Bytes>, message: &mut dyn Write) -> Result<Bytes, Error> {
+        let deadline = self.deadline();
+        let mut attempts = Attempts::new(self, message, deadline);
+        let connect = |at: usize| self.endpoints[at].channel(deadline).boxed();
+        let mut unsent = Vec::new();
+        // If the connection is lost before the write is sent, connect again. That may happen repeatedly, so there is a
+        // limit.
+        while unsent.len() < 2 * self.endpoints.len() {
+            let (at, channel) = match self.race(deadline, &[], connect).await {
+                Ok(connected) => connected,
+                // A node that rejected an earlier attempt, or did not respond to it, may be restarting.
+                Err(_) if attempts.was_sent() && attempts.backoff.next().await => continue,
+                Err(failures)
+                    if attempts.backoff.may_reconnect(&failures) && attempts.backoff.next().await =>
+                {
+                    continue;
+                }
+                Err(failures) => return Err(attempts.into_error(&failures)),
+            };
+            let address = self.endpoints[at].address();
+            let (until, encoded) = (attempts.next_deadline(), attempts.message.encoded());
+            match self.call(at, channel, call, encoded, until).await {
+                Ok(answer) => {
+                    self.cluster.responded(cluster_of(&answer));
+                    return Ok(answer);
+                }
+                Err(failure @ Failure::NotConnected { .. }) => unsent.push((address, failure)),
+                Err(failure) => {
+                    let retry = attempts.record(address, &failure);
+                    // Even if this write ends here, the next request must not wait for the same node again.
+                    if retry.is_ok() || failure.another_may_serve() {
+                        self.fail_over(at);
+                    }
+                    retry?;
+                    attempts.backoff.next().await;
+                }
+            }
+        }
+        Err(attempts.into_error(&unsent))
+    }
+}
+
+/// The retry state of one write. Decides whether to retry, and which error describes all attempts together.
+struct Attempts<'a> {
+    message: &'a mut dyn Write,
+    /// Whether the write can be retried safely after an unknown outcome.
+    is_repeatable: bool,
+    /// Whether the client generated the request id, rather than the caller.
+    is_marked_here: bool,
+    /// The highest revision that the client had seen before the first attempt.
+    seen_revision: u64,
+    begun: Instant,
+    backoff: Backoff,
+    /// The timeout for the next attempt, if the write is retryable.
+    attempt_timeout: Duration,
+    /// The error of the last attempt that was rejected temporarily.
+    refusal: Option<Error>,
+    /// The error of the last attempt that may have been applied.
+    unknown: Option<Error>,
+    log_retry: fn(&str),
+}
+
+impl<'a> Attempts<'a> {
+    /// Assigns a request id to the write, if it supports one and has none.
+    fn new(client: &RawClient, message: &'a mut dyn Write, deadline: Instant) -> Self {
+        let (mut is_repeatable, mut is_marked_here) = (message.is_repeatable(), false);
+        if let Some((id, _)) = message.mark() {
+            if id.is_empty() && client.request_ids {
+                is_marked_here = true;
+                *id = format!("{:032x}", rand::random::<u128>());
+            }
+            is_repeatable = !id.is_empty();
+        }
+        Self {
+            message,
+            is_repeatable,
+            is_marked_here,
+            seen_revision: client.seen_revision.load(Ordering::Relaxed),
+            begun: Instant::now(),
+            backoff: Backoff::new(deadline),
+            attempt_timeout: FIRST_ATTEMPT_TIMEOUT,
+            refusal: None,
+            unknown: None,
+            log_retry: client.log_retry,
+        }
+    }
+
+    fn was_sent(&self) -> bool {
+        self.refusal.is_some() || self.unknown.is_some()
+    }
+
+    /// The deadline for the next attempt.
+    fn next_deadline(&self) -> Instant {
+        let deadline = self.backoff.deadline;
+        if self.is_repeatable { deadline.min(Instant::now() + self.attempt_timeout) } else { deadline }
+    }
+
+    /// Records an attempt that was sent and failed. Returns the error of the write if no other attempt may follow.
+    fn record(&mut self, address: &str, failure: &Failure) -> Result<(), Error> {
+        let has_time = self.backoff.has_time();
+        match Error::from_write(address, failure) {
+            // The attempt was not applied, and never will be.
+            error if failure.is_transient_rejection() && has_time => self.refusal = Some(error),
+            // If the attempt was applied, the cluster deduplicates the retry.
+            Error::UnknownOutcome(why) if self.is_repeatable && !failure.is_final() && has_time => {
+                // Set `issued_revision` only on retries: an idle client's revision may be old enough to be rejected.
+                if let Some((_, issued)) = self.message.mark().filter(|_| self.is_marked_here) {
+                    *issued = self.seen_revision;
+                }
+                (self.log_retry)(&format!("{why}; retrying"));
+                self.unknown = Some(Error::UnknownOutcome(why));
+                self.message.renew();
+                self.attempt_timeout *= 2;
+            }
+            // The cluster evaluates these after it has looked up the request id, so no attempt was applied.
+            error @ (Error::ConditionFailed { .. } | Error::LeaseExpired(_))
+                if self.message.mark().is_some() =>
+            {
+                return Err(error);
+            }
+            // This attempt failed definitely, but an earlier attempt may still have been applied.
+            error
+                if error.outcome() == Outcome::NotApplied
+                    && let Some(unknown) = self.unknown.take() =>
+            {
+                return Err(unknown);
+            }
+            Error::Failed(why) if self.was_sent() => return Err(Error::Failed(self.with_total_time(why))),
+            Error::UnknownOutcome(why) if self.was_sent() && !failure.is_final() => {
+                return Err(Error::UnknownOutcome(self.with_total_time(why)));
+            }
+            error => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Adds the time of all attempts to a message that covers only the last one.
+    fn with_total_time(&self, why: Cause) -> Cause {
+        let all = format_rounded(self.begun.elapsed());
+        Cause { message: format!("{why} (still failing after retrying for {all})"), ..why }
+    }
+
+    /// The error of the write, if the next attempt could not be sent to any of these endpoints.
+    fn into_error(self, unsent: &[(&str, Failure)]) -> Error {
+        // If no time was left to reconnect, report the last rejection.
+        let refusal = self.refusal.filter(|_| unsent.is_empty());
+        self.unknown.or(refusal).unwrap_or_else(|| Error::from_unsent_write(unsent))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_whose_response_is_garbage_has_an_unknown_outcome() {
+        let garbage = Bytes::from_static(b"\xff\xff");
+        assert!(matches!(written::<v1::SetResponse>(garbage), Err(Error::UnknownOutcome(_))));
+    }
+}

@@ -1,0 +1,112 @@
+//! Tests that a mirror always equals the keys at one revision.
+
+use lograft_client::{Client, Error, Snapshot};
+
+use super::balancer::Balancer;
+use super::setup::{Users, connect, node, soon};
+
+/// Sets keys under `m/` whose values fill many watch responses. Returns the last revision.
+async fn fill(client: &Client, byte: u8) -> u64 {
+    let mut revision = 0;
+    for number in 0..30 {
+        revision = client.set(format!("m/{number:02}"), vec![byte; 100_000]).await.unwrap();
+    }
+    revision
+}
+
+async fn assert_is_exact(client: &Client, snapshot: &Snapshot) {
+    let listed = client.list("m/").at_revision(snapshot.revision()).await.unwrap();
+    assert!(snapshot.iter().eq(&listed), "the mirror differs at revision {}", snapshot.revision());
+}
+
+#[tokio::test]
+async fn a_mirror_follows_its_prefix_and_a_snapshot_never_changes() {
+    let (_port, client) = node().await;
+    let mut mirror = client.mirror("m/").await.unwrap();
+    let (empty, mut clone) = (mirror.snapshot(), mirror.clone());
+    client.set("other", "").await.unwrap();
+    let revision = client.txn().set("m/a", "1").set(b"m/\xff", b"\xfe").await.unwrap().revision();
+    let both = soon(mirror.changed()).await.unwrap();
+    assert_eq!((both.len(), both.revision()), (2, revision));
+    assert_eq!(both.get(b"m/\xff").unwrap().value(), b"\xfe");
+    assert_eq!(soon(clone.changed()).await.as_ref(), Ok(&both));
+    drop(mirror);
+    client.delete("m/a").await.unwrap();
+    assert_eq!(soon(clone.changed()).await.unwrap().get("m/a"), None);
+    assert!(empty.is_empty() && both.get("m/a").is_some());
+}
+
+#[tokio::test]
+async fn a_revision_in_several_fragments_appears_at_once() {
+    let (_port, client) = node().await;
+    for batch in 0..10 {
+        let keys = (0..100).map(|number| format!("m/{batch}/{number:04000}"));
+        keys.fold(client.txn(), |txn, key| txn.set(key, "")).await.unwrap();
+    }
+    let mut mirror = client.mirror("m/").await.unwrap();
+    assert_eq!(mirror.snapshot().len(), 1000);
+    // The deleted keys add up to 4 MB, and a response has at most 3 MiB.
+    let (changed, deleted) = tokio::join!(soon(mirror.changed()), client.delete_prefix("m/"));
+    assert_eq!((changed.unwrap().len(), deleted), (0, Ok(1000)));
+}
+
+#[tokio::test]
+async fn a_load_in_several_batches_shows_no_half_transaction() {
+    let (port, client) = node().await;
+    fill(&client, 0).await;
+    let load = connect(port.address);
+    let write = async {
+        for round in 0.. {
+            // These are the first and the last key.
+            client.txn().set("m/!", format!("{round}")).set("m/~", format!("{round}")).await.unwrap();
+        }
+    };
+    let follow = async {
+        let mut mirror = load.mirror("m/").await.unwrap();
+        let mut snapshots = vec![mirror.snapshot()];
+        for _ in 0..3 {
+            snapshots.push(mirror.changed().await.unwrap());
+        }
+        snapshots
+    };
+    let snapshots = tokio::select! {
+        () = write => unreachable!(),
+        snapshots = soon(follow) => snapshots,
+    };
+    for snapshot in snapshots {
+        assert_is_exact(&client, &snapshot).await;
+    }
+}
+
+#[tokio::test]
+async fn a_coalesced_diff_appears_at_once() {
+    let (port, client) = node().await;
+    fill(&client, 0).await;
+    let proxy = Balancer::start(&[port.address]).await;
+    let mut mirror = connect(&proxy.address).mirror("m/").await.unwrap();
+    proxy.set_up(0, false);
+    fill(&client, 1).await;
+    client.delete("m/07").await.unwrap();
+    let last = client.set("m/00", "overwritten twice").await.unwrap();
+    client.raw().compact(last).await.unwrap();
+    assert_eq!(mirror.snapshot().len(), 30, "a disconnected mirror keeps its state");
+    proxy.set_up(0, true);
+    let snapshot = soon(mirror.changed()).await.unwrap();
+    assert_eq!(snapshot.revision(), last);
+    assert_is_exact(&client, &snapshot).await;
+}
+
+#[tokio::test]
+async fn a_mirror_stops_when_its_user_loses_the_permission() {
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    users.root.set("m/a", "public").await.unwrap();
+    let mut mirror = users.ann.mirror("m/").await.unwrap();
+    users.restrict("other/").await;
+    users.root.set("m/a", "secret").await.unwrap();
+    for _ in 0..2 {
+        assert!(matches!(soon(mirror.changed()).await, Err(Error::Denied(_))));
+    }
+    assert_eq!(mirror.snapshot().get("m/a").unwrap().text(), Ok("public"));
+    assert!(matches!(users.ann.mirror("m/").await, Err(Error::Denied(_))));
+}

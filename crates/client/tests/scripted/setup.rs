@@ -1,0 +1,106 @@
+//! A scripted node with a [`Client`], and the client's configuration.
+
+use std::env;
+use std::time::Duration;
+
+use lograft_client::v1::change_auth_request::Change;
+use lograft_client::{Client, Error, token, v1};
+use lograft_node::limits::Limits;
+use lograft_server::scripted_node::Port;
+
+/// After this time a test fails instead of hanging.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A TTL that outlasts every test, and whose first keep-alive does too.
+pub(super) const LONG: Duration = Duration::from_secs(3600);
+
+pub(super) fn connect(endpoint: impl ToString) -> Client {
+    Client::builder().endpoints(&endpoint.to_string()).timeout(TIMEOUT).build().unwrap()
+}
+
+pub(super) async fn node() -> (Port, Client) {
+    let port = Port::open(Limits::default()).await;
+    let client = connect(port.address);
+    (port, client)
+}
+
+/// Waits for a future, which must not hang.
+pub(super) async fn soon<T>(future: impl IntoFuture<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, future).await.expect("timed out")
+}
+
+pub(super) async fn text(client: &Client, key: &str) -> Option<String> {
+    client.get(key).await.unwrap().map(|entry| entry.text().unwrap().to_owned())
+}
+
+pub(super) async fn lease_count(client: &Client) -> usize {
+    client.raw().leases(v1::LeaseListRequest::default()).await.unwrap().leases.len()
+}
+
+/// The clients of a node with auth enabled. Both users may read and write all keys.
+pub(super) struct Users {
+    pub(super) root: Client,
+    pub(super) ann: Client,
+    anns_token: String,
+}
+
+impl Users {
+    pub(super) async fn enable(port: &Port) -> Self {
+        let tokens = [token::new(), token::new()];
+        let builder = Client::builder().endpoints(&port.address.to_string()).timeout(TIMEOUT);
+        let [root, ann] = tokens.each_ref().map(|token| builder.clone().token(token).build().unwrap());
+        for (name, token) in ["root", "ann"].into_iter().zip(&tokens) {
+            let user = v1::User { name: name.into(), roles: vec![name.into()], ..Default::default() };
+            let token =
+                v1::Token { user: name.into(), sha256: token::digest(token).unwrap(), ..Default::default() };
+            for change in [role(name, ""), Change::SetUser(user), Change::AddToken(token)] {
+                root.raw().change_auth(change).await.unwrap();
+            }
+        }
+        root.raw().change_auth(Change::Enabled(true)).await.unwrap();
+        let [_, anns_token] = tokens;
+        Self { root, ann, anns_token }
+    }
+
+    /// Restricts `ann` to the keys with this prefix.
+    pub(super) async fn restrict(&self, prefix: &str) {
+        self.root.raw().change_auth(role("ann", prefix)).await.unwrap();
+    }
+}
+
+fn role(name: &str, prefix: &str) -> Change {
+    let keys =
+        vec![v1::KeyPermission { prefix: prefix.into(), read: true, write: true, ..Default::default() }];
+    Change::SetRole(v1::Role { name: name.into(), keys, operator: name == "root", ..Default::default() })
+}
+
+#[test]
+fn a_client_needs_valid_endpoints_but_no_runtime() {
+    assert!(Client::connect("n1:2379, http://n2:2379,").is_ok());
+    for endpoints in ["", ",", "n1:2379,n2"] {
+        assert!(matches!(Client::connect(endpoints), Err(Error::Invalid(_))), "{endpoints:?}");
+    }
+}
+
+/// Changing the environment of a running process is unsafe, so the test runs itself again in a child process.
+#[tokio::test]
+async fn a_client_takes_its_endpoints_and_token_from_the_environment() {
+    const IS_CHILD: &str = "LOGRAFT_TEST_CHILD";
+    if env::var_os(IS_CHILD).is_some() {
+        Client::from_env().unwrap().set("child", "was here").await.unwrap();
+        return;
+    }
+    let (port, _) = node().await;
+    let users = Users::enable(&port).await;
+    let run = async |cacert: &str| {
+        let mut child = std::process::Command::new(env::current_exe().unwrap());
+        child.args(["--exact", "setup::a_client_takes_its_endpoints_and_token_from_the_environment"]);
+        child.env(IS_CHILD, "1").env("LOGRAFT_ENDPOINTS", port.address.to_string());
+        child.env("LOGRAFT_TOKEN", format!("{}\n", users.anns_token)).env("LOGRAFT_CACERT", cacert);
+        tokio::task::spawn_blocking(move || child.output()).await.unwrap().unwrap()
+    };
+    let with_ca = run("ca.pem").await;
+    assert!(format!("{with_ca:?}").contains("no endpoint uses https://"), "{with_ca:?}");
+    let output = run("").await;
+    assert_eq!(text(&users.root, "child").await.as_deref(), Some("was here"), "{output:?}");
+}

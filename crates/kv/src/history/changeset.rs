@@ -1,0 +1,254 @@
+//! The records of the history: one [`Changeset`] per revision, with one [`Record`] per changed key.
+
+use std::slice;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lograft_types::{LeaseId, Revision};
+
+use crate::effect::VersionedValue;
+use crate::key::Key;
+use crate::selection::KeyRange;
+
+/// The memory charged for a record, excluding a long key and the value. Like all sizes here, it decides what is
+/// evicted, so nodes that disagreed about it would diverge.
+const RECORD_BYTES: u64 = 112;
+
+/// The memory charged for a retained value, in addition to its length.
+const VALUE_BYTES: u64 = 112;
+
+/// The memory charged for a separate allocation, in addition to its length.
+const ALLOCATION_BYTES: u64 = 24;
+
+/// Who made the changes of a revision, and when.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Author {
+    /// The leader's wall-clock time, in milliseconds since the Unix epoch. It never decreases with the revision.
+    pub time_ms: u64,
+    /// The authenticated user; `None` if auth was disabled, or if the leader expired a lease.
+    pub user: Option<Arc<str>>,
+}
+
+/// The state of a key at some revision, whose value may have been dropped from the history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Version {
+    /// The value and its metadata.
+    Retained(Arc<VersionedValue>),
+    /// Only the metadata.
+    Dropped(Metadata),
+}
+
+/// Everything about a version of a key except the bytes of its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Metadata {
+    /// The length of the value in bytes.
+    pub size_bytes: u32,
+    /// The revision at which the key was created.
+    pub create_revision: Revision,
+    /// The revision that wrote this version.
+    pub mod_revision: Revision,
+    /// The number of Sets since the key was created, including the first.
+    pub version: u64,
+    /// The lease that the key was attached to; 0: none.
+    pub lease: LeaseId,
+}
+
+impl Metadata {
+    pub(crate) fn new(versioned: &VersionedValue) -> Self {
+        let &VersionedValue { ref value, create_revision, mod_revision, version, lease } = versioned;
+        let size_bytes = u32::try_from(value.len()).expect("a value must fit into a log entry");
+        Self { size_bytes, create_revision, mod_revision, version, lease }
+    }
+
+    /// Returns the version with an empty value.
+    pub(crate) const fn without_value(self) -> VersionedValue {
+        let Self { create_revision, mod_revision, version, lease, .. } = self;
+        VersionedValue { value: Bytes::new(), create_revision, mod_revision, version, lease }
+    }
+}
+
+impl Version {
+    /// Returns the metadata, which is known even if the value was dropped.
+    pub fn metadata(&self) -> Metadata {
+        match self {
+            Self::Retained(versioned) => Metadata::new(versioned),
+            Self::Dropped(metadata) => *metadata,
+        }
+    }
+
+    /// Returns the value, unless it was dropped.
+    pub const fn retained(&self) -> Option<&Arc<VersionedValue>> {
+        match self {
+            Self::Retained(versioned) => Some(versioned),
+            Self::Dropped(_) => None,
+        }
+    }
+}
+
+/// One change of one key. The value that it wrote is in the key's next record, or in the map.
+#[derive(Clone, Debug)]
+pub(crate) struct Record {
+    pub(crate) key: Key,
+    pub(crate) is_delete: bool,
+    pub(crate) before: Before,
+}
+
+/// What a change replaced.
+#[derive(Clone, Debug)]
+pub(crate) enum Before {
+    /// The key did not exist at any revision from `since` on. `since` is the revision that deleted it, or a later one
+    /// if that deletion was already compacted.
+    Absent { since: Revision },
+    /// A value, with the hash and snapshot line length that the map had cached for it. The hash is held as bytes
+    /// because the alignment of `u128` would enlarge every record.
+    Retained { versioned: Arc<VersionedValue>, hash: [u8; 16], line_bytes: u32 },
+    /// A value that was dropped to save memory.
+    Dropped(Metadata),
+}
+
+impl Before {
+    /// Returns the revision from which on the key had this state.
+    pub(crate) fn since(&self) -> Revision {
+        match self {
+            Self::Absent { since } => *since,
+            Self::Retained { versioned, .. } => versioned.mod_revision,
+            Self::Dropped(metadata) => metadata.mod_revision,
+        }
+    }
+
+    pub(crate) fn metadata(&self) -> Option<Metadata> {
+        match self {
+            Self::Absent { .. } => None,
+            Self::Retained { versioned, .. } => Some(Metadata::new(versioned)),
+            Self::Dropped(metadata) => Some(*metadata),
+        }
+    }
+
+    pub(crate) fn version(&self) -> Option<Version> {
+        match self {
+            Self::Absent { .. } => None,
+            Self::Retained { versioned, .. } => Some(Version::Retained(Arc::clone(versioned))),
+            Self::Dropped(metadata) => Some(Version::Dropped(*metadata)),
+        }
+    }
+}
+
+impl Record {
+    /// Returns the replaced value, if the record retains one.
+    pub(crate) fn value(&self) -> Option<&VersionedValue> {
+        match &self.before {
+            Before::Retained { versioned, .. } => Some(versioned),
+            Before::Absent { .. } | Before::Dropped(_) => None,
+        }
+    }
+}
+
+/// The changes of one revision.
+#[derive(Clone, Debug)]
+pub(crate) struct Changeset {
+    pub(crate) author: Author,
+    records: Records,
+}
+
+#[derive(Clone, Debug)]
+enum Records {
+    /// The common case, which needs no allocation.
+    One(Record),
+    Many {
+        /// In the order of the operations.
+        records: Arc<[Record]>,
+        /// The positions of the records, in key order.
+        by_key: Arc<[u32]>,
+    },
+}
+
+impl Changeset {
+    /// Builds a changeset from at least one record, and leaves `records` empty.
+    ///
+    /// Several changes of one key become one, because a key has one state per revision. The API rejects such
+    /// transactions, but the state machine must handle every entry.
+    pub(crate) fn new(author: Author, records: &mut Vec<Record>) -> Self {
+        if records.len() == 1 {
+            return Self { author, records: Records::One(records.remove(0)) };
+        }
+        let mut records = std::mem::take(records);
+        let mut by_key: Vec<u32> = (0..).take(records.len()).collect();
+        by_key.sort_by(|one, other| records[*one as usize].key.cmp(&records[*other as usize].key));
+        let mut repeated = Vec::new();
+        by_key.dedup_by(|later, first| {
+            let (later, first) = (*later as usize, *first as usize);
+            let is_repeated = records[later].key == records[first].key;
+            if is_repeated {
+                records[first].is_delete = records[later].is_delete;
+                repeated.push(later);
+            }
+            is_repeated
+        });
+        if repeated.is_empty() {
+            return Self {
+                author,
+                records: Records::Many { records: records.into(), by_key: by_key.into() },
+            };
+        }
+        repeated.sort_unstable();
+        let distinct = records.into_iter().enumerate().filter(|(at, _)| repeated.binary_search(at).is_err());
+        Self::new(author, &mut distinct.map(|(_, record)| record).collect())
+    }
+
+    /// Returns the records in the order of their operations.
+    pub(crate) fn records(&self) -> &[Record] {
+        match &self.records {
+            Records::One(record) => slice::from_ref(record),
+            Records::Many { records, .. } => records,
+        }
+    }
+
+    pub(super) fn records_mut(&mut self) -> &mut [Record] {
+        match &mut self.records {
+            Records::One(record) => slice::from_mut(record),
+            Records::Many { records, .. } => Arc::make_mut(records),
+        }
+    }
+
+    /// Returns the record of a key. O(log n).
+    pub(crate) fn find(&self, key: &[u8]) -> Option<&Record> {
+        match &self.records {
+            Records::One(record) => (*record.key == *key).then_some(record),
+            Records::Many { records, by_key } => {
+                let found = by_key.binary_search_by(|at| (*records[*at as usize].key).cmp(key)).ok()?;
+                Some(&records[by_key[found] as usize])
+            }
+        }
+    }
+
+    /// Returns the positions of the records in a range, in key order. O(log n).
+    pub(crate) fn positions_in(&self, range: &KeyRange) -> &[u32] {
+        match &self.records {
+            Records::One(record) if range.contains(&record.key) => &[0],
+            Records::One(_) => &[],
+            Records::Many { records, by_key } => {
+                let key = |at: &u32| &*records[*at as usize].key;
+                let from_start = &by_key[by_key.partition_point(|at| *key(at) < *range.start)..];
+                &from_start[..from_start.partition_point(|at| range.contains(key(at)))]
+            }
+        }
+    }
+
+    /// Returns the memory charged for the changeset, in bytes.
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.metadata_bytes() + self.value_bytes()
+    }
+
+    /// Returns the memory charged for everything but the values, in bytes.
+    pub(super) fn metadata_bytes(&self) -> u64 {
+        let allocated = |len: usize| if len == 0 { 0 } else { ALLOCATION_BYTES + len as u64 };
+        let records = self.records().iter().map(|record| RECORD_BYTES + allocated(record.key.heap_bytes()));
+        allocated(self.author.user.as_ref().map_or(0, |user| user.len())) + records.sum::<u64>()
+    }
+
+    /// Returns the memory charged for the retained values, in bytes.
+    pub(super) fn value_bytes(&self) -> u64 {
+        let values = self.records().iter().filter_map(Record::value);
+        values.map(|versioned| VALUE_BYTES + versioned.value.len() as u64).sum()
+    }
+}

@@ -1,0 +1,210 @@
+//! The snapshot lines of the history.
+//!
+//! ```text
+//! {"history_limit_bytes":0,"compacted":0,"restored":0,"archived":0,"time_ms":1798761600500,"floor_time_ms":0}
+//! {"change":2,"time_ms":1798761600000,"key":"a","absent_since":0}
+//! {"change":3,"time_ms":1798761600200,"user":"ann","key":"a","value":"old","create_revision":2,"mod_revision":2,…}
+//! {"change":3,"op":1,"delete":true,"key":"b","size":90000,"create_revision":2,"mod_revision":2,"version":1}
+//! ```
+//!
+//! A change's line describes the state that the change replaced. Only the first change of a revision has the time and
+//! the user; the others have their position.
+
+use std::borrow::Cow;
+
+use lograft_types::{LeaseId, Revision};
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_128;
+
+use super::{append_metadata, append_number, append_pair, digits, metadata_bytes};
+use crate::history::changeset::{Author, Before, Changeset, Record};
+use crate::json::Field;
+use crate::state_hash::with_number;
+
+/// The replicated settings and clock of the history. The line is omitted if all fields are 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct HistoryLine {
+    /// The limit of the history in bytes; 0: the default.
+    #[serde(rename = "history_limit_bytes")]
+    pub(crate) limit_bytes: u64,
+    /// The revision of the last explicit compaction.
+    pub(crate) compacted: Revision,
+    /// The revision at which the cluster was last restored.
+    pub(crate) restored: Revision,
+    /// The last revision that was moved to the archive. Changesets up to this revision may have gaps between them.
+    pub(crate) archived: Revision,
+    /// The latest time that a leader has written into the log, in milliseconds since the Unix epoch.
+    pub(crate) time_ms: u64,
+    /// The time of the last revision that has left the log.
+    pub(crate) floor_time_ms: u64,
+}
+
+impl HistoryLine {
+    /// Returns the line's fields in order; `None` if the line is omitted.
+    fn numbers(self) -> Option<[u64; 6]> {
+        (self != Self::default()).then_some([
+            self.limit_bytes,
+            self.compacted.get(),
+            self.restored.get(),
+            self.archived.get(),
+            self.time_ms,
+            self.floor_time_ms,
+        ])
+    }
+
+    pub(crate) fn hash(self) -> u128 {
+        self.numbers().map_or(0, |numbers| XxHash3_128::oneshot(numbers.map(u64::to_le_bytes).as_flattened()))
+    }
+
+    pub(crate) fn line_bytes(self) -> u64 {
+        let names =
+            r#"{"history_limit_bytes":,"compacted":,"restored":,"archived":,"time_ms":,"floor_time_ms":}"#
+                .len()
+                + "\n".len();
+        self.numbers().map_or(0, |numbers| names as u64 + numbers.map(digits).iter().sum::<u64>())
+    }
+}
+
+/// One record of the history.
+#[derive(Clone, Debug)]
+pub(crate) struct ChangeLine<'a> {
+    pub(crate) revision: Revision,
+    /// The record's position in its revision.
+    pub(crate) op: u32,
+    /// Present if `op` is 0.
+    pub(crate) author: Option<Cow<'a, Author>>,
+    pub(crate) record: Cow<'a, Record>,
+}
+
+impl<'a> ChangeLine<'a> {
+    /// Returns the lines of a changeset.
+    pub(crate) fn all(revision: Revision, changeset: &'a Changeset) -> impl Iterator<Item = Self> {
+        Self::from_op(revision, changeset, 0)
+    }
+
+    /// Returns the lines of a changeset from position `first` on.
+    pub(crate) fn from_op(
+        revision: Revision,
+        changeset: &'a Changeset,
+        first: u32,
+    ) -> impl Iterator<Item = Self> {
+        changeset.records()[first as usize..].iter().zip(first..).map(move |(record, op)| Self {
+            revision,
+            op,
+            author: (op == 0).then_some(Cow::Borrowed(&changeset.author)),
+            record: Cow::Borrowed(record),
+        })
+    }
+
+    pub(crate) fn borrowed(&self) -> ChangeLine<'_> {
+        let (author, record) = (self.author.as_deref().map(Cow::Borrowed), Cow::Borrowed(&*self.record));
+        ChangeLine { revision: self.revision, op: self.op, author, record }
+    }
+
+    fn user(&self) -> Option<&str> {
+        self.author.as_ref()?.user.as_deref()
+    }
+
+    /// Returns the line's hash; see [`crate::state_hash`].
+    pub(crate) fn hash(&self) -> u128 {
+        let Record { key, is_delete, before } = &*self.record;
+        let (size_bytes, create_revision, version, lease) =
+            before.metadata().map_or((0, 0, 0, LeaseId::NONE), |old| {
+                (old.size_bytes.into(), old.create_revision.get(), old.version, old.lease)
+            });
+        let numbers = [
+            self.revision.get(),
+            self.op.into(),
+            self.author.as_ref().map_or(0, |author| author.time_ms),
+            (*is_delete).into(),
+            before.since().get(),
+            size_bytes,
+            create_revision,
+            version,
+            lease.get(),
+        ];
+        let mut bytes = [0; 104];
+        bytes[..16].copy_from_slice(&XxHash3_128::oneshot(key).to_le_bytes());
+        if let Some(user) = self.user() {
+            bytes[16..32].copy_from_slice(&XxHash3_128::oneshot(user.as_bytes()).to_le_bytes());
+        }
+        bytes[32..].copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        XxHash3_128::oneshot(&bytes).wrapping_add(value_hash(self.revision, before))
+    }
+
+    /// Returns the parts of a line's hash and length that change when its value is dropped.
+    pub(crate) fn value_share(revision: Revision, record: &Record) -> (u128, u64) {
+        (value_hash(revision, &record.before), state_bytes(record))
+    }
+
+    /// Returns the length of the line in bytes, including the newline.
+    pub(crate) fn line_bytes(&self) -> u64 {
+        let named = |name: &str, number| name.len() as u64 + digits(number);
+        let position = match &self.author {
+            Some(author) => named(",\"time_ms\":", author.time_ms),
+            None => named(",\"op\":", self.op.into()),
+        };
+        let user = self.user().map_or(0, |user| 1 + Field::new("user", user.as_bytes()).encoded_len());
+        let delete = if self.record.is_delete { DELETE.len() } else { 0 };
+        named("{\"change\":", self.revision.get())
+            + position
+            + (user + delete) as u64
+            + state_bytes(&self.record)
+    }
+
+    /// Appends the line without its closing brace.
+    pub(super) fn append_to(&self, out: &mut Vec<u8>) {
+        append_number("{\"change\":", self.revision.get(), out);
+        match &self.author {
+            Some(author) => append_number(",\"time_ms\":", author.time_ms, out),
+            None => append_number(",\"op\":", self.op.into(), out),
+        }
+        if let Some(user) = self.user() {
+            out.push(b',');
+            Field::new("user", user.as_bytes()).append_to(out);
+        }
+        let Record { key, is_delete, before } = &*self.record;
+        if *is_delete {
+            out.extend_from_slice(DELETE);
+        }
+        out.push(b',');
+        match before {
+            Before::Retained { versioned, .. } => append_pair(key, versioned, out),
+            Before::Absent { since } => {
+                Field::new("key", key).append_to(out);
+                append_number(",\"absent_since\":", since.get(), out);
+            }
+            Before::Dropped(metadata) => {
+                Field::new("key", key).append_to(out);
+                append_number(",\"size\":", metadata.size_bytes.into(), out);
+                append_metadata(&metadata.without_value(), out);
+            }
+        }
+    }
+}
+
+/// The field that marks a deletion.
+pub(super) const DELETE: &[u8] = b",\"delete\":true";
+
+fn value_hash(revision: Revision, before: &Before) -> u128 {
+    match before {
+        Before::Retained { hash, .. } => with_number(u128::from_le_bytes(*hash), revision.get()),
+        Before::Absent { .. } | Before::Dropped(_) => 0,
+    }
+}
+
+/// Returns the length of a record's line from the comma before its key to the newline.
+fn state_bytes(Record { key, before, .. }: &Record) -> u64 {
+    let with_key = |name: &str| (",}\n".len() + Field::new("key", key).encoded_len() + name.len()) as u64;
+    match before {
+        // The comma takes the place of the opening brace of the pair's line.
+        Before::Retained { line_bytes, .. } => (*line_bytes).into(),
+        Before::Absent { since } => with_key(",\"absent_since\":") + digits(since.get()),
+        Before::Dropped(metadata) => {
+            with_key(",\"size\":")
+                + digits(metadata.size_bytes.into())
+                + metadata_bytes(&metadata.without_value())
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The parser for the history's change lines. They can outnumber all other lines, so they are parsed by hand.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use bytes::Bytes;
+use lograft_types::Revision;
+use serde::de::IgnoredAny;
+
+use super::change::{ChangeLine, DELETE};
+use super::parse::{take_metadata, take_number};
+use crate::base64_bytes::BASE64;
+use crate::effect::VersionedValue;
+use crate::history::changeset::{Author, Before, Metadata, Record};
+use crate::json::{Field, skip, take_text};
+use crate::key::Key;
+use crate::store::StoredValue;
+
+/// Consumes a change line in its canonical encoding; `None` if the input starts with anything else.
+pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
+    skip(rest, b"{\"change\":")?;
+    let revision = Revision::new(take_number(rest)?);
+    let (op, author) = match skip(rest, b",\"op\":") {
+        Some(()) => (u32::try_from(take_number(rest)?).ok().filter(|op| *op > 0)?, None),
+        None => (0, Some(Cow::Owned(take_author(rest)?))),
+    };
+    let is_delete = skip(rest, DELETE).is_some();
+    let state_start = rest.len();
+    let key = Key::from(&*take_field(rest, "key").filter(|key| !key.is_empty())?);
+    let before = if skip(rest, b",\"absent_since\":").is_some() {
+        Before::Absent { since: Revision::new(take_number(rest)?) }
+    } else if skip(rest, b",\"size\":").is_some() {
+        let size_bytes = u32::try_from(take_number(rest)?).ok()?;
+        Before::Dropped(Metadata { size_bytes, ..Metadata::new(&take_metadata(rest)?) })
+    } else {
+        let value = Bytes::copy_from_slice(&take_field(rest, "value")?);
+        let versioned = VersionedValue { value, ..take_metadata(rest)? };
+        let line_bytes = u32::try_from(state_start - rest.len() + "}\n".len()).ok()?;
+        StoredValue::with_line(&key, versioned, line_bytes.into()).into()
+    };
+    skip(rest, b"}\n")?;
+    // Reads follow `since` from record to record, which ends only if it always decreases.
+    let is_possible = before.since() < revision && revision > Revision::EMPTY_STORE;
+    is_possible.then_some(ChangeLine {
+        revision,
+        op,
+        author,
+        record: Cow::Owned(Record { key, is_delete, before }),
+    })
+}
+
+/// Describes a line that [`take_change`] rejected. An unknown field is reported as serde would, because it points to a
+/// newer version rather than to corruption.
+pub(super) fn change_error(line: &[u8]) -> String {
+    const FIELDS: &str = "change time_ms op user user64 delete key key64 absent_since size value value64 \
+                          create_revision mod_revision version lease";
+    let fields: BTreeMap<String, IgnoredAny> = serde_json::from_slice(line).unwrap_or_default();
+    match fields.keys().find(|name| !FIELDS.split(' ').any(|known| known == *name)) {
+        Some(name) => format!("unknown field `{}`", name.escape_debug()),
+        None => "invalid change: not in the canonical encoding, or with impossible revisions".to_owned(),
+    }
+}
+
+fn take_author(rest: &mut &[u8]) -> Option<Author> {
+    skip(rest, b",\"time_ms\":")?;
+    let time_ms = take_number(rest)?;
+    if !rest.starts_with(b",\"user") {
+        return Some(Author { time_ms, user: None });
+    }
+    let user = take_field(rest, "user").filter(|user| !user.is_empty())?;
+    Some(Author { time_ms, user: Some(str::from_utf8(&user).ok()?.into()) })
+}
+
+/// Consumes a comma and a field of bytes, exactly as [`Field`] writes it.
+fn take_field<'a>(rest: &mut &'a [u8], name: &'static str) -> Option<Cow<'a, [u8]>> {
+    skip(rest, b",")?;
+    let field = *rest;
+    skip(rest, b"\"")?;
+    skip(rest, name.as_bytes())?;
+    let is_base64 = skip(rest, b"64").is_some();
+    skip(rest, b"\":")?;
+    let string = *rest;
+    skip(rest, b"\"")?;
+    if !is_base64 && let Some(text) = take_text(rest) {
+        return skip(rest, b"\"").map(|()| text.into());
+    }
+    let text: String = serde_json::Deserializer::from_slice(string).into_iter().next()?.ok()?;
+    let bytes = if is_base64 { BASE64.decode(text).ok()? } else { text.into_bytes() };
+    let mut canonical = Vec::new();
+    Field::new(name, &bytes).append_to(&mut canonical);
+    *rest = field.strip_prefix(&canonical[..])?;
+    Some(bytes.into())
+}

@@ -1,0 +1,93 @@
+//! Finds what etcd allows and Lograft does not. Nothing is dropped: what a node can hold is imported with a warning,
+//! and anything else fails the import.
+
+use std::collections::BTreeMap;
+
+use lograft_kv::MAX_LEASE_KEYS;
+use lograft_node::Limits;
+use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
+use lograft_service::quote;
+use lograft_types::LeaseId;
+
+use super::{EtcdError, State};
+
+/// A message names at most this many keys or leases.
+const MAX_EXAMPLES: usize = 5;
+
+/// Detaches keys from leases that do not exist, and returns a warning if there were any. In etcd, too, such keys never
+/// expire.
+pub(super) fn detach_missing_leases(state: &mut State) -> Option<String> {
+    let detached = state.pairs.iter_mut().filter_map(|(key, versioned)| {
+        let is_missing = versioned.lease != LeaseId::NONE && !state.leases.contains_key(&versioned.lease);
+        is_missing.then(|| format!("{} (lease {})", quote(&**key), std::mem::take(&mut versioned.lease)))
+    });
+    let found = describe("keys whose lease is missing", detached)?;
+    Some(format!("{found}; they are imported without a lease, and do not expire"))
+}
+
+/// Returns a warning for each of `limits` that the state exceeds.
+///
+/// # Errors
+/// Fails if the state exceeds a limit that no setting raises.
+pub(super) fn check(state: &State, limits: &Limits) -> Result<Vec<String>, EtcdError> {
+    let fatal =
+        [long_keys(state, LARGEST_KEY_BYTES), long_values(state, LARGEST_VALUE_BYTES), full_leases(state)];
+    let fatal: Vec<String> = fatal.into_iter().flatten().collect();
+    if !fatal.is_empty() {
+        return Err(EtcdError::TooLarge(fatal.join("; ")));
+    }
+    let (leases, max_leases) = (state.leases.len(), limits.max_leases);
+    let warnings = [
+        long_keys(state, limits.max_key_bytes)
+            .map(|found| format!("{found}; raise --max-key-bytes, or requests that name these keys fail")),
+        long_values(state, limits.max_value_bytes).map(|found| {
+            format!("{found}; raise --max-value-bytes, or such values can be read but not written")
+        }),
+        long_leases(state, limits.max_lease_ttl_ms)
+            .map(|found| format!("{found}; raise --max-lease-ttl, or no more such leases can be granted")),
+        (leases > max_leases).then(|| {
+            format!(
+                "there are {leases} leases; no lease can be granted until there are fewer than {max_leases}"
+            )
+        }),
+    ];
+    Ok(warnings.into_iter().flatten().collect())
+}
+
+fn long_keys(state: &State, max_bytes: usize) -> Option<String> {
+    let found = state.pairs.keys().filter(|key| key.len() > max_bytes);
+    let found = found.map(|key| format!("{} ({} bytes)", quote(&**key), key.len()));
+    describe(&format!("keys longer than {max_bytes} bytes"), found)
+}
+
+fn long_values(state: &State, max_bytes: usize) -> Option<String> {
+    let found = state.pairs.iter().filter(|(_, versioned)| versioned.value.len() > max_bytes);
+    let found = found.map(|(key, versioned)| format!("{} ({} bytes)", quote(&**key), versioned.value.len()));
+    describe(&format!("keys with values longer than {max_bytes} bytes"), found)
+}
+
+fn long_leases(state: &State, max_ttl_ms: u64) -> Option<String> {
+    let found = state.leases.iter().filter(|(_, lease)| lease.ttl_ms > max_ttl_ms);
+    let found = found.map(|(id, lease)| format!("{id} ({} ms)", lease.ttl_ms));
+    describe(&format!("leases with a TTL above {max_ttl_ms} ms"), found)
+}
+
+fn full_leases(state: &State) -> Option<String> {
+    let mut attached: BTreeMap<LeaseId, usize> = BTreeMap::new();
+    for versioned in state.pairs.values().filter(|versioned| versioned.lease != LeaseId::NONE) {
+        *attached.entry(versioned.lease).or_default() += 1;
+    }
+    let found = attached.into_iter().filter(|(_, keys)| *keys > MAX_LEASE_KEYS);
+    let found = found.map(|(id, keys)| format!("{id} ({keys} keys)"));
+    describe(&format!("leases with more than {MAX_LEASE_KEYS} keys"), found)
+}
+
+/// Consumes `found`, lists its first items and counts the rest; `None` if it is empty.
+fn describe(what: &str, mut found: impl Iterator<Item = String>) -> Option<String> {
+    let examples: Vec<String> = found.by_ref().take(MAX_EXAMPLES).collect();
+    let rest = match found.count() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    (!examples.is_empty()).then(|| format!("{what}: {}{rest}", examples.join(", ")))
+}

@@ -1,0 +1,207 @@
+//! Answering a join request: by a node that is itself new ([`JoiningNodeService`]), or by a member
+//! ([`evaluate_join`]).
+
+use std::sync::Arc;
+
+use lograft_actor::rate_limited_log::RecentLines;
+use lograft_actor::sanitize::sanitize;
+use lograft_proto::v1;
+use lograft_proto::v1::join_response::Answer;
+use lograft_proto::v1::raft_server::Raft;
+use lograft_types::{ClusterId, MAX_NAME_BYTES, Membership};
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status, Streaming};
+use tracing::warn;
+
+use super::{Caller, JoinVerdict};
+use crate::peer::service::refused;
+use crate::peer::wire::{PROTOCOL, check_protocol};
+use crate::tls::Certificate;
+
+/// Returns a join response with the protocol version set, and defaults in all other fields.
+pub(in crate::peer) fn join_response() -> v1::JoinResponse {
+    v1::JoinResponse { protocol: PROTOCOL, ..Default::default() }
+}
+
+/// The peer service of a node that has not yet bootstrapped or joined.
+#[derive(Clone, Debug)]
+pub struct JoiningNodeService {
+    /// The node's member name.
+    pub name: String,
+    /// The id of the cluster that the node would bootstrap; `None` if it may only join.
+    pub bootstrap_cluster: Option<ClusterId>,
+    /// The unique id of the node's data directory.
+    pub incarnation: u64,
+    /// The highest feature level that the node supports.
+    pub feature_level: u32,
+    /// Whether the node was restored from a backup.
+    pub is_restored: bool,
+    /// The names of the other initial members.
+    pub others: Vec<String>,
+    /// Queues peers that dialed this address, so that the node can send them a join request.
+    pub callers: mpsc::Sender<Caller>,
+    /// Rate-limits the warning about untrusted peers that dial this address.
+    pub(crate) ignored: Arc<RecentLines>,
+}
+
+impl JoiningNodeService {
+    /// Checks that the caller's certificate, if it has one, is for the name and the cluster in its request.
+    fn authenticate<T>(request: &Request<T>, name: &str, cluster: Option<ClusterId>) -> Result<(), Status> {
+        match request.extensions().get::<Arc<Certificate>>() {
+            Some(certificate) if !certificate.identifies(name, cluster) => Err(Status::permission_denied(
+                format!("the certificate is for {certificate}, not for {}", sanitize(name, MAX_NAME_BYTES)),
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Whether this node should send a join request to the authenticated sender of a handshake, and accept its answer.
+    fn trusts(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
+        let is_listed = self.others.contains(&caller.name);
+        match self.bootstrap_cluster {
+            _ if self.others.is_empty() => true,
+            None => is_listed,
+            // Trust a member of the same cluster even if `--initial-cluster` does not list it: it may have been added
+            // later, and ignoring it could bootstrap the cluster twice. With TLS, an unlisted member's certificate must
+            // name the cluster id, because any server with a certificate from the CA can claim that id in a handshake.
+            Some(own) => {
+                caller.cluster == own && (is_listed || certificate.is_none_or(|shown| shown.is_bound_to(own)))
+            }
+        }
+    }
+
+    fn not_yet() -> Status {
+        Status::unavailable("this node has not bootstrapped or joined a cluster yet")
+    }
+}
+
+type EmptyStream<T> = tokio_stream::Empty<Result<T, Status>>;
+
+#[tonic::async_trait]
+impl Raft for JoiningNodeService {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+        Self::authenticate(&request, &request.get_ref().name, None)?;
+        check_protocol(request.get_ref().protocol).map_err(|refusal| refused(&refusal))?;
+        Ok(Response::new(v1::JoinResponse {
+            answer: Answer::New.into(),
+            cluster_id: self.bootstrap_cluster.map_or(0, ClusterId::get),
+            incarnation: self.incarnation,
+            feature_level: self.feature_level,
+            is_restored: self.is_restored,
+            name: self.name.clone(),
+            ..join_response()
+        }))
+    }
+
+    async fn handshake(
+        &self,
+        request: Request<v1::HandshakeRequest>,
+    ) -> Result<Response<v1::HandshakeResponse>, Status> {
+        let hello = request.get_ref();
+        Self::authenticate(&request, &hello.name, Some(ClusterId::new(hello.cluster_id)))?;
+        // Ignore a peer that dialed a fallback URL instead of a member's configured URL. Such a dial is no evidence
+        // that this address belongs to a member of the peer's cluster.
+        let Some(caller) = Caller::from_handshake(hello).filter(|_| !hello.is_search) else {
+            return Err(Self::not_yet());
+        };
+        if self.trusts(&caller, request.extensions().get()) {
+            // Ignore the error. If the queue is full, the peer dials again later. If the queue is closed, this node has
+            // already bootstrapped or joined.
+            let _ = self.callers.try_send(caller);
+        } else if self.ignored.should_log(caller.name.clone()) {
+            warn!(
+                caller = caller.name,
+                cluster = %caller.cluster,
+                "ignoring an unknown peer that expects a member of its cluster at this address; to join that cluster, \
+                 list the peer with its current URL in --initial-cluster"
+            );
+        }
+        Err(Self::not_yet())
+    }
+
+    async fn status(
+        &self,
+        _: Request<v1::MemberStatusRequest>,
+    ) -> Result<Response<v1::MemberStatusResponse>, Status> {
+        Err(Self::not_yet())
+    }
+
+    type AppendEntriesStream = EmptyStream<v1::AppendEntriesResponse>;
+
+    async fn append_entries(
+        &self,
+        _: Request<Streaming<v1::AppendEntriesRequest>>,
+    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+        Err(Self::not_yet())
+    }
+
+    async fn request_vote(
+        &self,
+        _: Request<v1::RequestVoteRequest>,
+    ) -> Result<Response<v1::RequestVoteResponse>, Status> {
+        Err(Self::not_yet())
+    }
+
+    async fn timeout_now(
+        &self,
+        _: Request<v1::TimeoutNowRequest>,
+    ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
+        Err(Self::not_yet())
+    }
+
+    async fn liveness(
+        &self,
+        _: Request<Streaming<v1::LivenessRequest>>,
+    ) -> Result<Response<v1::LivenessResponse>, Status> {
+        Err(Self::not_yet())
+    }
+
+    type ForwardStream = EmptyStream<v1::ForwardResponse>;
+
+    async fn forward(
+        &self,
+        _: Request<Streaming<v1::ForwardRequest>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        Err(Self::not_yet())
+    }
+
+    type InstallSnapshotStream = EmptyStream<v1::InstallSnapshotResponse>;
+
+    async fn install_snapshot(
+        &self,
+        _: Request<Streaming<v1::InstallSnapshotRequest>>,
+    ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
+        Err(Self::not_yet())
+    }
+}
+
+/// Decides whether to admit, refuse or allow the bootstrap of the node that sent a join request, given `membership`.
+pub(crate) fn evaluate_join(
+    cluster: ClusterId,
+    membership: &Membership,
+    asks: &v1::JoinRequest,
+) -> JoinVerdict {
+    let bootstrap_cluster = Some(ClusterId::new(asks.cluster_id)).filter(|cluster| cluster.get() != 0);
+    let joining_node =
+        lograft_node::Joiner { name: &asks.name, incarnation: asks.incarnation, bootstrap_cluster };
+    let name = &asks.name;
+    match lograft_node::check_join(cluster, membership, joining_node) {
+        // The message suggests replacing the one member before it suggests restoring the whole cluster, because a
+        // restore discards all writes since the backup.
+        JoinVerdict::Refused(_) if asks.is_restored => JoinVerdict::Refused(format!(
+            "that member belongs to cluster {cluster}, but {name} was restored from a backup. If only {name} has lost its data, give it \
+             an empty directory and run `lograft member replace {name}`. Only if the backup is to replace the whole cluster, stop \
+             each member of cluster {cluster}, and restore the backup there, too"
+        )),
+        JoinVerdict::Awaited if asks.is_restored => JoinVerdict::Refused(format!(
+            "that member belongs to cluster {cluster}, which expects {name} to join with an empty directory, not a restored backup: \
+             start {name} with an empty data directory"
+        )),
+        // Feature level 0 marks a probe from a node that has already bootstrapped its own cluster. Never admit it.
+        JoinVerdict::Awaited if asks.feature_level == 0 => JoinVerdict::Refused(format!(
+            "cluster {cluster} expects {name} to join with an empty directory after `lograft member replace` or `add`: move \
+             this data directory away and restart the node"
+        )),
+        verdict => verdict,
+    }
+}

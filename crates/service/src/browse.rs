@@ -1,0 +1,241 @@
+//! Folders, search and locks: the reads with which the web console explores the store.
+//!
+//! Each works on one linearizable view, and returns a bounded page.
+
+use bytes::Bytes;
+use lograft_kv::{KeyRange, LockCandidate, Store, TreeEntry, Usage};
+use lograft_node::limits::MIB;
+use lograft_node::{Consistency, Header, Limits};
+use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Revision};
+
+use crate::admission::Work;
+use crate::authorizer::Permission;
+use crate::kv::PAIR_OVERHEAD_BYTES;
+use crate::lease::{LeaseInfo, Listed, describe_leases};
+use crate::offload::{KEY_BYTES, scan_cost_bytes, search};
+use crate::{Error, Reply, RequestContext, Service, validate};
+
+/// The work after which a search returns what it has found: about 200,000 short keys.
+const MAX_SEARCH_BYTES: usize = 16 * MIB;
+
+/// The cost of an entry of a folder, which takes three descents of the map.
+const ENTRY_COST_BYTES: usize = 4 * KEY_BYTES;
+
+/// Selects a page of a folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TreeQuery {
+    /// The folder; empty for the root.
+    pub prefix: Bytes,
+    /// The first entry; empty for the beginning of the list.
+    pub start: Bytes,
+    /// Whether to leave out the entry `start` itself.
+    pub skips_start: bool,
+    /// Whether to list in descending order.
+    pub reverse: bool,
+    /// The maximum number of entries; 0 for the server's limit.
+    pub limit: u32,
+}
+
+/// A page of a folder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tree {
+    /// The keys and subfolders.
+    pub entries: Listed<TreeEntry>,
+    /// The number and size of all keys in the folder and its subfolders.
+    pub usage: Usage,
+}
+
+/// The result of one step of a search.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Matches {
+    /// The keys that were found, in order.
+    pub entries: Vec<TreeEntry>,
+    /// The last key that was examined; `None` if the search is complete.
+    pub resume_after: Option<Bytes>,
+}
+
+/// A lock or an election.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lock {
+    /// The name, without a trailing slash.
+    pub name: Bytes,
+    /// The holder, then the waiters in order. The list is cut short if it does not fit into a page.
+    pub candidates: Vec<LockClient>,
+    /// The number of candidates, including those that are not listed.
+    pub count: usize,
+}
+
+/// The holder of a lock, or a waiter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockClient {
+    /// The client's key in the queue.
+    pub key: Bytes,
+    /// The revision that created the key.
+    pub created: Revision,
+    /// When the client joined the queue, in milliseconds since the Unix epoch, if known.
+    pub since_ms: Option<u64>,
+    /// The key's lease.
+    pub lease: LeaseId,
+    /// The details of the lease, if the caller may see it.
+    pub info: Option<LeaseInfo>,
+}
+
+/// What a page may still take.
+struct Budget {
+    items: usize,
+    bytes: usize,
+}
+
+impl Budget {
+    fn new(limit: u32, limits: &Limits) -> Result<Self, Error> {
+        Ok(Self { items: validate::list_limit(limit.into(), limits)? as usize, bytes: limits.max_list_bytes })
+    }
+
+    const fn is_spent(&self) -> bool {
+        self.items == 0 || self.bytes == 0
+    }
+
+    const fn spend(&mut self, bytes: usize) {
+        self.items = self.items.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(bytes);
+    }
+}
+
+fn entry_bytes(entry: &TreeEntry) -> usize {
+    PAIR_OVERHEAD_BYTES + entry.name().len()
+}
+
+fn client_bytes(client: &LockClient) -> usize {
+    // The lock's name is shorter than the key.
+    PAIR_OVERHEAD_BYTES + 2 * (client.key.len() + MAX_LEASE_NAME_BYTES)
+}
+
+impl Service {
+    /// Lists the keys and subfolders of a folder.
+    ///
+    /// # Errors
+    /// Fails if the query is invalid, the caller may not read the whole folder, or no leader responds in time.
+    pub async fn tree(&self, context: &RequestContext, query: TreeQuery) -> Result<Reply<Tree>, Error> {
+        let TreeQuery { prefix, start, skips_start, reverse, limit } = query;
+        let (range, mut budget) = (KeyRange::prefix(&prefix), Budget::new(limit, self.limits())?);
+        self.deny_unauthenticated(context)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let (header, store, _) = self.authorized_view(context, Permission::Read(&range)).await?;
+        let tree = search(context, ENTRY_COST_BYTES * budget.items, move || {
+            let children = store.children(&prefix, &start, reverse);
+            let mut rest = children.filter(|entry| !skips_start || *entry.name() != start).peekable();
+            let mut items = Vec::new();
+            while let Some(entry) = rest.next_if(|_| !budget.is_spent()) {
+                budget.spend(entry_bytes(&entry));
+                items.push(entry);
+            }
+            Tree { entries: Listed { items, more: rest.peek().is_some() }, usage: store.usage(&range) }
+        });
+        let value = tree.await?;
+        context.reserve_response(value.entries.items.iter().map(entry_bytes).sum()).await?;
+        Ok(Reply { header, value })
+    }
+
+    /// Finds the keys with `prefix` that follow `start_after` and contain `text`, ignoring the case of ASCII letters.
+    /// One call examines a limited number of keys, so it may find none although later keys match.
+    ///
+    /// # Errors
+    /// Fails if the limit is invalid, the caller may not read all keys with the prefix, or no leader responds in time.
+    pub async fn search(
+        &self,
+        context: &RequestContext,
+        prefix: &Bytes,
+        start_after: &Bytes,
+        text: Bytes,
+        limit: u32,
+    ) -> Result<Reply<Matches>, Error> {
+        let mut budget = Budget::new(limit, self.limits())?;
+        self.deny_unauthenticated(context)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let (header, store, _) =
+            self.authorized_view(context, Permission::Read(&KeyRange::prefix(prefix))).await?;
+        let range = KeyRange::after(prefix, start_after);
+        let cost_bytes = scan_cost_bytes(&store, &range);
+        let matches = search(context, cost_bytes, move || {
+            let (mut keys, mut entries, mut scanned_bytes) = (store.search(&range, &text), Vec::new(), 0);
+            let last = keys.find_map(|(key, found)| {
+                scanned_bytes += KEY_BYTES + key.len();
+                entries.extend(found.inspect(|entry| budget.spend(entry_bytes(entry))));
+                (budget.is_spent() || scanned_bytes >= MAX_SEARCH_BYTES).then_some(key)
+            });
+            Matches {
+                entries,
+                resume_after: last.filter(|_| keys.next().is_some()).map(Bytes::copy_from_slice),
+            }
+        });
+        let value = matches.await?;
+        context.reserve_response(value.entries.iter().map(entry_bytes).sum()).await?;
+        Ok(Reply { header, value })
+    }
+
+    /// Lists the locks and elections whose names have `prefix` and follow `start_after`. The caller sees the candidates
+    /// whose keys they may read or write.
+    ///
+    /// # Errors
+    /// Fails if the client is not authenticated, or no leader responds in time.
+    pub async fn locks(
+        &self,
+        context: &RequestContext,
+        prefix: &Bytes,
+        start_after: &Bytes,
+    ) -> Result<Reply<Listed<Lock>>, Error> {
+        self.deny_unauthenticated(context)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let (header, store, user) = self.authorized_view(context, Permission::Authenticated).await?;
+        let (names, budget) = (KeyRange::after(prefix, start_after), Budget::new(0, self.limits())?);
+        let cost_bytes = KEY_BYTES * (store.lease_count() + store.len());
+        let value =
+            search(context, cost_bytes, move || locks(&store, user.as_deref(), &names, budget)).await?;
+        let clients = value.items.iter().flat_map(|lock| &lock.candidates);
+        context.reserve_response(clients.map(client_bytes).sum()).await?;
+        Ok(Reply { header, value })
+    }
+
+    /// Returns a linearizable view against which `permission` holds, and the user if auth is enabled.
+    async fn authorized_view(
+        &self,
+        context: &RequestContext,
+        permission: Permission<'_>,
+    ) -> Result<(Header, Store, Option<String>), Error> {
+        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let user = self.0.authorizer.authorize_in(context, store.enabled_access(), permission)?;
+        let user = user.map(str::to_owned);
+        Ok((header, store, user))
+    }
+}
+
+fn locks(store: &Store, user: Option<&str>, names: &KeyRange, mut budget: Budget) -> Listed<Lock> {
+    let describe = describe_leases(store, user);
+    let client = |LockCandidate { created, key, lease }| {
+        let key = Bytes::copy_from_slice(key);
+        let info = store.lease_for(user, lease).map(|stored| describe(lease, stored));
+        // An etcd session takes many locks with one lease, so the time of the grant is only the fallback.
+        let granted_s = info.as_ref().and_then(|info| info.label.as_ref()).map(|label| label.since_s);
+        let granted_ms = granted_s.filter(|time_s| *time_s > 0).map(|time_s| time_s.saturating_mul(1000));
+        LockClient { since_ms: store.time_of_change(&key, created).or(granted_ms), key, created, lease, info }
+    };
+    let mut items = Vec::new();
+    for (name, queue) in store.locks(user, names, budget.items + 1) {
+        let count = queue.len();
+        let mut candidates = Vec::new();
+        for candidate in queue {
+            if budget.is_spent() {
+                break;
+            }
+            let client = client(candidate);
+            budget.spend(client_bytes(&client));
+            candidates.push(client);
+        }
+        // A lock is cut short only if it does not even fit into a page of its own.
+        if candidates.len() < count && !items.is_empty() {
+            return Listed { items, more: true };
+        }
+        items.push(Lock { name: Bytes::copy_from_slice(name), candidates, count });
+    }
+    Listed { items, more: false }
+}

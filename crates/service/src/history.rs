@@ -1,0 +1,437 @@
+//! Reads of the history, and its settings.
+//!
+//! Every read works on a copy-on-write view of the store, and is authorized against that view: the history of a key is
+//! readable for every user who may read the key now.
+
+use std::fmt;
+
+use bytes::Bytes;
+use lograft_kv::{
+    ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
+    Selection, Store,
+};
+use lograft_node::limits::MIB;
+use lograft_node::{Consistency, Header};
+use lograft_os::clock::unix_time_ms;
+use lograft_types::Revision;
+
+use crate::admission::Work;
+use crate::authorizer::{Freshness, Permission};
+use crate::kv::PAIR_OVERHEAD_BYTES;
+use crate::offload::{past_cost_bytes, search};
+use crate::{Error, Reply, RequestContext, Service, validate};
+
+/// The lowest limit that can be set for the history. Watches read the history, so even one that keeps up needs some.
+pub const MIN_HISTORY_BYTES: u64 = MIB as u64;
+
+/// The overhead of a change or a diff in a response: two versions, the time, the user and JSON field names.
+const DIFF_OVERHEAD_BYTES: usize = 4 * PAIR_OVERHEAD_BYTES;
+
+/// The start of a period. The period contains the changes after this point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Since {
+    /// A revision.
+    Revision(Revision),
+    /// So many milliseconds ago, by this node's clock.
+    AgoMs(u64),
+    /// Just before this time, in milliseconds since the Unix epoch.
+    TimeMs(u64),
+}
+
+/// A request for the changes of a range.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// The keys.
+    pub range: KeyRange,
+    /// The start of the period; `None`: all retained changes.
+    pub since: Option<Since>,
+    /// The last revision of the period; `None`: the current one.
+    pub to: Option<Revision>,
+    /// The maximum number of changes; 0 for the server's limit.
+    pub limit: u32,
+    /// Whether the caller will send the values, which then count towards the size of the page.
+    pub values: bool,
+    /// Continue an earlier list. Overrides `since` and `to`.
+    pub token: Option<ChangesToken>,
+}
+
+/// The position at which a list of changes continues. Its text form is valid on every node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChangesToken {
+    /// The start of the period; 0 if it has none.
+    from: Revision,
+    /// The last change that was listed.
+    end: ChangePosition,
+}
+
+/// One page of changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangesPage {
+    /// The changes, newest first.
+    pub changes: Vec<PastChange>,
+    /// Where the next page starts, if more changes follow.
+    pub next: Option<ChangesToken>,
+    /// On the last page of a period without a start: the range may have had changes up to this revision that were
+    /// evicted.
+    pub compacted_through: Option<Revision>,
+    /// An upper bound on the encoded size of the page, in bytes.
+    pub size_bytes: usize,
+}
+
+/// A request for the keys of a range that differ between two revisions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Diff {
+    /// The keys.
+    pub range: KeyRange,
+    /// The earlier state.
+    pub since: Since,
+    /// The later state; `None`: the current one.
+    pub to: Option<Revision>,
+    /// The maximum number of keys; 0 for the server's limit.
+    pub limit: u32,
+    /// Whether the caller omits the values. Otherwise a dropped value fails the request.
+    pub keys_only: bool,
+}
+
+/// One page of a diff.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiffPage {
+    /// The keys that differ, in key order.
+    pub diffs: Vec<KeyDiff>,
+    /// Whether more keys differ.
+    pub more: bool,
+    /// The revision of the earlier state.
+    pub from: Revision,
+    /// The revision of the later state.
+    pub to: Revision,
+    /// An upper bound on the encoded size of the page, in bytes.
+    pub size_bytes: usize,
+}
+
+impl ChangesToken {
+    /// Parses the text form of a token; `None` if it is invalid.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (from, end) = text.split_once('-')?;
+        let (revision, op) = end.split_once('.')?;
+        let end = ChangePosition { revision: Revision::new(revision.parse().ok()?), op: op.parse().ok()? };
+        Some(Self { from: Revision::new(from.parse().ok()?), end })
+    }
+}
+
+impl fmt::Display for ChangesToken {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}-{}.{}", self.from, self.end.revision, self.end.op)
+    }
+}
+
+/// A view of the store in which the caller may read a range.
+#[derive(Clone, Debug)]
+pub(crate) struct View {
+    pub(crate) header: Header,
+    pub(crate) store: Store,
+    pub(crate) range: KeyRange,
+}
+
+impl View {
+    /// Returns the revision, or the current one for `None`.
+    fn revision(&self, revision: Option<Revision>) -> Result<Revision, Error> {
+        let present = self.store.revision();
+        Some(revision.unwrap_or(present))
+            .filter(|revision| *revision <= present)
+            .ok_or_else(|| Error::future_revision(present))
+    }
+
+    /// Resolves a period to the revision before its first change, and its last revision.
+    pub(crate) async fn period(
+        &self,
+        context: &RequestContext,
+        since: Since,
+        to: Option<Revision>,
+    ) -> Result<(Revision, Revision), Error> {
+        let to = self.revision(to)?;
+        if self.store.is_skipped(to) {
+            return Err(self
+                .compacted(context, to, &format!("revision {to} was skipped by a restore"))
+                .await);
+        }
+        let time_ms = match since {
+            Since::Revision(from) if self.revision(Some(from))? > to => {
+                return Err(Error::invalid(format!("from_revision {from} is later than to_revision {to}")));
+            }
+            Since::Revision(from) => return Ok((from.max(Revision::EMPTY_STORE), to)),
+            Since::AgoMs(ago_ms) => unix_time_ms().saturating_sub(ago_ms),
+            Since::TimeMs(time_ms) => time_ms,
+        };
+        match self.store.revision_before(time_ms) {
+            Ok(from) => Ok((from.min(to), to)),
+            Err(Compacted) => {
+                let problem = "the history does not reach back to the requested time";
+                Err(self.compacted(context, Revision::new(0), problem).await)
+            }
+        }
+    }
+
+    /// If a period is one archived revision, narrows the range to that revision's keys. The history of other keys, which
+    /// may have gaps, is then not needed.
+    pub(crate) fn narrow(&mut self, from: Revision, to: Revision) {
+        if let Some(span) = self.store.archived_span(to).filter(|_| from.next() == to) {
+            self.range = self.range.and(&span);
+        }
+    }
+
+    /// Runs a read of the history that starts at `revision`. It runs on another thread if the range is large.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        revision: Revision,
+        cost_bytes: usize,
+        read: impl FnOnce(&Store, &KeyRange) -> Result<T, Compacted> + Send + 'static,
+    ) -> Result<T, Error> {
+        let Self { store, range, .. } = self.clone();
+        match search(context, cost_bytes, move || read(&store, &range)).await? {
+            Ok(result) => Ok(result),
+            Err(Compacted) => {
+                let is_skipped = self.store.is_skipped(revision);
+                let cause = if is_skipped { "was skipped by a restore" } else { "has been compacted" };
+                Err(self.compacted(context, revision, &format!("revision {revision} {cause}")).await)
+            }
+        }
+    }
+
+    pub(crate) fn scan_cost_bytes(&self) -> usize {
+        past_cost_bytes(&self.store, &self.range)
+    }
+
+    /// Returns the error for a read from `revision` on that has failed.
+    pub(crate) async fn compacted(
+        &self,
+        context: &RequestContext,
+        revision: Revision,
+        problem: &str,
+    ) -> Error {
+        let Self { store, range, .. } = self.clone();
+        let oldest = move || match store.oldest_revision(&range) {
+            // Older revisions are readable, so a restore has skipped this one.
+            oldest if oldest <= revision => store.history_status().restored.max(oldest),
+            oldest => oldest,
+        };
+        let oldest = search(context, usize::MAX, oldest).await;
+        oldest.map_or_else(|overloaded| overloaded, |oldest| Error::compacted(problem, oldest, ""))
+    }
+}
+
+impl Service {
+    /// Reads one key as of a revision.
+    ///
+    /// # Errors
+    /// Fails like [`Self::get`], or if the revision was compacted or does not exist yet.
+    pub async fn get_at(
+        &self,
+        context: &RequestContext,
+        key: Bytes,
+        revision: Revision,
+        consistency: Consistency,
+    ) -> Result<Reply<Option<KeyValue>>, Error> {
+        validate::key(&key, self.limits())?;
+        let view = self.view_range(context, KeyRange::only(&key), consistency).await?;
+        let revision = view.revision(Some(revision))?;
+        let found =
+            view.read(context, revision, 0, move |store, range| store.get_at(&range.start, revision)).await?;
+        let (header, value) = (view.header, found.map(|stored| (*stored).clone().with_key(&key)));
+        drop(view);
+        context.reserve_response(value.as_ref().map_or(0, KeyValue::size_bytes)).await?;
+        Ok(Reply { header, value })
+    }
+
+    /// Lists one page of keys as of a revision.
+    ///
+    /// # Errors
+    /// Fails like [`Self::list`], or if the revision was compacted or does not exist yet.
+    pub async fn list_at(
+        &self,
+        context: &RequestContext,
+        mut selection: Selection,
+        revision: Revision,
+        consistency: Consistency,
+    ) -> Result<Reply<Page>, Error> {
+        validate::selection(&mut selection, self.limits().max_list_bytes, self.limits())?;
+        self.deny_unauthenticated(context)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let view = self.view_range(context, selection.range.clone(), consistency).await?;
+        let revision = view.revision(Some(revision))?;
+        let read = move |store: &Store, _: &KeyRange| store.page_at(&selection, revision);
+        let (header, page) = (view.header, view.read(context, revision, view.scan_cost_bytes(), read).await?);
+        drop(view);
+        context.reserve_response(page.size_bytes() + PAIR_OVERHEAD_BYTES * page.items.len()).await?;
+        Ok(Reply { header, value: page })
+    }
+
+    /// Lists one page of the changes of a range, newest first.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid, permission is denied, no leader responds in time, or the history lacks a change
+    /// of the period. A dropped value is not an error.
+    pub async fn changes(
+        &self,
+        context: &RequestContext,
+        request: Changes,
+        consistency: Consistency,
+    ) -> Result<Reply<ChangesPage>, Error> {
+        let Changes { range, since, to, limit, values, token } = request;
+        let size = self.page_size(context, &range, limit, values)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let mut view = self.view_range(context, range, consistency).await?;
+        let after = |to: Revision| ChangePosition { revision: to, op: u32::MAX };
+        let (from, end) = match (token, since) {
+            (Some(ChangesToken { from, end }), _) => {
+                view.revision(Some(end.revision)).map(|_| (from, end))?
+            }
+            (None, Some(since)) => {
+                view.period(context, since, to).await.map(|(from, to)| (from, after(to)))?
+            }
+            (None, None) => (Revision::new(0), after(view.revision(to)?)),
+        };
+        view.narrow(from, end.revision);
+        let read = move |store: &Store, range: &KeyRange| {
+            let is_complete = || store.lists_changes_after(range, from.max(Revision::EMPTY_STORE));
+            if from.get() > 0 && !is_complete() {
+                return Err(Compacted);
+            }
+            let (changes, more, size_bytes) =
+                size.fill(store.changes(range, from, end), |change| &change.diff)?;
+            let next = changes.last().filter(|_| more).map(|last| ChangesToken { from, end: last.position });
+            let is_cut = !more && from.get() == 0 && !is_complete();
+            let compacted_through = is_cut.then(|| store.history_status().floor);
+            Ok(ChangesPage { changes, next, compacted_through, size_bytes })
+        };
+        let (header, page) = (view.header, view.read(context, from, usize::MAX, read).await?);
+        drop(view);
+        context.reserve_response(page.size_bytes).await?;
+        Ok(Reply { header, value: page })
+    }
+
+    /// Lists one page of the keys whose value or lease differs between two revisions.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid, permission is denied, no leader responds in time, or the history lacks
+    /// something that the page needs.
+    pub async fn diff(
+        &self,
+        context: &RequestContext,
+        request: Diff,
+        consistency: Consistency,
+    ) -> Result<Reply<DiffPage>, Error> {
+        let Diff { range, since, to, limit, keys_only } = request;
+        let size = self.page_size(context, &range, limit, !keys_only)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let mut view = self.view_range(context, range, consistency).await?;
+        let (from, to) = view.period(context, since, to).await?;
+        view.narrow(from, to);
+        let read = move |store: &Store, range: &KeyRange| {
+            let differing =
+                store.diff(range, from, to)?.filter(|diff| !diff.as_ref().is_ok_and(KeyDiff::is_unchanged));
+            let (diffs, more, size_bytes) = size.fill(differing, |diff| diff)?;
+            let is_complete = keys_only || !diffs.iter().any(KeyDiff::lacks_value);
+            is_complete.then_some(DiffPage { diffs, more, from, to, size_bytes }).ok_or(Compacted)
+        };
+        let (header, page) = (view.header, view.read(context, from, view.scan_cost_bytes(), read).await?);
+        drop(view);
+        context.reserve_response(page.size_bytes).await?;
+        Ok(Reply { header, value: page })
+    }
+
+    /// Returns the size and extent of the history. Any authenticated user may ask.
+    ///
+    /// # Errors
+    /// Fails if the caller is not authenticated, or no leader responds in time.
+    pub async fn history_status(&self, context: &RequestContext) -> Result<Reply<HistoryStatus>, Error> {
+        self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::Confirmed).await?;
+        let feed = self.handle().feed();
+        Ok(Reply { value: feed.history(), header: feed.present() })
+    }
+
+    /// Sets the limit of the history for the whole cluster, in bytes; 0 restores the default.
+    ///
+    /// # Errors
+    /// Fails if the limit is below [`MIN_HISTORY_BYTES`], or the write is denied or not committed in time.
+    pub async fn limit_history(&self, context: &RequestContext, limit_bytes: u64) -> Result<Header, Error> {
+        if (1..MIN_HISTORY_BYTES).contains(&limit_bytes) {
+            return Err(Error::invalid(format!(
+                "the history limit is {limit_bytes} bytes, the minimum is {MIN_HISTORY_BYTES} (1 MiB)"
+            )));
+        }
+        Ok(self.write(context, Command::LimitHistory { limit_bytes }).await?.header)
+    }
+
+    /// Discards the history before a revision, and the values that this revision replaced.
+    ///
+    /// # Errors
+    /// Fails if the revision does not exist yet or is not later than the last compaction, or the write is denied or not
+    /// committed in time.
+    pub async fn compact(&self, context: &RequestContext, revision: Revision) -> Result<Header, Error> {
+        if revision.get() == 0 {
+            return Err(Error::invalid(
+                "no revision is given: set the oldest revision that should stay readable",
+            ));
+        }
+        Ok(self.write(context, Command::Compact { revision }).await?.header)
+    }
+
+    /// Returns a view of the store, if the caller may read `range` in it.
+    pub(crate) async fn view_range(
+        &self,
+        context: &RequestContext,
+        range: KeyRange,
+        consistency: Consistency,
+    ) -> Result<View, Error> {
+        self.deny_unauthenticated(context)?;
+        let (header, store) = self.0.node.view(context, consistency).await?;
+        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Read(&range))?;
+        Ok(View { header, store, range })
+    }
+
+    /// Validates a request for a page of changes or diffs, and returns the limits of the page.
+    fn page_size(
+        &self,
+        context: &RequestContext,
+        range: &KeyRange,
+        limit: u32,
+        values: bool,
+    ) -> Result<PageSize, Error> {
+        validate::range(range, self.limits())?;
+        let limit = validate::list_limit(limit.into(), self.limits())? as usize;
+        self.deny_unauthenticated(context)?;
+        Ok(PageSize { limit, max_bytes: self.limits().max_list_bytes, values })
+    }
+}
+
+/// The limits of a page of changes or diffs.
+#[derive(Clone, Copy, Debug)]
+struct PageSize {
+    limit: usize,
+    max_bytes: usize,
+    /// Whether values count.
+    values: bool,
+}
+
+impl PageSize {
+    /// Returns the leading items that fit (at least one), whether more follow, and their size in bytes.
+    fn fill<T>(
+        self,
+        items: impl Iterator<Item = Result<T, Compacted>>,
+        diff: impl Fn(&T) -> &KeyDiff,
+    ) -> Result<(Vec<T>, bool, usize), Compacted> {
+        let (mut page, mut page_bytes) = (Vec::new(), 0);
+        for item in items {
+            let item = item?;
+            let bytes = DIFF_OVERHEAD_BYTES
+                + if self.values { diff(&item).size_bytes() } else { diff(&item).key.len() };
+            if page.len() == self.limit || !page.is_empty() && page_bytes + bytes > self.max_bytes {
+                return Ok((page, true, page_bytes));
+            }
+            page_bytes += bytes;
+            page.push(item);
+        }
+        Ok((page, false, page_bytes))
+    }
+}

@@ -1,0 +1,101 @@
+//! The state of a node as client libraries see it, and a hash for comparing the keys of members.
+
+use lograft_kv::KeyRange;
+use lograft_node::{ClientRequest, Consistency, Header, ResponseBody, Status, WriteBlocker};
+use lograft_types::{LogIndex, NodeId, Revision};
+
+use crate::admission::Work;
+use crate::authorizer::{Freshness, Permission};
+use crate::history::View;
+use crate::{Error, Reply, RequestContext, Service};
+
+/// The part of a node's status that every user may see, because client libraries choose nodes and features by it.
+#[derive(Clone, Debug)]
+pub struct NodeSummary {
+    /// The node's ids, term and revision.
+    pub header: Header,
+    /// The leader, if the node knows one.
+    pub leader: Option<NodeId>,
+    /// The index of the last committed entry.
+    pub commit_index: LogIndex,
+    /// The index of the last applied entry.
+    pub applied_index: LogIndex,
+    /// Whether the node is a learner.
+    pub is_learner: bool,
+    /// The size of the state, as a snapshot would have it.
+    pub state_bytes: u64,
+    /// The reasons for which the node rejects writes.
+    pub write_blockers: Vec<WriteBlocker>,
+}
+
+/// The hash of all key-value pairs at a revision. It is the same on all members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PairsHash {
+    /// See [`lograft_kv::Store::pairs_hash_at`].
+    pub hash: u128,
+    /// The revision whose pairs were hashed.
+    pub revision: Revision,
+    /// The revision of the last explicit compaction; 0 if there was none.
+    pub compacted: Revision,
+}
+
+impl Service {
+    /// Returns a summary of the node's status. This works without a majority.
+    ///
+    /// # Errors
+    /// Fails if the client is not authenticated, or the node has stopped.
+    pub async fn summary(&self, context: &RequestContext) -> Result<NodeSummary, Error> {
+        self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::Local).await?;
+        let view = ClientRequest::View { consistency: Consistency::Serializable };
+        let state_bytes = match self.0.node.request(context, view).await.map(|response| response.body) {
+            Ok(ResponseBody::Viewed(store)) => Some(store.size_bytes()),
+            // The store cannot be read while a snapshot is loading.
+            _ => None,
+        };
+        let Status {
+            header,
+            leader,
+            commit_index,
+            applied_index,
+            snapshot_size_bytes,
+            write_blockers,
+            members,
+            ..
+        } = self.status_with_blockers().await?;
+        Ok(NodeSummary {
+            header,
+            leader,
+            commit_index,
+            applied_index,
+            is_learner: members.iter().any(|member| member.id == header.node && member.learner),
+            state_bytes: state_bytes.unwrap_or(snapshot_size_bytes),
+            write_blockers,
+        })
+    }
+
+    /// Hashes this node's key-value pairs as of a revision, or as they are now for `None`.
+    ///
+    /// # Errors
+    /// Fails if the principal lacks the observe permission, the node has not reached the revision, or the history lacks
+    /// one of its values.
+    pub async fn pairs_hash(
+        &self,
+        context: &RequestContext,
+        revision: Option<Revision>,
+    ) -> Result<Reply<PairsHash>, Error> {
+        self.deny_unauthenticated(context)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let (header, store) = self.0.node.view(context, Consistency::Serializable).await?;
+        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Observe)?;
+        let (present, compacted) = (store.revision(), store.history_status().compacted);
+        let revision = revision.unwrap_or(present);
+        if revision > present {
+            return Err(Error::future_revision(present));
+        }
+        let view = View { header, store, range: KeyRange::default() };
+        let cost_bytes = if revision == present { 0 } else { view.scan_cost_bytes() };
+        let hash =
+            view.read(context, revision, cost_bytes, move |store, _| store.pairs_hash_at(revision)).await?;
+        Ok(Reply { header, value: PairsHash { hash, revision, compacted } })
+    }
+}

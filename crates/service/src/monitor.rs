@@ -1,0 +1,244 @@
+//! A node's last hour: periodic samples of its load, and the events that an operator would want to know about.
+//!
+//! Both are kept in memory, so that the web console can show the recent past without a monitoring system. Events are
+//! derived from the status once a second. A condition that lasts for less than that may be missed.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use lograft_actor::metrics::{Interval, SlowRequest};
+use lograft_actor::tasks::blocking;
+use lograft_node::{MemberStatus, Status, WriteBlocker};
+use lograft_os::clock::unix_time_ms;
+use lograft_os::{file_system, process};
+use tokio::time::{Instant, sleep};
+
+use crate::authorizer::{Freshness, Permission};
+use crate::{Error, RequestContext, Service};
+
+/// The time between two samples. Samples are taken at its multiples on the wall clock, so those of different nodes
+/// line up.
+pub const SAMPLE_INTERVAL_MS: u64 = 5000;
+
+/// How long samples and events are kept.
+const RETENTION_MS: u64 = 3_600_000;
+const MAX_SAMPLES: usize = (RETENTION_MS / SAMPLE_INTERVAL_MS) as usize;
+const MAX_EVENTS: usize = 200;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The approximate size of a sample, an event or a slow request in a response.
+const RECORD_BYTES: usize = 512;
+
+/// A node's load during one interval, and its resources at the end.
+#[derive(Clone, Debug)]
+pub struct Sample {
+    /// The end of the interval, in milliseconds since the Unix epoch: a multiple of [`SAMPLE_INTERVAL_MS`].
+    pub time_ms: u64,
+    /// The measured length of the interval.
+    pub duration: Duration,
+    /// The requests and their latencies.
+    pub load: Interval,
+    /// The free space of the data directory's file system; `None` if it cannot be measured.
+    pub free_disk_bytes: Option<u64>,
+    /// The resident memory of the process.
+    pub memory_bytes: u64,
+}
+
+/// A change in the state of a node or its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// When the node noticed the change, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// Whether the change is for the worse.
+    pub is_problem: bool,
+    /// A description for operators. Nodes describe a change of the whole cluster in the same words.
+    pub text: String,
+}
+
+/// What a node has recorded after some time, oldest first.
+#[derive(Clone, Debug)]
+pub struct Recording {
+    /// The samples.
+    pub samples: Vec<Sample>,
+    /// The events.
+    pub events: Vec<Event>,
+    /// The slow requests that were logged.
+    pub slow_requests: Vec<SlowRequest>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Monitor(Mutex<Records>);
+
+#[derive(Debug, Default)]
+struct Records {
+    samples: VecDeque<Sample>,
+    events: VecDeque<Event>,
+}
+
+impl Monitor {
+    fn records(&self) -> MutexGuard<'_, Records> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn push<T>(records: &mut VecDeque<T>, record: T, max: usize) {
+    if records.len() == max {
+        records.pop_front();
+    }
+    records.push_back(record);
+}
+
+impl Service {
+    /// Records samples and events. Never returns; the server runs it as a background task.
+    pub async fn monitor(self) {
+        tokio::join!(self.record_samples(), self.record_events());
+    }
+
+    /// Returns what this node has recorded after `since_ms` (Unix time), and its status. This works without a majority.
+    ///
+    /// Response memory is also reserved for the recordings of the other members, which the front end adds.
+    ///
+    /// # Errors
+    /// Fails if the principal lacks the observe permission, or the node has stopped.
+    pub async fn recording(
+        &self,
+        context: &RequestContext,
+        since_ms: u64,
+    ) -> Result<(Status, Recording), Error> {
+        self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
+        let status = self.handle().status().await?;
+        let samples = unix_time_ms().saturating_sub(since_ms).min(RETENTION_MS) / SAMPLE_INTERVAL_MS;
+        context.reserve_response(status.members.len() * (samples as usize + 1) * RECORD_BYTES).await?;
+        Ok((status, self.recording_for_peer(since_ms)))
+    }
+
+    /// Like [`Self::recording`] without a permission check, for a peer that the peer port has authenticated.
+    pub fn recording_for_peer(&self, since_ms: u64) -> Recording {
+        let since_ms = since_ms.max(unix_time_ms().saturating_sub(RETENTION_MS));
+        let records = self.0.monitor.records();
+        Recording {
+            samples: records.samples.iter().filter(|sample| sample.time_ms > since_ms).cloned().collect(),
+            events: records.events.iter().filter(|event| event.time_ms > since_ms).cloned().collect(),
+            slow_requests: self.handle().metrics().slow_requests(since_ms),
+        }
+    }
+
+    async fn record_samples(&self) {
+        let mut began = Instant::now();
+        loop {
+            // The next boundary that is not imminent, because the timer may have fired just before the last one.
+            let now_ms = unix_time_ms();
+            let time_ms = (now_ms + SAMPLE_INTERVAL_MS / 5).next_multiple_of(SAMPLE_INTERVAL_MS);
+            sleep(Duration::from_millis(time_ms - now_ms)).await;
+            let (load, duration) = (self.handle().metrics().end_interval(), began.elapsed());
+            began += duration;
+            let files = self.0.files.clone();
+            let free_disk_bytes = blocking(move || file_system::free_bytes(files.dir())).await;
+            let sample =
+                Sample { time_ms, duration, load, free_disk_bytes, memory_bytes: process::resident_bytes() };
+            push(&mut self.0.monitor.records().samples, sample, MAX_SAMPLES);
+        }
+    }
+
+    async fn record_events(&self) {
+        let mut changes = Changes::default();
+        while let Ok(status) = self.status_with_blockers().await {
+            for (is_problem, text) in changes.after(status) {
+                let event = Event { time_ms: unix_time_ms(), is_problem, text };
+                push(&mut self.0.monitor.records().events, event, MAX_EVENTS);
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// Derives events from consecutive statuses of a node.
+#[derive(Default)]
+struct Changes {
+    previous: Option<Status>,
+    /// The members that this node, as the leader, has reported as unresponsive.
+    unresponsive: Vec<String>,
+}
+
+impl Changes {
+    /// Returns each event since the previous status: whether it is a problem, and its description.
+    fn after(&mut self, now: Status) -> Vec<(bool, String)> {
+        let (name, mut events) = (&now.name, Vec::new());
+        let before = self.previous.take();
+        if before.is_none() {
+            events.push((false, format!("{name} started")));
+        }
+        let leadership = |status: &Status| status.leader.map(|leader| (leader, status.header.term));
+        if leadership(&now) != before.as_ref().and_then(leadership) {
+            events.push(match now.members.iter().find(|member| Some(member.id) == now.leader) {
+                Some(leader) => (false, format!("{} leads in term {}", leader.name, now.header.term)),
+                None => (true, format!("{name} has no leader")),
+            });
+        }
+        if let Some(before) = &before {
+            events.extend(blocker_changes(before, &now));
+            events.extend(member_changes(before, &now));
+            events.extend(self.replication_changes(before, &now));
+            if now.snapshot_index > before.snapshot_index {
+                events.push((false, format!("{name} has a new snapshot at index {}", now.snapshot_index)));
+            }
+        }
+        self.previous = Some(now);
+        events
+    }
+
+    /// On the leader: the members that have stopped or resumed replicating.
+    fn replication_changes(&mut self, before: &Status, now: &Status) -> Vec<(bool, String)> {
+        self.unresponsive.retain(|name| now.members.iter().any(|member| member.name == *name));
+        let mut events = Vec::new();
+        for member in &now.members {
+            let (leader, name) = (&now.name, &member.name);
+            let reported = self.unresponsive.iter().position(|reported| reported == name);
+            let was = find(before, member).and_then(|member| member.progress);
+            match (was, member.progress, reported) {
+                // A new leader probes every member briefly.
+                (Some("probe"), Some("probe"), None) => {
+                    self.unresponsive.push(name.clone());
+                    events.push((true, format!("{name} does not respond to {leader}")));
+                }
+                (_, Some("replicate"), Some(position)) => {
+                    self.unresponsive.remove(position);
+                    events.push((false, format!("{name} responds to {leader} again")));
+                }
+                (_, Some("snapshot"), _) if was != member.progress => {
+                    events.push((false, format!("{leader} sends a snapshot to {name}")));
+                }
+                _ => {}
+            }
+        }
+        events
+    }
+}
+
+fn find<'a>(status: &'a Status, member: &MemberStatus) -> Option<&'a MemberStatus> {
+    status.members.iter().find(|known| known.id == member.id)
+}
+
+fn blocker_changes(before: &Status, now: &Status) -> Vec<(bool, String)> {
+    let only_in = |one: &Status, other: &Status| {
+        let blockers = one.write_blockers.iter().filter(|blocker| **blocker != WriteBlocker::NoLeader);
+        blockers.filter(|blocker| !other.write_blockers.contains(blocker)).cloned().collect::<Vec<_>>()
+    };
+    let begun = only_in(now, before).into_iter().map(|blocker| (true, format!("{}: {blocker}", now.name)));
+    let ended = only_in(before, now)
+        .into_iter()
+        .map(|blocker| (false, format!("{} has recovered: {blocker}", now.name)));
+    begun.chain(ended).collect()
+}
+
+fn member_changes(before: &Status, now: &Status) -> Vec<(bool, String)> {
+    let removed = before.members.iter().filter(|member| find(now, member).is_none());
+    let removed = removed.map(|member| format!("{} was removed", member.name));
+    let changed = now.members.iter().filter_map(|member| match find(before, member) {
+        None => Some(format!("{} was added", member.name)),
+        Some(was) => (was.learner && !member.learner).then(|| format!("{} became a voter", member.name)),
+    });
+    removed.chain(changed).map(|text| (false, text)).collect()
+}

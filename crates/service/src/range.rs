@@ -1,0 +1,290 @@
+//! Reads of any size: ranges without a page limit, alone or in a read-only transaction.
+//!
+//! A read works on one view of the store. Small results are returned at once. A large one is measured first, and then
+//! read again in chunks as the client receives it, so that it takes constant memory however large it is. Only a sorted
+//! range is collected as a whole, and its values are still shared with the store.
+
+use std::sync::Arc;
+use std::vec;
+
+use bytes::Bytes;
+use lograft_actor::tenants::PoolPermit;
+use lograft_kv::{Compacted, KeyRange, KeyValue, Op, OpEffect, Page, Selection, Sort, Store, Txn, TxnEffect};
+use lograft_node::Consistency;
+use lograft_node::limits::{KIB, MIB};
+use lograft_types::Revision;
+
+use crate::admission::Work;
+use crate::authorizer::Permission;
+use crate::history::View;
+use crate::kv::PAIR_OVERHEAD_BYTES;
+use crate::offload::{offload, past_cost_bytes, search};
+use crate::{Error, Reply, RequestContext, Service, validate};
+
+/// The size of the keys and values in a chunk, and in all results that are returned at once. A single larger pair is a
+/// chunk of its own.
+const CHUNK_BYTES: usize = 256 * KIB;
+
+/// The most pairs in a chunk.
+const CHUNK_KEYS: u32 = 2048;
+
+/// A transaction fails once its sorted results hold this much memory. It can reserve that memory only at the end.
+const MAX_HELD_BYTES: usize = 64 * MIB;
+
+/// Returns the size of a pair in the caller's wire format.
+pub type Measure = fn(&KeyValue) -> usize;
+
+/// The result of [`Service::read`].
+#[derive(Debug)]
+pub struct Read {
+    /// The results. Every read is an [`OpEffect::Listed`] with an exact count.
+    pub effect: TxnEffect,
+    /// For each of these pages, in depth-first order: its pairs, if they are too large to be in the page.
+    pub scans: Vec<Option<Scan>>,
+}
+
+/// The pairs of a large result. Until it is dropped, it keeps the state that it reads in memory.
+#[derive(Debug)]
+pub struct Scan {
+    /// The total size of the pairs, by the caller's [`Measure`].
+    pub encoded_bytes: usize,
+    /// `None` after the last chunk.
+    chunks: Option<Chunks>,
+    context: RequestContext,
+    _work: Arc<PoolPermit>,
+}
+
+/// The chunks of a result.
+#[derive(Clone, Debug)]
+enum Chunks {
+    /// The selection shrinks with each chunk. `more` is whether pairs follow the last chunk.
+    InKeyOrder {
+        store: Box<Store>,
+        selection: Selection,
+        revision: Revision,
+        more: bool,
+    },
+    Sorted {
+        pairs: vec::IntoIter<KeyValue>,
+        more: bool,
+    },
+}
+
+impl Chunks {
+    fn new(store: &Store, selection: Selection, revision: Revision) -> Result<Self, Compacted> {
+        if selection.sort == Sort::Key {
+            return Ok(Self::InKeyOrder { store: Box::new(store.clone()), selection, revision, more: true });
+        }
+        let Page { items, more, .. } = store.page_at(&selection, revision)?;
+        Ok(Self::Sorted { pairs: items.into_iter(), more })
+    }
+
+    /// Returns the next chunk; an empty one at the end.
+    fn next(&mut self) -> Result<Vec<KeyValue>, Compacted> {
+        match self {
+            Self::InKeyOrder { selection, more, .. } if selection.limit == 0 || !*more => Ok(Vec::new()),
+            Self::InKeyOrder { store, selection, revision, more } => {
+                let limit = selection.limit.min(CHUNK_KEYS);
+                let page = store
+                    .page_at(&Selection { limit, max_bytes: CHUNK_BYTES, ..selection.clone() }, *revision)?;
+                if let Some(last) = page.items.last() {
+                    selection.range = selection.range.and(&match selection.reverse {
+                        true => KeyRange { end: Some(last.key.clone()), ..KeyRange::default() },
+                        false => KeyRange::after(&Bytes::new(), &last.key),
+                    });
+                }
+                selection.limit -= page.items.len() as u32;
+                *more = page.more;
+                Ok(page.items)
+            }
+            Self::Sorted { pairs, .. } => {
+                let mut bytes = 0;
+                let fitting = pairs.as_slice().iter().take(CHUNK_KEYS as usize).take_while(|pair| {
+                    bytes += pair.size_bytes();
+                    bytes <= CHUNK_BYTES
+                });
+                let count = fitting.count().max(1);
+                Ok(pairs.take(count).collect())
+            }
+        }
+    }
+
+    /// Whether reading a chunk may visit any number of keys that it does not return.
+    fn skips_keys(&self) -> bool {
+        matches!(self, Self::InKeyOrder { store, selection, revision, .. } if selection.has_bounds() || *revision < store.revision())
+    }
+
+    /// After the last chunk: whether the limit cut the result short.
+    const fn more(&self) -> bool {
+        let (Self::InKeyOrder { more, .. } | Self::Sorted { more, .. }) = self;
+        *more
+    }
+
+    /// The memory that the remaining chunks hold, in addition to the state that they share.
+    fn held_bytes(&self) -> usize {
+        match self {
+            Self::InKeyOrder { .. } => 0,
+            Self::Sorted { pairs, .. } => {
+                pairs.as_slice().iter().map(|pair| PAIR_OVERHEAD_BYTES + pair.key.len()).sum()
+            }
+        }
+    }
+}
+
+impl Scan {
+    /// Returns the next chunk, once memory is reserved for its encoding; `None` at the end.
+    pub async fn next(&mut self) -> Option<Vec<KeyValue>> {
+        // The whole result was read once already, and the view does not change.
+        let mut chunks = self.chunks.take()?;
+        let cost_bytes = if chunks.skips_keys() { usize::MAX } else { 0 };
+        let (pairs, chunks) = offload(&self.context, cost_bytes, move || (chunks.next(), chunks)).await;
+        let pairs = pairs.ok().filter(|pairs| !pairs.is_empty())?;
+        self.chunks = Some(chunks);
+        self.context.reserve_part(response_bytes(&pairs)).await;
+        // Let other requests run between the chunks for a fast client.
+        tokio::task::yield_now().await;
+        Some(pairs)
+    }
+}
+
+fn response_bytes(pairs: &[KeyValue]) -> usize {
+    pairs.iter().map(|pair| PAIR_OVERHEAD_BYTES + pair.size_bytes()).sum()
+}
+
+/// Executes the operations of a read-only transaction on one view.
+struct Reader {
+    store: Store,
+    measure: Measure,
+    /// The size of the pairs that are returned at once.
+    inline_bytes: usize,
+    /// The memory that the sorted results so far hold.
+    held_bytes: usize,
+    /// The chunks and the encoded size of each result, if it is large.
+    large: Vec<Option<(Chunks, usize)>>,
+}
+
+/// The reason why a range cannot be read.
+enum Unreadable {
+    Compacted(KeyRange, Revision),
+    Future,
+    /// The earlier results hold too much memory.
+    TooLarge,
+}
+
+impl Reader {
+    fn txn(&mut self, txn: Txn) -> Result<TxnEffect, Unreadable> {
+        let succeeded = self.store.compare(&txn.compare);
+        let effects =
+            if succeeded { txn.success } else { txn.failure }.into_iter().map(|operation| match operation {
+                Op::Txn(inner) => self.txn(inner).map(OpEffect::Txn),
+                Op::List(selection) => self.list(selection).map(OpEffect::Listed),
+                Op::Get { key } => self.list(Selection::all(KeyRange::only(&key))).map(OpEffect::Listed),
+                Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => {
+                    unreachable!("the transaction should be read-only")
+                }
+            });
+        Ok(TxnEffect { succeeded, effects: effects.collect::<Result<_, _>>()? })
+    }
+
+    fn list(&mut self, selection: Selection) -> Result<Page, Unreadable> {
+        let (range, revision) =
+            (selection.range.clone(), selection.revision.unwrap_or(self.store.revision()));
+        if revision > self.store.revision() {
+            return Err(Unreadable::Future);
+        }
+        if self.held_bytes > MAX_HELD_BYTES {
+            return Err(Unreadable::TooLarge);
+        }
+        self.page(selection, revision).map_err(|Compacted| Unreadable::Compacted(range, revision))
+    }
+
+    fn page(&mut self, selection: Selection, revision: Revision) -> Result<Page, Compacted> {
+        let count = Some(self.store.count_at(&selection.range, revision)?);
+        if selection.count_only {
+            self.large.push(None);
+            return Ok(Page { count, ..Page::default() });
+        }
+        let start = Chunks::new(&self.store, Selection { is_complete: false, ..selection }, revision)?;
+        let mut chunks = start.clone();
+        let items = chunks.next()?;
+        let (mut encoded_bytes, mut is_large) = (items.iter().map(self.measure).sum::<usize>(), false);
+        loop {
+            let rest = chunks.next()?;
+            if rest.is_empty() {
+                break;
+            }
+            encoded_bytes += rest.iter().map(self.measure).sum::<usize>();
+            is_large = true;
+        }
+        if is_large || self.inline_bytes > CHUNK_BYTES && !items.is_empty() {
+            self.held_bytes += start.held_bytes();
+            self.large.push(Some((start, encoded_bytes)));
+            return Ok(Page { items: Vec::new(), more: chunks.more(), count });
+        }
+        self.inline_bytes += response_bytes(&items);
+        self.large.push(None);
+        Ok(Page { items, more: chunks.more(), count })
+    }
+}
+
+/// The cost of the ranges that a transaction may visit, as a number of bytes to process.
+fn cost_bytes(store: &Store, txn: &Txn) -> usize {
+    let compared = txn.compare.iter().map(|compare| past_cost_bytes(store, &compare.keys.range()));
+    let read = txn.success.iter().chain(&txn.failure).map(|operation| match operation {
+        Op::List(selection) if selection.is_plain_count() && selection.revision.is_none() => 0,
+        Op::List(selection) => past_cost_bytes(store, &selection.range),
+        Op::Txn(inner) => cost_bytes(store, inner),
+        Op::Get { .. } | Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => 0,
+    });
+    compared.chain(read).fold(0, usize::saturating_add)
+}
+
+impl Service {
+    /// Executes a read-only transaction whose Lists are [complete](Selection::is_complete). No result is cut short.
+    ///
+    /// # Errors
+    /// Fails if the transaction is invalid, permission for any branch is denied, a revision was compacted or does not
+    /// exist yet, or no leader responds in time.
+    ///
+    /// # Panics
+    /// If the transaction may change something.
+    pub async fn read(
+        &self,
+        context: &RequestContext,
+        mut txn: Txn,
+        consistency: Consistency,
+        measure: Measure,
+    ) -> Result<Reply<Read>, Error> {
+        validate::txn(&mut txn, self.limits())?;
+        self.deny_unauthenticated(context)?;
+        let work = Arc::new(context.reservation.reserve_work(Work::Read, context.deadline).await?);
+        let (header, store) = self.0.node.view(context, consistency).await?;
+        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?;
+        let cost_bytes = cost_bytes(&store, &txn);
+        let mut reader = Reader { store, measure, inline_bytes: 0, held_bytes: 0, large: Vec::new() };
+        let (effect, reader) = search(context, cost_bytes, move || (reader.txn(txn), reader)).await?;
+        let Reader { store, inline_bytes, held_bytes, large, .. } = reader;
+        let effect = match effect {
+            Ok(effect) => effect,
+            Err(Unreadable::Future) => return Err(Error::future_revision(store.revision())),
+            Err(Unreadable::TooLarge) => {
+                return Err(Error::overloaded("the memory limit for sorted ranges", MAX_HELD_BYTES));
+            }
+            Err(Unreadable::Compacted(range, revision)) => {
+                let problem = format!("revision {revision} has been compacted");
+                return Err(View { header, store, range }.compacted(context, revision, &problem).await);
+            }
+        };
+        drop(store);
+        context.reservation.cover_body(held_bytes)?;
+        context.reserve_response(inline_bytes).await?;
+        let scan = |(chunks, encoded_bytes)| Scan {
+            encoded_bytes,
+            chunks: Some(chunks),
+            context: context.clone(),
+            _work: Arc::clone(&work),
+        };
+        let scans = large.into_iter().map(|large| large.map(scan)).collect();
+        Ok(Reply { header, value: Read { effect, scans } })
+    }
+}

@@ -1,0 +1,418 @@
+//! Undo: reverts the changes of a period with ordinary, conditional transactions.
+//!
+//! The plan is computed from one view of the store, which the stream holds until it ends. So the undo's own writes
+//! cannot evict values that it still needs. The plan is not held in memory: it is checked as a whole before the first
+//! write, and then computed again one transaction at a time.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use lograft_actor::tenants::PoolPermit;
+use lograft_kv::{
+    Attachment, Command, Compacted, Compare, CompareTarget, Effect, KeyDiff, KeyRange, Op, OpEffect, Operand,
+    Ordering, Privilege, Store, Txn, Version, VersionedValue,
+};
+use lograft_node::limits::MIB;
+use lograft_node::{Consistency, Header};
+use lograft_types::{LeaseId, Reason, Revision};
+
+use crate::authorizer::Permission;
+use crate::history::{Since, View};
+use crate::kv::PAIR_OVERHEAD_BYTES;
+use crate::stream::StreamPermission;
+use crate::{Error, RequestContext, Service, WriteOutcome, validate};
+
+/// The most keys in one transaction of an undo. Applying that many takes a few milliseconds.
+const MAX_TXN_KEYS: usize = 1000;
+
+/// The most bytes of keys and values in one transaction of an undo. A single larger pair is written alone.
+const MAX_TXN_BYTES: usize = MIB;
+
+/// How many undos one user or client address may run at a time. Each keeps a view of the store in memory.
+pub(crate) const UNDOS_PER_TENANT: usize = 8;
+
+/// A request to revert the changes of a period.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Undo {
+    /// The keys.
+    pub range: KeyRange,
+    /// The state to return to.
+    pub since: Since,
+    /// The last revision to revert; `None`: the current one. A key that changed later is left alone.
+    pub to: Option<Revision>,
+    /// Only report the plan.
+    pub dry_run: bool,
+}
+
+/// One response of an undo. The first has no keys; each later one reports one transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UndoProgress {
+    /// The header of the last transaction, or of the view that the plan was computed from.
+    pub header: Header,
+    /// The revision whose state is restored.
+    pub from: Revision,
+    /// The last revision that is reverted.
+    pub to: Revision,
+    /// The number of keys that all responses together report.
+    pub total_keys: u64,
+    /// Whether all writes fit into one transaction.
+    pub is_atomic: bool,
+    /// The next keys, in key order.
+    pub keys: Vec<UndoKey>,
+}
+
+/// What an undo does with one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UndoKey {
+    /// The key.
+    pub key: Bytes,
+    /// The action.
+    pub action: UndoAction,
+    /// The length of the earlier value in bytes; 0 if the key did not exist.
+    pub size_bytes: u64,
+}
+
+/// An action of an undo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UndoAction {
+    /// The key was deleted, and is created again.
+    Create,
+    /// The key gets its earlier value and lease.
+    Restore,
+    /// The key did not exist, and is deleted.
+    Delete,
+    /// The key is left alone, because it changed after the period.
+    SkipChanged,
+    /// The key is left alone, because its earlier lease no longer exists or belongs to another user.
+    SkipLeaseExpired,
+}
+
+/// The period of an undo, and the user who runs it.
+#[derive(Clone, Debug)]
+struct Plan {
+    from: Revision,
+    to: Revision,
+    user: Option<Arc<str>>,
+}
+
+/// One key of a plan.
+#[derive(Debug)]
+struct Step {
+    report: UndoKey,
+    /// The value to restore; `None` if the key is deleted or left alone.
+    value: Option<Arc<VersionedValue>>,
+    /// The key's mod_revision in the view; 0 if it does not exist there.
+    expected: Revision,
+}
+
+/// The actions that one pass over the range carries out.
+type Pass = &'static [UndoAction];
+
+const SKIPS: Pass = &[UndoAction::SkipChanged, UndoAction::SkipLeaseExpired];
+
+/// The passes of an undo that fits into one transaction.
+const ATOMIC_PASSES: &[Pass] = &[&[UndoAction::Delete, UndoAction::Restore, UndoAction::Create], SKIPS];
+
+/// The passes of a larger undo. Deleting first frees quota for the keys that it creates.
+const PASSES: &[Pass] = &[&[UndoAction::Delete], &[UndoAction::Restore, UndoAction::Create], SKIPS];
+
+/// The size of a transaction so far.
+#[derive(Debug, Default)]
+struct TxnSize {
+    writes: usize,
+    bytes: usize,
+}
+
+impl Plan {
+    /// Returns a step for each key that the period changed and that does not have its earlier state, in key order.
+    fn steps<'a>(
+        &'a self,
+        store: &'a Store,
+        range: &KeyRange,
+    ) -> Result<impl Iterator<Item = Result<Step, Compacted>> + use<'a>, Compacted> {
+        let diffs = store.diff(range, self.from, self.to)?;
+        Ok(diffs.filter_map(|diff| diff.and_then(|diff| self.step(store, diff)).transpose()))
+    }
+
+    fn step(&self, store: &Store, diff: KeyDiff) -> Result<Option<Step>, Compacted> {
+        if diff.is_unchanged() {
+            return Ok(None);
+        }
+        let now = store.get_at(&diff.key, store.revision())?;
+        let expected = now.as_ref().map_or(Revision::new(0), |now| now.mod_revision);
+        let remaining = KeyDiff { after: now.map(Version::Retained), ..diff };
+        if remaining.is_unchanged() {
+            return Ok(None);
+        }
+        let KeyDiff { key, before, after } = remaining;
+        let metadata = before.as_ref().map(Version::metadata);
+        let action = match (metadata, after) {
+            _ if store.last_changed(&key) > self.to => UndoAction::SkipChanged,
+            (None, _) => UndoAction::Delete,
+            (Some(earlier), _) if self.is_expired(store, earlier.lease, earlier.mod_revision) => {
+                UndoAction::SkipLeaseExpired
+            }
+            (Some(_), None) => UndoAction::Create,
+            (Some(_), Some(_)) => UndoAction::Restore,
+        };
+        let value =
+            before.filter(|_| action.is_write()).map(|before| before.retained().cloned().ok_or(Compacted));
+        let size_bytes = metadata.map_or(0, |earlier| earlier.size_bytes.into());
+        let report = UndoKey { key: Bytes::copy_from_slice(&key), action, size_bytes };
+        Ok(Some(Step { report, value: value.transpose()?, expected }))
+    }
+
+    /// Whether the lease of a version that was written at `mod_revision` no longer exists for the user. A lease with the
+    /// same id that was granted since is another lease.
+    fn is_expired(&self, store: &Store, lease: LeaseId, mod_revision: Revision) -> bool {
+        let found = store.lease_for(self.user.as_deref(), lease);
+        lease != LeaseId::NONE && found.is_none_or(|found| found.granted_revision >= mod_revision)
+    }
+
+    /// Checks that the history has everything that the plan needs. Returns the number of keys, whether they fit into
+    /// one transaction, and the first key that the user may not write, if any.
+    fn check(&self, store: &Store, range: &KeyRange) -> Result<(u64, bool, Option<Bytes>), Compacted> {
+        let (mut total_keys, mut is_atomic, mut size) = (0, true, TxnSize::default());
+        let auth = store.enabled_access().zip(self.user.as_deref());
+        let may_write =
+            |range: KeyRange| auth.is_none_or(|(access, user)| access.has(user, &Privilege::Write(range)));
+        let may_write_all = may_write(range.clone());
+        for step in self.steps(store, range)? {
+            let step = step?;
+            if step.report.action.is_write() && !may_write_all && !may_write(KeyRange::only(&step.report.key))
+            {
+                return Ok((total_keys, is_atomic, Some(step.report.key)));
+            }
+            total_keys += 1;
+            is_atomic &= !step.report.action.is_write() || size.add(&step);
+        }
+        Ok((total_keys, is_atomic, None))
+    }
+
+    /// Returns the steps of the next response: the writes of one transaction, or a limited number of skipped keys.
+    fn next_steps(&self, store: &Store, range: &KeyRange, pass: Pass) -> Result<Vec<Step>, Compacted> {
+        let (mut steps, mut size) = (Vec::new(), TxnSize::default());
+        for step in self.steps(store, range)? {
+            let step = step?;
+            if !pass.contains(&step.report.action) {
+                continue;
+            }
+            if !size.add(&step) {
+                break;
+            }
+            steps.push(step);
+        }
+        Ok(steps)
+    }
+}
+
+impl UndoAction {
+    const fn is_write(self) -> bool {
+        matches!(self, Self::Create | Self::Restore | Self::Delete)
+    }
+}
+
+impl TxnSize {
+    /// Adds a step. Returns whether the transaction is still within its limits.
+    fn add(&mut self, step: &Step) -> bool {
+        self.writes += 1;
+        // The key appears in the comparison and in the operation.
+        self.bytes += 2 * step.report.key.len() + step.value.as_ref().map_or(0, |old| old.value.len());
+        self.writes == 1 || self.writes <= MAX_TXN_KEYS && self.bytes <= MAX_TXN_BYTES
+    }
+}
+
+impl Step {
+    /// Returns a nested transaction that writes the key only if it is still as the plan saw it.
+    fn operation(&self) -> Op {
+        let key = self.report.key.clone();
+        let operand = Operand::ModRevision(self.expected);
+        let compare =
+            vec![Compare { keys: CompareTarget::Key(key.clone()), result: Ordering::Equal, operand }];
+        let write = match self.value.as_deref() {
+            Some(VersionedValue { value, lease, .. }) => {
+                let lease = if *lease == LeaseId::NONE { Attachment::None } else { Attachment::To(*lease) };
+                Op::Set { key, value: Some(value.clone()), lease, prev_kv: false }
+            }
+            None => Op::Delete { key, prev_kv: false },
+        };
+        Op::Txn(Txn { compare, success: vec![write], ..Txn::default() })
+    }
+}
+
+impl Service {
+    /// Plans an undo, and returns the stream that executes it. Nothing is written until the second response is polled,
+    /// and dropping the stream stops the undo. The stream reports the written keys first, then the skipped ones, and
+    /// ends with its first error.
+    ///
+    /// # Errors
+    /// Fails, without changing anything, if the request is invalid, the caller may not read the range or write a key of
+    /// the plan, the history lacks something that the plan needs, or no leader responds in time.
+    pub async fn undo(
+        &self,
+        context: &RequestContext,
+        request: Undo,
+    ) -> Result<BoxStream<'static, Result<UndoProgress, Error>>, Error> {
+        let dry_run = request.dry_run;
+        let run = self.plan_undo(context, request).await.map_err(Error::not_applied)?;
+        let permission = StreamPermission::Read(run.range.clone());
+        let first = stream::iter([Ok(run.progress.clone())]);
+        let rest = stream::try_unfold(run, |mut run| async {
+            Ok(run.next().await?.map(|progress| (progress, run)))
+        });
+        // Only the loss of the permission has no outcome yet. It can stop the undo in the middle of a transaction.
+        let with_outcome = move |error: Error| match error.outcome {
+            Some(_) => error,
+            None if dry_run => error.not_applied(),
+            None => error.maybe_applied_before(),
+        };
+        Ok(self
+            .while_authorized(context, permission, first.chain(rest).boxed())
+            .map_err(with_outcome)
+            .boxed())
+    }
+
+    async fn plan_undo(&self, context: &RequestContext, request: Undo) -> Result<Run, Error> {
+        let Undo { range, since, to, dry_run } = request;
+        validate::range(&range, self.limits())?;
+        self.deny_unauthenticated(context)?;
+        let slot = self.0.undos.wait(context.reservation.tenant(), 1, context.deadline).await;
+        let slot = slot
+            .ok_or_else(|| Error::overloaded("the quota of concurrent undos per user", UNDOS_PER_TENANT))?;
+        let mut view = self.view_range(context, range, Consistency::Linearizable).await?;
+        let (from, to) = view.period(context, since, to).await?;
+        view.narrow(from, to);
+        let auth = view.store.enabled_access();
+        let user = self.0.authorizer.authorize_in(context, auth, Permission::Authenticated)?.map(Arc::from);
+        let plan = Plan { from, to, user };
+        let checked = plan.clone();
+        let (total_keys, is_atomic, forbidden) = view
+            .read(context, from, view.scan_cost_bytes(), move |store, range| checked.check(store, range))
+            .await?;
+        if let Some(key) = forbidden {
+            let write = Command::Delete { key, if_mod_revision: None };
+            self.0.authorizer.authorize_in(context, auth, Permission::Write(&write))?;
+        }
+        let progress =
+            UndoProgress { header: view.header, from, to, total_keys, is_atomic, keys: Vec::new() };
+        let (service, context) = (self.clone(), context.next_step());
+        Ok(Run {
+            service,
+            context,
+            range: view.range.clone(),
+            view,
+            plan,
+            progress,
+            dry_run,
+            reported: 0,
+            passes: if is_atomic { ATOMIC_PASSES } else { PASSES },
+            _slot: slot,
+        })
+    }
+}
+
+/// An undo in progress.
+struct Run {
+    service: Service,
+    context: RequestContext,
+    range: KeyRange,
+    /// The view that the plan is computed from. Its range is the part of `range` that the current pass has not reached.
+    view: View,
+    plan: Plan,
+    /// The last response, without its keys.
+    progress: UndoProgress,
+    dry_run: bool,
+    /// The number of keys reported so far.
+    reported: u64,
+    /// The current pass over the range, and the later ones.
+    passes: &'static [Pass],
+    _slot: PoolPermit,
+}
+
+impl Run {
+    /// Executes the next transaction; `None` at the end.
+    async fn next(&mut self) -> Result<Option<UndoProgress>, Error> {
+        while self.reported < self.progress.total_keys
+            && let Some((&pass, later)) = self.passes.split_first()
+        {
+            let (context, plan) = (self.context.next_step(), self.plan.clone());
+            let read = move |store: &Store, range: &KeyRange| plan.next_steps(store, range, pass);
+            let steps = self.view.read(&context, self.plan.from, self.view.scan_cost_bytes(), read).await;
+            let mut steps = steps.map_err(|error| self.interrupted(error))?;
+            let Some(last) = steps.last() else {
+                self.passes = later;
+                self.view.range = self.range.clone();
+                continue;
+            };
+            self.view.range = self.range.and(&KeyRange::after(&Bytes::new(), &last.report.key));
+            let bytes = steps.iter().map(|step| step.report.key.len() + PAIR_OVERHEAD_BYTES).sum();
+            let permit = context.await_response_permit(bytes).await;
+            if !self.dry_run {
+                self.write(&mut steps).await.map_err(|error| self.interrupted(error))?;
+            }
+            self.context.reservation.attach(permit);
+            self.reported += steps.len() as u64;
+            let keys = steps.into_iter().map(|step| step.report).collect();
+            return Ok(Some(UndoProgress { keys, ..self.progress.clone() }));
+        }
+        Ok(None)
+    }
+
+    /// Writes the steps in one transaction, and marks those that were skipped after all.
+    async fn write(&mut self, steps: &mut [Step]) -> Result<(), Error> {
+        loop {
+            let writes: Vec<_> = steps.iter_mut().filter(|step| step.report.action.is_write()).collect();
+            if writes.is_empty() {
+                return Ok(());
+            }
+            let txn = Txn { success: writes.iter().map(|step| step.operation()).collect(), ..Txn::default() };
+            let context = self.context.next_step();
+            match self.service.write(&context, Command::Txn(txn)).await {
+                Ok(reply) => {
+                    let Effect::Txn(effect) = reply.value else { return Err(Error::unexpected_response()) };
+                    for (step, effect) in writes.into_iter().zip(effect.effects) {
+                        if !matches!(effect, OpEffect::Txn(inner) if inner.succeeded) {
+                            step.report.action = UndoAction::SkipChanged;
+                        }
+                    }
+                    self.progress.header = reply.header;
+                    return Ok(());
+                }
+                // A lease has expired since the plan was made. Try again without its keys.
+                Err(error) if error.reason == Reason::LeaseExpired => {
+                    let (_, store) = self.service.0.node.view(&context, Consistency::Linearizable).await?;
+                    let is_expired =
+                        |old: &VersionedValue| self.plan.is_expired(&store, old.lease, old.mod_revision);
+                    let expired: Vec<_> = writes
+                        .into_iter()
+                        .filter(|step| step.value.as_deref().is_some_and(is_expired))
+                        .collect();
+                    if expired.is_empty() {
+                        return Err(error);
+                    }
+                    for step in expired {
+                        step.report.action = UndoAction::SkipLeaseExpired;
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Adds to an error how to continue, if earlier transactions of the undo were applied.
+    fn interrupted(&self, error: Error) -> Error {
+        if self.dry_run || self.reported == 0 {
+            return if error.outcome.is_some() { error } else { error.not_applied() };
+        }
+        let UndoProgress { from, to, total_keys, .. } = self.progress;
+        let cause =
+            error.message().trim_start_matches("not applied: ").trim_start_matches("outcome unknown: ");
+        let message = format!(
+            "outcome unknown: the undo stopped after {} of {total_keys} keys; to continue, repeat it with \
+             from_revision {from} and to_revision {to}: {cause}",
+            self.reported
+        );
+        Error::new(error.reason, message).with_outcome(WriteOutcome::Unknown)
+    }
+}

@@ -1,0 +1,417 @@
+//! Many watches on one stream, with exact events and progress for the whole stream.
+//!
+//! One task serves all watches of a stream. It reads those that the change feed has woken, and queues their responses
+//! in order. Progress is queued only at a moment when no watch has anything left to read, so it never overtakes an
+//! event, and no later event is at or below it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use lograft_actor::change_feed::{ChangeFeed, FeedError, WakeGroup};
+use lograft_actor::tenants::PoolPermit;
+use lograft_kv::{Change, EventFilter, HistoryRead, KeyRange, Position};
+use lograft_node::limits::KIB;
+use lograft_node::{Consistency, Header};
+use lograft_types::{Reason, Revision};
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep_until};
+
+use super::{BATCH_INTERVAL, POLL_COST_BYTES, Watch, WatchOptions, WatchStart};
+use crate::offload::KEY_BYTES;
+use crate::stream::StreamPermission;
+use crate::{Detail, Error, RequestContext, ResponsePermit, Service};
+
+/// The memory reserved for each watch of a stream, in addition to its range. Covers a response too small for a permit.
+const WATCH_BYTES: usize = 5 * KIB;
+
+/// A stream reads about this many bytes of events before it lets its client, and other tasks, catch up.
+const ROUND_BYTES: usize = 256 * KIB;
+
+/// A request on a stream of watches. `T` is passed back with the responses of a watch.
+#[derive(Clone, Debug)]
+pub enum WatchCommand<T> {
+    /// Starts a watch.
+    Create {
+        /// The watch's id; `None` for the next unused one, counted from 0.
+        id: Option<i64>,
+        /// The keys.
+        range: KeyRange,
+        /// The first revision to report, which may lie in the future; `None` for the next change.
+        start: Option<Revision>,
+        /// Which changes to report.
+        filter: EventFilter,
+        /// Whether to report progress whenever the watch had no event for [`crate::Timing::watch_progress`].
+        progress: bool,
+        /// The front end's own data about the watch.
+        tag: T,
+    },
+    /// Ends a watch. An unknown id is ignored.
+    Cancel(i64),
+    /// Asks for the progress of the whole stream. Ignored if it has no watch, or one that starts in the future.
+    Progress,
+}
+
+/// A response on a stream of watches.
+#[derive(Clone, Debug)]
+pub enum WatchUpdate<T> {
+    /// A watch was started. Creations are answered in order.
+    Created(i64),
+    /// A watch was not started.
+    Refused(WatchRefusal),
+    /// Whole revisions of a watch's events. The header's revision is the one up to which the watch is complete.
+    Events(i64, T, Vec<Change>),
+    /// The watch, or for `None` every watch, has been sent all events up to the header's revision.
+    Progress(Option<i64>),
+    /// A watch was canceled by the client.
+    Canceled(i64),
+    /// A watch has ended because the history lacks its next events. A new watch can start at this revision.
+    Compacted(i64, Revision),
+    /// A watch has ended with this error.
+    Failed(i64, Error),
+}
+
+/// The reason why a watch was not started.
+#[derive(Clone, Debug)]
+pub enum WatchRefusal {
+    /// The start revision is 0, which never existed.
+    InvalidStart,
+    /// The range contains no possible key.
+    EmptyRange,
+    /// Another watch of the stream has this id.
+    DuplicateId,
+    /// The request is invalid or not permitted.
+    Error(Error),
+}
+
+type Update<T> = (Header, WatchUpdate<T>);
+
+struct WatchSet<T> {
+    service: Service,
+    context: RequestContext,
+    /// `None` once the client has closed its side. The watches continue.
+    commands: Option<BoxStream<'static, Result<WatchCommand<T>, Error>>>,
+    requires_leader: bool,
+    group: Arc<WakeGroup>,
+    /// By the id of their subscription.
+    members: BTreeMap<u64, Member<T>>,
+    subscriptions: BTreeMap<i64, u64>,
+    next_id: i64,
+    /// The members that are not asleep in the change feed.
+    awake: VecDeque<u64>,
+    outbox: VecDeque<(Update<T>, ResponsePermit)>,
+    /// The memory that the first member in `awake` has waited for.
+    spare: ResponsePermit,
+    is_progress_wanted: bool,
+    /// The earliest time at which woken watches are read.
+    next_round: Instant,
+    next_periodic_progress: Instant,
+}
+
+struct Member<T> {
+    id: i64,
+    tag: T,
+    watch: Watch,
+    /// The revision after which the watch starts.
+    after: Revision,
+    /// The start revision, if the client gave one. As in etcd, there is no progress until it exists.
+    start: Option<Revision>,
+    /// The events that were read but not queued yet: the start of a large revision.
+    partial: Vec<Change>,
+    had_events: bool,
+    _memory: PoolPermit,
+}
+
+impl Service {
+    /// Serves a stream of watches. A watch never receives a diff: it gets exact events, or ends as compacted.
+    ///
+    /// The stream ends with its first error, after which the client can resume its watches on any node. With
+    /// `requires_leader`, it fails with [`Reason::NoLeader`] once the node has had no leader for three election
+    /// timeouts.
+    pub fn watch_set<T: Clone + Send + 'static>(
+        &self,
+        context: &RequestContext,
+        commands: BoxStream<'static, Result<WatchCommand<T>, Error>>,
+        requires_leader: bool,
+    ) -> BoxStream<'static, Result<Update<T>, Error>> {
+        let set = WatchSet {
+            service: self.clone(),
+            context: context.next_step(),
+            commands: Some(commands),
+            requires_leader,
+            group: Arc::default(),
+            members: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
+            next_id: 0,
+            awake: VecDeque::new(),
+            outbox: VecDeque::new(),
+            spare: ResponsePermit::default(),
+            is_progress_wanted: false,
+            next_round: Instant::now(),
+            next_periodic_progress: Instant::now() + self.0.timing.watch_progress,
+        };
+        let updates =
+            stream::try_unfold(Box::new(set), |mut set| async { Ok(Some((set.next().await?, set))) });
+        self.while_authorized(context, StreamPermission::Authenticated, updates.boxed())
+    }
+}
+
+impl<T: Clone + Send> WatchSet<T> {
+    fn feed(&self) -> &ChangeFeed {
+        self.service.handle().feed()
+    }
+
+    async fn next(&mut self) -> Result<Update<T>, Error> {
+        loop {
+            if let Some((update, permit)) = self.outbox.pop_front() {
+                self.context.reservation.attach(permit);
+                return Ok(update);
+            }
+            let feed = Arc::clone(self.service.handle().feed());
+            // A step may be interrupted at any wait, because the stream ends with the error.
+            tokio::select! {
+                biased;
+                () = feed.closed() => return Err(FeedError::Closed.into()),
+                () = feed.leader_lost(), if self.requires_leader => {
+                    return Err(Error::new(Reason::NoLeader, "watch canceled: the node has no leader"));
+                }
+                result = self.step() => result?,
+            }
+        }
+    }
+
+    /// Waits for a command, a change or the time of periodic progress, and queues the responses.
+    async fn step(&mut self) -> Result<(), Error> {
+        let is_urgent = self.is_progress_wanted || !self.awake.is_empty();
+        let (group, next_round) = (&self.group, self.next_round);
+        let woken = async {
+            if !is_urgent {
+                group.woken().await;
+                if next_round > Instant::now() {
+                    sleep_until(next_round).await;
+                }
+            }
+        };
+        let commands = &mut self.commands;
+        let command = async { commands.as_mut()?.next().await.or_else(|| commands.take().and(None)) };
+        tokio::select! {
+            biased;
+            Some(command) = command => {
+                self.execute(command?).await?;
+                // A flood of requests must starve neither this stream's events nor other tasks.
+                self.round().await?;
+                consume_budget().await;
+            }
+            () = sleep_until(self.next_periodic_progress), if !self.members.is_empty() => self.queue_periodic_progress(),
+            () = woken => self.round().await?,
+        }
+        Ok(())
+    }
+
+    async fn execute(&mut self, command: WatchCommand<T>) -> Result<(), Error> {
+        match command {
+            WatchCommand::Create { start: Some(start), .. } if start.get() == 0 => {
+                self.queue(WatchUpdate::Refused(WatchRefusal::InvalidStart));
+            }
+            WatchCommand::Create { range, .. } if range.is_empty() => {
+                self.queue(WatchUpdate::Refused(WatchRefusal::EmptyRange))
+            }
+            WatchCommand::Create { id: Some(id), .. } if self.subscriptions.contains_key(&id) => {
+                self.queue(WatchUpdate::Refused(WatchRefusal::DuplicateId));
+            }
+            WatchCommand::Create { id, range, start, filter, progress, tag } => {
+                let options = WatchOptions { filter, progress, coalesce: false };
+                match self.create(id, range, start, options, tag).await {
+                    // The client would give up a refused watch, but it retries a broken stream.
+                    Err(error) if is_transient(&error) => return Err(error),
+                    Err(error) => self.queue(WatchUpdate::Refused(WatchRefusal::Error(error))),
+                    Ok(()) => {}
+                }
+            }
+            WatchCommand::Cancel(id) => {
+                if let Some(&subscription) = self.subscriptions.get(&id) {
+                    // Events that happened before the request are still delivered, as far as one round reads them.
+                    self.round().await?;
+                    self.end(subscription, WatchUpdate::Canceled(id));
+                }
+            }
+            WatchCommand::Progress => self.is_progress_wanted = true,
+        }
+        Ok(())
+    }
+
+    async fn create(
+        &mut self,
+        id: Option<i64>,
+        range: KeyRange,
+        start: Option<Revision>,
+        options: WatchOptions,
+        tag: T,
+    ) -> Result<(), Error> {
+        let memory = self.context.reservation.reserve_queued(WATCH_BYTES + range.size_bytes())?;
+        self.service.0.node.catch_up_for(Consistency::Serializable).await;
+        let (context, from) = (self.context.next_step(), start.map_or(WatchStart::Now, WatchStart::Revision));
+        let watch = self.service.open_watch(&context, range, from, options, Some(&self.group)).await?;
+        let id = id.unwrap_or_else(|| {
+            let id = (self.next_id..).find(|id| !self.subscriptions.contains_key(id)).unwrap_or_default();
+            self.next_id = id + 1;
+            id
+        });
+        let (subscription, after) = (watch.subscription.id(), watch.subscription.watcher.position().complete);
+        // A client resumes a watch without a start revision after the revision in this header.
+        let present = self.feed().present();
+        let header = Header { revision: if start.is_none() { after } else { present.revision }, ..present };
+        self.outbox.push_back(((header, WatchUpdate::Created(id)), ResponsePermit::default()));
+        self.subscriptions.insert(id, subscription);
+        self.members.insert(
+            subscription,
+            Member { id, tag, watch, after, start, partial: Vec::new(), had_events: false, _memory: memory },
+        );
+        let compacted = self.feed().history().compacted;
+        if start.is_some_and(|start| start < compacted) {
+            self.end(subscription, WatchUpdate::Compacted(id, compacted));
+            return Ok(());
+        }
+        self.awake.push_back(subscription);
+        Ok(())
+    }
+
+    fn queue(&mut self, update: WatchUpdate<T>) {
+        self.outbox.push_back(((self.feed().present(), update), ResponsePermit::default()));
+    }
+
+    /// Removes a watch and queues its last response, unless it has ended already.
+    fn end(&mut self, subscription: u64, update: WatchUpdate<T>) {
+        if let Some(member) = self.members.remove(&subscription) {
+            self.subscriptions.remove(&member.id);
+            self.queue(update);
+        }
+    }
+
+    /// Returns a header up to whose revision every member that is not in `awake` has read all its events.
+    fn collect_woken(&mut self) -> Header {
+        // In this order: the feed wakes the watches before anyone can see the new revision.
+        let present = self.feed().present();
+        self.awake.extend(self.group.take());
+        present
+    }
+
+    /// Reads the watches that are awake until they are all up to date, or enough responses are queued.
+    async fn round(&mut self) -> Result<(), Error> {
+        self.collect_woken();
+        if let Some(member) = self.awake.iter().find_map(|subscription| self.members.get(subscription)) {
+            member.watch.subscription.queue.turn().await;
+            self.collect_woken();
+        }
+        // Progress needs a round that reaches every watch, even if all of them keep getting events.
+        let max_bytes =
+            ROUND_BYTES + if self.is_progress_wanted { WATCH_BYTES * self.awake.len() } else { 0 };
+        let mut work_bytes = 0;
+        while work_bytes < max_bytes
+            && let Some(subscription) = self.awake.pop_front()
+        {
+            work_bytes = work_bytes.saturating_add(self.read(subscription).await?);
+        }
+        let present = self.collect_woken();
+        if !self.awake.is_empty() {
+            return Ok(());
+        }
+        self.spare = ResponsePermit::default();
+        if std::mem::take(&mut self.is_progress_wanted) {
+            let has_started = |member: &Member<T>| member.start <= Some(present.revision);
+            if !self.members.is_empty() && self.members.values().all(has_started) {
+                self.outbox.push_back(((present, WatchUpdate::Progress(None)), ResponsePermit::default()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the next events of a watch, which goes back to `awake` unless it has fallen asleep or ended. Returns the
+    /// work done, as a number of bytes.
+    async fn read(&mut self, subscription: u64) -> Result<usize, Error> {
+        let Some(member) = self.members.get_mut(&subscription) else { return Ok(0) };
+        let (id, batch_bytes) = (member.id, self.service.limits().watch_response_bytes);
+        let read = member.watch.subscription.read(batch_bytes)?;
+        let (batch, work_bytes) = match read {
+            HistoryRead::Nothing | HistoryRead::Early(_) => return Ok(POLL_COST_BYTES),
+            HistoryRead::Unfinished => (Ok(None), batch_bytes),
+            HistoryRead::Behind => (member.watch.read_behind().await, batch_bytes),
+            HistoryRead::ChangeBatch(batch) => {
+                let work_bytes =
+                    POLL_COST_BYTES + KEY_BYTES * batch.changes.len() + super::size_bytes(&batch.changes);
+                (Ok(Some(batch)), work_bytes)
+            }
+        };
+        member.watch.subscription.queue.spend(work_bytes);
+        let allowed = match batch {
+            Ok(batch) => member.watch.reauthorize().await.map(|()| batch),
+            Err(error) => Err(error),
+        };
+        match allowed {
+            Ok(batch) => member.partial.extend(batch.into_iter().flat_map(|batch| batch.changes)),
+            Err(error) if is_transient(&error) => return Err(error),
+            Err(Error { detail: Some(Detail::OldestRevision(oldest)), .. }) => {
+                // The revision of an explicit compaction can itself be watched; an evicted one cannot.
+                let is_watchable = member.after.next() < oldest && oldest == self.feed().history().compacted;
+                self.end(
+                    subscription,
+                    WatchUpdate::Compacted(id, if is_watchable { oldest } else { oldest.next() }),
+                );
+                return Ok(work_bytes);
+            }
+            Err(error) => {
+                self.end(subscription, WatchUpdate::Failed(id, error));
+                return Ok(work_bytes);
+            }
+        }
+        self.awake.push_front(subscription);
+        let position = member.watch.subscription.watcher.position();
+        if !position.is_whole() || member.partial.is_empty() {
+            return Ok(work_bytes);
+        }
+        let (bytes, reservation) = (super::size_bytes(&member.partial), &self.context.reservation);
+        let spare = std::mem::take(&mut self.spare);
+        // New events may have arrived during the wait for the spare permit. Sending them keeps the wait from repeating.
+        let permit = if spare.is_empty() {
+            reservation.try_reserve_response(bytes)
+        } else {
+            reservation.grow(spare, bytes)
+        };
+        let Some(permit) = permit else {
+            // Read the events again later, so that waiting streams do not keep them in memory.
+            let first = std::mem::take(&mut member.partial)[0].revision;
+            member.watch.subscription.watcher.seek(Position::at(Revision::new(first.get() - 1)));
+            // Queued responses hold memory, so they must be sent before this stream can wait for more.
+            if self.outbox.is_empty() {
+                self.spare = self.context.await_response_permit(bytes).await;
+            }
+            return Ok(usize::MAX);
+        };
+        member.had_events = true;
+        let events = WatchUpdate::Events(id, member.tag.clone(), std::mem::take(&mut member.partial));
+        self.outbox
+            .push_back(((Header { revision: position.complete, ..self.feed().present() }, events), permit));
+        self.next_round = Instant::now() + BATCH_INTERVAL;
+        self.awake.rotate_left(1);
+        Ok(work_bytes)
+    }
+
+    fn queue_periodic_progress(&mut self) {
+        self.next_periodic_progress = Instant::now() + self.service.0.timing.watch_progress;
+        let present = self.collect_woken();
+        for (subscription, member) in &mut self.members {
+            let is_quiet = !std::mem::take(&mut member.had_events) && member.watch.options.progress;
+            if is_quiet && member.start <= Some(present.revision) && !self.awake.contains(subscription) {
+                self.outbox.push_back((
+                    (present, WatchUpdate::Progress(Some(member.id))),
+                    ResponsePermit::default(),
+                ));
+            }
+        }
+    }
+}
+
+/// Whether the same watch may succeed later, or on another node.
+const fn is_transient(error: &Error) -> bool {
+    matches!(error.reason, Reason::NodeLagging | Reason::NoLeader | Reason::ShuttingDown | Reason::Overloaded)
+}

@@ -1,0 +1,171 @@
+//! `lograft import`: validates a file, compares it with one revision of the store, and writes the difference.
+//!
+//! An import keeps no state of its own. After an interruption, the next run finds a smaller difference.
+
+mod apply;
+pub(super) mod env;
+mod file;
+mod json;
+mod plan;
+mod render;
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::pin::pin;
+
+use clap::Args;
+use lograft_client::Client;
+
+use super::args::ClientArgs;
+use super::confirm::confirm;
+use super::exit::{Code, Failure, print_stderr};
+use super::output::{self, quoted_bytes};
+use super::render::undo::count_keys;
+use super::subcommands::{client, run_to_completion};
+use super::undo::revert_command;
+use apply::{Applied, apply};
+pub use file::ImportFormat;
+use file::{Contents, Invalid};
+use plan::{Action, Plan, count};
+
+pub const IMPORT_NOTES: &str = "\
+Examples:
+  lograft import app.jsonl --dry-run               print what would change
+  lograft import app.json --prefix app/ --prune    also delete the keys of app/ that the file lacks
+  lograft import .env --prefix app/                PORT=8080 becomes app/PORT
+  lograft import monday.db --prefix app/           recover one prefix from a backup
+  consul kv export | lograft import -              migrate from Consul
+
+The whole file is validated before the first write. A key that another client changes during the import is
+left alone, and the exit code is then 8. Up to 96 changes and 1 MiB are written atomically. A larger import
+takes several transactions; if it is interrupted, run it again.
+
+A changed key keeps its lease, and --prune keeps keys that have a lease. Keys that had a lease in a backup or
+in etcd are not imported.";
+
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// File to import ("-" for stdin)
+    pub file: PathBuf,
+    /// Import only keys with this prefix; for an env file, prepend it to each name
+    #[arg(long)]
+    pub prefix: Option<OsString>,
+    /// File format [default: detected from the contents]
+    #[arg(long, value_enum)]
+    pub format: Option<ImportFormat>,
+    /// Delete the keys with the prefix that are not in the file
+    #[arg(long, requires = "prefix")]
+    pub prune: bool,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation if --prune deletes more than half of the existing keys
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+/// Imports a file.
+pub fn import(args: &ImportArgs) -> Result<(), Failure> {
+    let prefix = args.prefix.as_deref().map(OsStr::as_bytes);
+    if args.prune && prefix.is_none_or(<[u8]>::is_empty) {
+        return Err(Failure::new(Code::BadArguments, "--prune needs a prefix that is not empty"));
+    }
+    let client = client(&args.client)?;
+    let contents = Contents::read(&args.file, args.format, prefix)?;
+    check_selection(&contents, args.prune)?;
+    run_to_completion(async {
+        let mut interrupt = pin!(async {
+            if tokio::signal::ctrl_c().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+            Failure::new(Code::Interrupted, "interrupted")
+        });
+        let plan = tokio::select! {
+            plan = confirmed_plan(&client, &contents, args) => plan?,
+            failure = &mut interrupt => {
+                return Err(Failure::new(failure.code, "interrupted: nothing was imported"));
+            }
+        };
+        if args.dry_run {
+            let format = args.client.write_out;
+            return output::print_stored(format, render::plan(format, &plan).as_bytes());
+        }
+        report(args, &contents, &plan, apply(&client, &plan.changes, interrupt).await)
+    })
+}
+
+/// Rejects a file that has nothing for the prefix, and warns about what is not imported.
+fn check_selection(contents: &Contents, prune: bool) -> Result<(), Failure> {
+    let prefix = quote_key(&contents.prefix);
+    if !contents.leased.is_empty() {
+        print_stderr(&format!("ignoring {} that had a lease", count_keys(contents.leased.len())));
+    }
+    if contents.records.is_empty() && prune {
+        return Err(contents.failure(Invalid::new(format!(
+            "it has no key with the prefix {prefix}, so --prune would delete them all; for that, use `lograft del \
+             --prefix`"
+        ))));
+    }
+    if contents.records.is_empty() && contents.leased.is_empty() && contents.outside > 0 {
+        return Err(contents.failure(Invalid::new(format!(
+            "it has no key with the prefix {prefix}; --prefix selects keys, and is prepended only in an env file"
+        ))));
+    }
+    if contents.outside > 0 {
+        print_stderr(&format!("ignoring {} outside {prefix}", count_keys(contents.outside)));
+    }
+    if contents.flagged > 0 {
+        print_stderr(&format!("ignoring the Consul flags of {}", count_keys(contents.flagged)));
+    }
+    Ok(())
+}
+
+/// Plans the import. Asks for confirmation if it removes most keys, as a wrong or truncated file would.
+async fn confirmed_plan(client: &Client, contents: &Contents, args: &ImportArgs) -> Result<Plan, Failure> {
+    let plan = Plan::new(client, contents, args.prune).await?;
+    if plan.kept_leased > 0 {
+        print_stderr(&format!("--prune keeps {} with a lease", count_keys(plan.kept_leased)));
+    }
+    let removed = count(&plan.changes, Action::Remove);
+    let existing = removed + count(&plan.changes, Action::Change) + plan.unchanged;
+    if removed > existing / 2 && !args.dry_run && !args.yes {
+        let (existing, prefix) = (count_keys(existing), quote_key(&contents.prefix));
+        print_stderr(&format!(
+            "--prune would delete {removed} of {existing} in {prefix}; --dry-run lists them"
+        ));
+        confirm("Import anyway?").await?;
+    }
+    Ok(plan)
+}
+
+/// Prints the outcome, and fails unless all changes were written.
+fn report(args: &ImportArgs, contents: &Contents, plan: &Plan, applied: Applied) -> Result<(), Failure> {
+    let prefix = if contents.prefix.is_empty() { contents.common_prefix() } else { &contents.prefix };
+    let undo =
+        revert_command(b"", prefix, &args.client, &applied.revisions).filter(|_| !applied.is_uncertain);
+    let format = args.client.write_out;
+    output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;
+    if let Some(failure) = applied.failure {
+        let counts = if applied.is_uncertain { "the counts may be too low; " } else { "" };
+        return Err(Failure::new(
+            failure.code,
+            format!("{failure}; {counts}to continue, run the import again"),
+        ));
+    }
+    if applied.conflicts.is_empty() {
+        return Ok(());
+    }
+    let keys = count_keys(applied.conflicts.len());
+    let message =
+        format!("skipped {keys} that changed during the import; to overwrite, run the import again");
+    Err(Failure::new(Code::ConditionFailed, message))
+}
+
+/// Quotes a key for a message, and shortens a long one.
+pub(super) fn quote_key(key: &[u8]) -> String {
+    const MAX_BYTES: usize = 200;
+    if key.len() <= MAX_BYTES { quoted_bytes(key) } else { quoted_bytes(&key[..MAX_BYTES]) + "…" }
+}

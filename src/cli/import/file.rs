@@ -1,0 +1,217 @@
+//! Reads and validates the file of an import, in any format.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+use bytes::Bytes;
+use clap::ValueEnum;
+use lograft_actor::snapshot_files::load_threads;
+use lograft_kv::KeyRange;
+use lograft_storage::HostOs;
+use lograft_storage::snapshot::SnapshotFile;
+use lograft_types::LeaseId;
+use lograft_types::file::check_symlinks;
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use super::{env, json, quote_key};
+use crate::cli::exit::{Code, Failure};
+
+/// How many bytes are read to recognize a backup.
+const HEAD_BYTES: u64 = 64;
+
+/// The values of `--format`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ImportFormat {
+    /// One {"key":…,"value":…} per line, or key64 and value64 in base64
+    Jsonl,
+    /// One object that maps keys to values; a value that is not a string is stored as JSON
+    Json,
+    /// NAME=value lines, quoted as in a shell
+    Env,
+    /// The output of `consul kv export`
+    Consul,
+    /// The output of `etcdctl get -w json`
+    Etcd,
+    /// A file from `lograft backup`
+    Backup,
+}
+
+/// A value in the file.
+pub(super) struct Record {
+    pub(super) value: Bytes,
+    /// The line on which the record starts; `None` in a backup.
+    pub(super) line: Option<usize>,
+}
+
+/// The keys of a file.
+#[derive(Default)]
+pub(super) struct Contents {
+    /// The file's name in messages.
+    pub(super) name: String,
+    /// The prefix that all records have; may be empty.
+    pub(super) prefix: Vec<u8>,
+    pub(super) records: BTreeMap<Bytes, Record>,
+    /// How many keys are ignored because they lack the prefix.
+    pub(super) outside: usize,
+    /// The keys that are ignored because they had a lease. Without it, a lock would be held forever.
+    pub(super) leased: BTreeSet<Bytes>,
+    /// How many records lose their Consul flags.
+    pub(super) flagged: usize,
+}
+
+/// Why a file cannot be imported.
+pub(super) struct Invalid {
+    pub(super) line: Option<usize>,
+    pub(super) why: String,
+}
+
+impl Invalid {
+    pub(super) fn new(why: impl Display) -> Self {
+        Self { line: None, why: why.to_string() }
+    }
+
+    pub(super) fn at(line: usize, why: impl Display) -> Self {
+        Self { line: Some(line), ..Self::new(why) }
+    }
+}
+
+impl From<io::Error> for Invalid {
+    fn from(error: io::Error) -> Self {
+        Self::new(format!("cannot read it: {error}"))
+    }
+}
+
+impl Contents {
+    /// Reads the keys with a prefix from a file, or from stdin if `path` is "-".
+    pub(super) fn read(
+        path: &Path,
+        format: Option<ImportFormat>,
+        prefix: Option<&[u8]>,
+    ) -> Result<Self, Failure> {
+        let path = Some(path).filter(|path| path.as_os_str() != "-");
+        let name = path.map_or_else(|| "stdin".to_owned(), |path| path.display().to_string());
+        let mut contents = Self { name, prefix: prefix.unwrap_or_default().to_vec(), ..Self::default() };
+        let unreadable = |contents: &Self, error: io::Error| contents.failure(error.into());
+        let (head, mut rest) = open(path).map_err(|error| unreadable(&contents, error))?;
+        if format.map_or_else(|| is_backup(&head), |format| format == ImportFormat::Backup) {
+            match path.filter(|path| path.is_file()) {
+                Some(path) => contents.read_backup(path)?,
+                None => {
+                    let copy = seekable(head.chain(rest)).map_err(|error| unreadable(&contents, error))?;
+                    contents.read_backup(Path::new(&format!("/proc/self/fd/{}", copy.as_raw_fd())))?;
+                }
+            }
+        } else {
+            let mut bytes = head;
+            rest.read_to_end(&mut bytes).map_err(|error| unreadable(&contents, error))?;
+            contents.parse(&bytes, format, prefix).map_err(|invalid| contents.failure(invalid))?;
+        }
+        Ok(contents)
+    }
+
+    /// The failure for a problem with this file.
+    pub(super) fn failure(&self, Invalid { line, why }: Invalid) -> Failure {
+        let line = line.map_or(String::new(), |line| format!(", line {line}"));
+        Failure::new(Code::InvalidInput, format!("nothing was imported: {}{line}: {why}", self.name))
+    }
+
+    /// The longest prefix that all keys share.
+    pub(super) fn common_prefix(&self) -> &[u8] {
+        let mut keys = self.records.keys();
+        let Some(first) = keys.next() else { return &[] };
+        let last = keys.next_back().unwrap_or(first);
+        &first[..first.iter().zip(last).take_while(|(a, b)| a == b).count()]
+    }
+
+    /// Adds a record, unless its key lacks the prefix.
+    pub(super) fn add(&mut self, line: usize, key: Vec<u8>, value: Vec<u8>) -> Result<(), Invalid> {
+        if key.is_empty() {
+            return Err(Invalid::at(line, "the key is empty"));
+        }
+        if !key.starts_with(&self.prefix) {
+            self.outside += 1;
+            return Ok(());
+        }
+        match self.records.entry(key.into()) {
+            Entry::Vacant(slot) => {
+                slot.insert(Record { value: value.into(), line: Some(line) });
+                Ok(())
+            }
+            Entry::Occupied(first) => {
+                let place = first.get().line.map_or(String::new(), |line| format!(", first on line {line}"));
+                Err(Invalid::at(line, format!("duplicate key {}{place}", quote_key(first.key()))))
+            }
+        }
+    }
+
+    fn parse(
+        &mut self,
+        bytes: &[u8],
+        format: Option<ImportFormat>,
+        prefix: Option<&[u8]>,
+    ) -> Result<(), Invalid> {
+        let text = str::from_utf8(bytes).map_err(|error| {
+            let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+            Invalid::at(line, "the file is neither UTF-8 text nor a Lograft backup")
+        })?;
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        match format.unwrap_or_else(|| json::detect(text).unwrap_or(ImportFormat::Env)) {
+            ImportFormat::Jsonl => json::parse_lines(text, self),
+            ImportFormat::Json => json::parse_object(text, self),
+            ImportFormat::Env => env::parse(text, prefix, self),
+            ImportFormat::Consul => json::parse_consul(text, self),
+            ImportFormat::Etcd => json::parse_etcd(text, self),
+            ImportFormat::Backup => unreachable!("a backup should not be parsed as text"),
+        }
+    }
+
+    /// Loads a backup, which verifies all of it.
+    fn read_backup(&mut self, path: &Path) -> Result<(), Failure> {
+        let store = SnapshotFile::open_as(&HostOs, path, Path::new(&self.name), None)
+            .and_then(|file| lograft_node::load(&file, load_threads()))
+            .map_err(|error| Failure::new(Code::InvalidInput, format!("nothing was imported: {error}")))?;
+        for (key, stored) in store.range(&KeyRange::prefix(&self.prefix.clone().into())) {
+            if stored.lease == LeaseId::NONE {
+                let record = Record { value: stored.value.clone(), line: None };
+                self.records.insert(Bytes::copy_from_slice(key), record);
+            } else {
+                self.leased.insert(Bytes::copy_from_slice(key));
+            }
+        }
+        self.outside = store.len() - self.records.len() - self.leased.len();
+        Ok(())
+    }
+}
+
+/// Opens a file or stdin. Returns its first bytes, and a reader of the rest.
+fn open(path: Option<&Path>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
+    let mut reader: Box<dyn Read> = match path {
+        Some(path) => Box::new(check_symlinks(path).and_then(|()| File::open(path))?),
+        None if io::stdin().is_terminal() => {
+            return Err(io::Error::other("it is a terminal; specify a file or redirect stdin"));
+        }
+        None => Box::new(io::stdin()),
+    };
+    let mut head = Vec::new();
+    reader.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok((head, reader))
+}
+
+/// Whether a file starts with the header of a snapshot. `{"format":` alone could also start a JSON object of keys.
+fn is_backup(head: &[u8]) -> bool {
+    let Some(rest) = head.strip_prefix(br#"{"format":"#) else { return false };
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    rest[digits..].starts_with(br#","cluster":"#)
+}
+
+/// Copies a pipe to a file in memory, because a backup is read from its end first.
+fn seekable(mut pipe: impl Read) -> io::Result<File> {
+    let mut file = File::from(memfd_create("backup", MemfdFlags::CLOEXEC)?);
+    io::copy(&mut pipe, &mut file)?;
+    Ok(file)
+}

@@ -1,0 +1,237 @@
+//! The formats that are based on JSON: jsonl, json, and the exports of Consul and etcd.
+//!
+//! Records are first parsed as [`RawValue`]s, which are slices of the file. That gives each record its line, and keeps
+//! numbers exactly as they were written.
+
+use std::fmt;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::file::{Contents, ImportFormat, Invalid};
+
+/// Recognizes the format of a file; `None` if it is not JSON.
+pub(super) fn detect(text: &str) -> Option<ImportFormat> {
+    #[derive(Deserialize)]
+    struct Response {
+        header: Header,
+    }
+    #[derive(Deserialize)]
+    struct Header {
+        cluster_id: Option<IgnoredAny>,
+    }
+    let text = text.trim();
+    if text.is_empty() {
+        return Some(ImportFormat::Jsonl);
+    }
+    if !text.starts_with('{') {
+        return text.starts_with('[').then_some(ImportFormat::Consul);
+    }
+    if serde_json::from_str::<Response>(text).is_ok_and(|response| response.header.cluster_id.is_some()) {
+        return Some(ImportFormat::Etcd);
+    }
+    let first_line = text.split_once('\n').map_or(text, |(first, _)| first);
+    let is_record = serde_json::from_str::<Members<'_>>(first_line).is_ok_and(|Members(members)| {
+        first_line != text || members.iter().any(|(name, _)| name == "key" || name == "key64")
+    });
+    Some(if is_record { ImportFormat::Jsonl } else { ImportFormat::Json })
+}
+
+/// Parses jsonl. Blank lines and unknown fields are ignored.
+pub(super) fn parse_lines(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
+    for (line, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.trim().is_empty()) {
+        let (key, value) = parse_line(text).map_err(|why| Invalid::at(line, why))?;
+        contents.add(line, key, value)?;
+    }
+    Ok(())
+}
+
+fn parse_line(text: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
+    #[derive(Deserialize)]
+    #[serde(expecting = "an object with a key and a value")]
+    struct Line<'a> {
+        key: Option<String>,
+        key64: Option<String>,
+        #[serde(borrow)]
+        value: Option<&'a RawValue>,
+        value64: Option<String>,
+    }
+    let line: Line<'_> = parse_part(text)?;
+    let key = match (line.key, line.key64) {
+        (Some(key), None) => key.into_bytes(),
+        (None, Some(key)) => decode("key64", &key)?,
+        _ => return Err(r#"a line of jsonl needs either "key" or "key64""#.to_owned()),
+    };
+    let value = match (line.value, line.value64) {
+        (Some(value), None) => stored_value(value)?,
+        (None, Some(value)) => decode("value64", &value)?,
+        _ => return Err(r#"a line of jsonl needs either "value" or "value64""#.to_owned()),
+    };
+    Ok((key, value))
+}
+
+/// Parses one object that maps keys to values.
+pub(super) fn parse_object(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
+    let Members(members) = parse_file(text)?;
+    let mut lines = Lines::new(text);
+    for (key, value) in members {
+        let line = lines.advance_to(value);
+        let value = stored_value(value).map_err(|why| Invalid::at(line, why))?;
+        contents.add(line, key.into_bytes(), value)?;
+    }
+    Ok(())
+}
+
+/// Parses the output of `consul kv export`. Folders, which are empty keys that end in a slash, are skipped.
+pub(super) fn parse_consul(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
+    #[derive(Deserialize)]
+    #[serde(expecting = "an object with a key, flags and a value")]
+    struct Pair {
+        key: String,
+        /// Required, so that the plain values of another kind of array are never decoded as base64.
+        flags: u64,
+        value: Option<String>,
+    }
+    let mut lines = Lines::new(text);
+    for pair in parse_file::<Vec<&RawValue>>(text)? {
+        let line = lines.advance_to(pair);
+        let invalid = |why| Invalid::at(line, format!("not an entry of `consul kv export`: {why}"));
+        let Pair { key, flags, value } = parse_part(pair.get()).map_err(invalid)?;
+        let value = decode("value", &value.unwrap_or_default()).map_err(invalid)?;
+        if !(key.ends_with('/') && value.is_empty()) {
+            contents.flagged += usize::from(flags != 0 && key.as_bytes().starts_with(&contents.prefix));
+            contents.add(line, key.into_bytes(), value)?;
+        }
+    }
+    Ok(())
+}
+
+/// Parses the output of `etcdctl get -w json`, which omits fields that are empty or zero.
+pub(super) fn parse_etcd(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
+    #[derive(Deserialize)]
+    struct Response<'a> {
+        header: Header,
+        #[serde(borrow, default)]
+        kvs: Vec<&'a RawValue>,
+        #[serde(default)]
+        more: bool,
+    }
+    #[derive(Deserialize)]
+    struct Header {
+        /// Only Lograft's own responses have this field. They look alike, but their keys are not base64.
+        node_id: Option<IgnoredAny>,
+    }
+    #[derive(Deserialize)]
+    struct Pair {
+        key: String,
+        value: Option<String>,
+        #[serde(default)]
+        lease: i64,
+    }
+    let response: Response<'_> = parse_file(text)?;
+    if response.header.node_id.is_some() {
+        return Err(Invalid::new("this is the output of `lograft -w json`: use `lograft export` instead"));
+    }
+    if response.more {
+        return Err(Invalid::new("etcd had more keys than it returned: run etcdctl without --limit"));
+    }
+    let (mut lines, mut has_values) = (Lines::new(text), response.kvs.is_empty());
+    for (number, pair) in (1..).zip(response.kvs) {
+        let line = lines.advance_to(pair);
+        // etcdctl prints a single line, so the line alone does not locate the error.
+        let invalid = |why| Invalid::at(line, format!("entry {number}: {why}"));
+        let Pair { key, value, lease } = parse_part(pair.get()).map_err(invalid)?;
+        has_values |= value.is_some();
+        let key = decode("key", &key).map_err(invalid)?;
+        let value = decode("value", &value.unwrap_or_default()).map_err(invalid)?;
+        if lease != 0 && key.starts_with(&contents.prefix) {
+            contents.leased.insert(key.into());
+        } else {
+            contents.add(line, key, value)?;
+        }
+    }
+    if has_values { Ok(()) } else { Err(Invalid::new("no key has a value: run etcdctl without --keys-only")) }
+}
+
+/// Returns the bytes to store for a value: the text of a string, or else the JSON without white space.
+fn stored_value(value: &RawValue) -> Result<Vec<u8>, String> {
+    match value.get() {
+        "null" => Err(r#"null cannot be stored: use "" for an empty value"#.to_owned()),
+        string if string.starts_with('"') => parse_part(string).map(String::into_bytes),
+        json => {
+            let (mut in_string, mut is_escaped) = (false, false);
+            let compact = json.bytes().filter(|byte| {
+                in_string ^= *byte == b'"' && !is_escaped;
+                is_escaped = *byte == b'\\' && !is_escaped;
+                in_string || !byte.is_ascii_whitespace()
+            });
+            Ok(compact.collect())
+        }
+    }
+}
+
+fn decode(field: &str, base64: &str) -> Result<Vec<u8>, String> {
+    STANDARD.decode(base64).map_err(|_| format!("{field:?} is not valid base64"))
+}
+
+fn parse_file<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, Invalid> {
+    serde_json::from_str(text).map_err(|error| Invalid::at(error.line().max(1), without_position(&error)))
+}
+
+/// Parses a part of the file. The caller knows its line.
+fn parse_part<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, String> {
+    serde_json::from_str(text).map_err(|error| without_position(&error))
+}
+
+fn without_position(error: &serde_json::Error) -> String {
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    error.to_string().trim_end_matches(&position).to_owned()
+}
+
+/// Finds the lines of successive values in a text.
+struct Lines<'a> {
+    /// The text from the last value on.
+    rest: &'a str,
+    line: usize,
+}
+
+impl<'a> Lines<'a> {
+    const fn new(text: &'a str) -> Self {
+        Self { rest: text, line: 1 }
+    }
+
+    /// Returns the line on which `value` starts. It must be a slice of the text that follows the last value.
+    fn advance_to(&mut self, value: &RawValue) -> usize {
+        let (skipped, rest) = self.rest.split_at(value.get().as_ptr().addr() - self.rest.as_ptr().addr());
+        self.rest = rest;
+        self.line += skipped.matches('\n').count();
+        self.line
+    }
+}
+
+/// The members of an object, in order. Unlike a map, it keeps duplicates.
+struct Members<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'de> Deserialize<'de> for Members<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Members<'de> {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object that maps keys to values")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,131 @@
+//! Compares the file of an import with one revision of the store.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use lograft_client::{Client, Entry, Error, Reason, key};
+use serde::Serialize;
+
+use super::file::{Contents, Invalid};
+use super::quote_key;
+use crate::cli::exit::Failure;
+
+/// Up to this many keys are read one by one, because their common prefix may cover far more keys.
+const FEW_KEYS: usize = 128;
+
+/// How many single keys are read concurrently.
+const CONCURRENT_READS: usize = 32;
+
+/// What an import does to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Action {
+    Add,
+    Change,
+    Remove,
+}
+
+/// One conditional write.
+#[derive(Clone, Debug)]
+pub(super) struct Change {
+    pub(super) action: Action,
+    pub(super) key: Bytes,
+    /// The new value; empty for a removal.
+    pub(super) value: Bytes,
+    /// The key's `mod_revision` when it was compared; 0 if it did not exist.
+    pub(super) compared_revision: u64,
+}
+
+/// The difference between a file and the store.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// In key order, but with the removals last: an interrupted import should leave too many keys rather than too few.
+    pub(super) changes: Vec<Change>,
+    pub(super) unchanged: usize,
+    /// How many keys `--prune` keeps because they have a lease.
+    pub(super) kept_leased: usize,
+}
+
+impl Plan {
+    /// Compares the records with the store. With `prune`, the other keys with the file's prefix are to be removed.
+    pub(super) async fn new(client: &Client, contents: &Contents, prune: bool) -> Result<Self, Failure> {
+        if contents.records.is_empty() {
+            return Ok(Self::default());
+        }
+        let revision = check_limits(client, contents).await?;
+        if prune {
+            let stored = client.list(&contents.prefix).at_revision(revision);
+            return Ok(Self::compare(contents, stored, true).await?);
+        }
+        if contents.records.len() > FEW_KEYS {
+            let stored = client.list(contents.common_prefix()).at_revision(revision);
+            match Self::compare(contents, stored, false).await {
+                // The user may have permissions for several prefixes, but not for their common prefix.
+                Err(Error::Denied(_)) => {}
+                plan => return Ok(plan?),
+            }
+        }
+        let reads = contents.records.keys().map(|key| client.get(key).at_revision(revision).into_future());
+        let stored = stream::iter(reads).buffer_unordered(CONCURRENT_READS);
+        Ok(Self::compare(contents, stored.filter_map(|read| ready(read.transpose())), false).await?)
+    }
+
+    /// Compares the records with `stored`, which has at least all of their keys that exist, in any order.
+    async fn compare(
+        contents: &Contents,
+        mut stored: impl Stream<Item = Result<Entry, Error>> + Unpin,
+        prune: bool,
+    ) -> Result<Self, Error> {
+        let mut plan = Self::default();
+        let mut missing: BTreeMap<&[u8], &Bytes> =
+            contents.records.iter().map(|(key, record)| (&key[..], &record.value)).collect();
+        while let Some(entry) = stored.try_next().await? {
+            match missing.remove(entry.key()) {
+                Some(value) if value == entry.value() => plan.unchanged += 1,
+                Some(value) => plan.push(Action::Change, entry.key(), value, entry.revision()),
+                None if !prune || contents.leased.contains(entry.key()) => {}
+                None if entry.lease().is_some() => plan.kept_leased += 1,
+                None => plan.push(Action::Remove, entry.key(), &Bytes::new(), entry.revision()),
+            }
+        }
+        for (key, value) in missing {
+            plan.push(Action::Add, key, value, 0);
+        }
+        plan.changes.sort_by_key(|change| (change.action == Action::Remove, change.key.clone()));
+        Ok(plan)
+    }
+
+    fn push(&mut self, action: Action, key: &[u8], value: &Bytes, compared_revision: u64) {
+        let (key, value) = (Bytes::copy_from_slice(key), value.clone());
+        self.changes.push(Change { action, key, value, compared_revision });
+    }
+}
+
+/// Counts the changes with this action.
+pub(super) fn count(changes: &[Change], action: Action) -> usize {
+    changes.iter().filter(|change| change.action == action).count()
+}
+
+/// Checks that the server accepts the longest key and the largest value, and returns the store's revision.
+///
+/// The server does not publish its limits, but it applies them to the comparisons of a read-only transaction too.
+async fn check_limits(client: &Client, contents: &Contents) -> Result<u64, Failure> {
+    let longest_key = contents.records.iter().max_by_key(|(key, _)| key.len());
+    let largest_value = contents.records.iter().max_by_key(|(_, record)| record.value.len());
+    let mut revision = 0;
+    for (name, record) in longest_key.into_iter().chain(largest_value) {
+        let result = client.txn().when(key(name).has_value(&record.value)).await.map_err(|error| {
+            if !matches!(
+                error.reason(),
+                Some(Reason::KeyTooLarge | Reason::ValueTooLarge | Reason::RequestTooLarge)
+            ) {
+                return error.into();
+            }
+            contents.failure(Invalid { line: record.line, why: format!("{}: {error}", quote_key(name)) })
+        })?;
+        revision = result.revision();
+    }
+    Ok(revision)
+}

@@ -1,0 +1,83 @@
+//! Renders the list of locks.
+
+use std::iter;
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::lease::seconds;
+use super::{Format, line, table, visible};
+
+/// The candidates of a lock or election.
+#[derive(Debug, Serialize)]
+pub(in super::super) struct Queue {
+    pub(in super::super) name: String,
+    pub(in super::super) holder: Candidate,
+    /// The waiters, in the order in which they get the lock.
+    pub(in super::super) waiters: Vec<Candidate>,
+}
+
+/// The holder of a lock, or a waiter.
+#[derive(Debug, Serialize)]
+pub(in super::super) struct Candidate {
+    pub(in super::super) key: String,
+    pub(in super::super) create_revision: u64,
+    /// The lease ID, as text like all IDs in JSON.
+    pub(in super::super) lease: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(in super::super) lease_name: String,
+    /// The user that owns the lease.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(in super::super) owner: String,
+    /// The time since the candidate joined the queue, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in super::super) age_s: Option<u64>,
+}
+
+/// Renders each lock with its holder and waiters.
+pub(in super::super) fn locks(format: Format, queues: &[Queue]) -> String {
+    let candidates = queues.iter().flat_map(|queue| {
+        let all = iter::once(&queue.holder).chain(&queue.waiters);
+        all.enumerate().map(|(position, candidate)| (queue.name.as_str(), position, candidate))
+    });
+    match format {
+        Format::Json => line(&json!({"locks": queues})),
+        Format::Simple => {
+            let lines = candidates.map(|(name, position, candidate)| match position {
+                0 => format!("{}: held by {}\n", visible(name, ""), candidate.summary(name)),
+                _ => format!("  waiter {position}: {}\n", candidate.summary(name)),
+            });
+            lines.collect()
+        }
+        Format::Table => {
+            let rows = candidates.map(|(name, position, candidate)| {
+                [
+                    visible(name, ""),
+                    if position == 0 { "holder".to_owned() } else { format!("waiter {position}") },
+                    candidate.lease.clone(),
+                    candidate.client(name),
+                    candidate.owner.clone(),
+                    candidate.age_s.map(seconds).unwrap_or_default(),
+                ]
+            });
+            table(&["LOCK", "STATE", "LEASE", "CLIENT", "OWNER", "AGE"], rows)
+        }
+    }
+}
+
+impl Candidate {
+    /// The lease's name, without the name of the lock that Lograft's clients put before their host and process ID.
+    fn client(&self, lock: &str) -> String {
+        visible(self.lease_name.strip_prefix(&format!("{lock}, ")).unwrap_or(&self.lease_name), "")
+    }
+
+    fn summary(&self, lock: &str) -> String {
+        let known = [
+            Some(self.client(lock)).filter(|client| !client.is_empty()),
+            Some(format!("lease {}", self.lease)),
+            (!self.owner.is_empty()).then(|| format!("user {}", self.owner)),
+            self.age_s.map(|age_s| format!("age {}", seconds(age_s))),
+        ];
+        known.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+}

@@ -1,0 +1,75 @@
+"""The view Cluster."""
+
+import subprocess
+import time
+
+from waiting import until
+
+
+def test_move_leader(page, cluster):
+    target = cluster.follower()
+    page.open("cluster")
+    page.press("Move leader…")
+    page.find("dialog select").send_keys(target)
+    page.press("Move leader")
+    page.wait_for_text("#toasts", f"{target} is now the leader")
+    assert cluster.leader() == target
+    page.wait_for_text(f"#member-list [data-key={target}]", "Leader")
+
+
+def test_backup_is_valid(page, cluster):
+    page.open("cluster")
+    page.press("Download backup")
+    subprocess.run([cluster.program, "verify", page.downloaded("lograft-*.db")], check=True, capture_output=True)
+
+
+def test_membership_commands(page, cluster):
+    page.open("cluster")
+    page.press("Add member…")
+    page.wait_for_text("dialog .command", "lograft member add n4 http://HOST:2380 --endpoints http://127.0.0.1:")
+    page.type("dialog input", "it's; new")
+    page.wait_for_text("dialog .command", r"member add 'it'\''s; new' http")
+    page.type("dialog input", "n4")
+    page.review("cluster-add")
+    page.press("Close")
+    page.press("Replace n2")
+    page.wait_for_text("dialog .command", "lograft member replace n2")
+    page.click("dialog .command button")
+    page.wait_for_text("#toasts", "Copied")
+
+
+def test_certificate_expiry(page, cluster):
+    page.open("cluster")
+    response = cluster.http("GET", "/v1/cluster")
+    for node, days in zip(response["nodes"], (200.5, 10.5, -3.5)):
+        node["status"]["ports"][0] |= {"tls": True, "certificate_expires": int(time.time() + days * 86400)}
+    with page.answering("/v1/cluster", response):
+        page.wait_for_text("[data-key=n1]", "Expires in 200 days")
+        page.wait_for_text("[data-key=n2] .warning", "in 10 days")
+        page.wait_for_text("[data-key=n3] .error", "3 days ago")
+
+
+def test_observer_sees_quotas_but_no_actions(page, cluster):
+    token = cluster.add_user("monitoring", "--observer", "--max-leases", "7")
+    with cluster.auth():
+        page.open("cluster", token=token)
+        page.wait_for_text("#quotas", "0 of 7")
+        page.wait_for_text("#member-list", "Leader")
+        assert page.texts("#nav a") == ["Overview", "Cluster"]
+        assert not page.all("#view button, #access")
+
+
+def test_look(page, cluster):
+    cluster.add_user("deploy", "--read", "", "--write", "config/", "--write", "flags/", "--max-bytes", "16KiB")
+    cluster.add_user("billing", "--read", "tenants/", "--write", "tenants/", "--max-keys", "280", "--max-leases", "50")
+    with cluster.auth() as token:
+        page.open("cluster", token=token)
+        page.wait_for_text("#access", "Read and write tenants/")
+        page.wait_for_text("#quotas", "240 of 280")
+        page.wait_for_text("#summary", "1 member")
+        page.picture("cluster")
+        page.review("cluster")
+        with cluster.hanging(cluster.follower()):
+            page.wait_for_text("#member-list", "Unreachable")
+            page.review("cluster-degraded")
+        until("recovery", lambda: "Unreachable" not in page.text("#member-list"))

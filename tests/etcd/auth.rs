@@ -1,0 +1,133 @@
+//! The Auth service, and credentials.
+
+use lograft::client::token;
+use lograft::proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use lograft::proto::etcd::{etcdserverpb as pb, v3lockpb};
+use tonic::{Code, Status};
+
+use crate::client::{Etcd, assert_fails, bytes, next};
+use crate::cluster::Cluster;
+
+const DENIED: &str = "etcdserver: permission denied";
+
+async fn authenticate(etcd: &Etcd, name: &str, password: &str) -> Result<String, Status> {
+    let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
+    Ok(etcd.call::<pb::AuthenticateResponse>("Auth/Authenticate", request).await?.token)
+}
+
+async fn is_enabled(etcd: &Etcd) -> bool {
+    etcd.call::<pb::AuthStatusResponse>("Auth/AuthStatus", ()).await.unwrap().enabled
+}
+
+#[tokio::test]
+async fn without_auth_a_stale_token_is_ignored() {
+    let cluster = Cluster::start(1, &[]).await;
+    let etcd = cluster.nodes[0].with("token", "AbCdEf.42");
+    let not_enabled = "etcdserver: authentication is not enabled";
+    assert_fails(authenticate(&etcd, "ann", "secret").await, Code::FailedPrecondition, not_enabled);
+    assert!(!is_enabled(&etcd).await);
+    etcd.put("k", "v", 0).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_auth_status_has_an_empty_header_for_an_unauthenticated_caller() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (etcd, ann) = (&cluster.nodes[0], cluster.add_user("ann", "ann/").await);
+    let header = async |token: &str| {
+        let status: pb::AuthStatusResponse =
+            etcd.with("token", token).call("Auth/AuthStatus", ()).await.unwrap();
+        status.header.unwrap()
+    };
+    assert_ne!(header("").await.member_id, 0);
+    cluster.enable_auth().await;
+    assert_ne!(header(&ann).await.member_id, 0);
+    for unknown in ["", &token::new()] {
+        assert_eq!(header(unknown).await, pb::ResponseHeader::default());
+    }
+}
+
+#[tokio::test]
+async fn a_password_is_a_token_of_that_user_and_failures_are_audited() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("audit.log");
+    let cluster = Cluster::start(1, &[("audit-log", log.to_str().unwrap())]).await;
+    let (etcd, ann) = (&cluster.nodes[0], cluster.add_user("ann", "ann/").await);
+    cluster.enable_auth().await;
+    assert!(is_enabled(etcd).await);
+    // Clients send their old token when they authenticate again.
+    assert_eq!(authenticate(&etcd.with("token", &token::new()), "ann", &ann).await.unwrap(), ann);
+    assert_eq!(authenticate(etcd, "ann", &format!(" {ann}\n")).await.unwrap(), ann);
+    let failed = "etcdserver: authentication failed, invalid user ID or password";
+    for (name, password) in [("root", &*ann), ("bob", &ann), ("ann", &token::new()), ("ann", "")] {
+        assert_fails(
+            authenticate(&etcd.with("token", &ann), name, password).await,
+            Code::InvalidArgument,
+            failed,
+        );
+    }
+    let audit = || std::fs::read_to_string(&log).unwrap();
+    crate::cluster::until("a failure is audited", async || audit().contains("Auth/Authenticate")).await;
+    assert!(!audit().contains(&ann));
+}
+
+#[tokio::test]
+async fn tokens_are_accepted_in_every_form_and_refused_with_the_errors_of_etcd() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (etcd, ann) = (&cluster.nodes[0], cluster.add_user("ann", "ann/").await);
+    cluster.enable_auth().await;
+    for (name, value) in
+        [("token", &ann), ("authorization", &ann), ("authorization", &format!("Bearer {ann}"))]
+    {
+        etcd.with(name, value).put("ann/k", "v", 0).await.unwrap();
+        assert_fails(etcd.with(name, value).put("bob/k", "v", 0).await, Code::PermissionDenied, DENIED);
+    }
+    for anonymous in [etcd.clone(), etcd.with("token", "")] {
+        assert_fails(
+            anonymous.put("ann/k", "v", 0).await,
+            Code::InvalidArgument,
+            "etcdserver: user name is empty",
+        );
+    }
+    for unknown in ["AbCdEf.42", &token::new()] {
+        let refused = etcd.with("token", unknown).put("ann/k", "v", 0).await;
+        assert_fails(refused, Code::Unauthenticated, "etcdserver: invalid auth token");
+    }
+
+    let (requests, mut responses) = etcd.with("token", &ann).stream("Watch/Watch").await.unwrap();
+    for (key, is_refused) in [("bob/k", true), ("ann/k", false)] {
+        let create = pb::WatchCreateRequest { key: bytes(key), ..Default::default() };
+        requests.send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).unwrap();
+        let response: pb::WatchResponse = next(&mut responses).await.unwrap();
+        assert_eq!((response.created, response.cancel_reason.ends_with(DENIED)), (true, is_refused));
+    }
+}
+
+#[tokio::test]
+async fn any_user_may_discover_the_cluster_but_not_operate_it_or_lock_foreign_keys() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (anonymous, ann) = (&cluster.nodes[0], cluster.add_user("ann", "ann/").await);
+    cluster.enable_auth().await;
+    let (ann, root) = (anonymous.with("token", &ann), anonymous.with("token", &cluster.root_token));
+    for method in ["Cluster/MemberList", "Maintenance/Status", "Maintenance/Alarm", "Lease/LeaseLeases"] {
+        ann.call::<()>(method, ()).await.unwrap();
+        assert_eq!(
+            anonymous.call::<()>(method, ()).await.unwrap_err().code(),
+            Code::InvalidArgument,
+            "{method}"
+        );
+    }
+    for method in
+        ["Maintenance/Hash", "Maintenance/HashKV", "Maintenance/MoveLeader", "v3electionpb.Election/Leader"]
+    {
+        assert_fails(ann.call::<()>(method, ()).await, Code::PermissionDenied, DENIED);
+    }
+    let lock =
+        |name| ann.call::<()>("v3lockpb.Lock/Lock", v3lockpb::LockRequest { name: bytes(name), lease: 0 });
+    lock("ann/l").await.unwrap();
+    assert_fails(lock("bob/l").await, Code::PermissionDenied, DENIED);
+
+    root.grant(7, 600).await.unwrap();
+    let request = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
+    let foreign: pb::LeaseTimeToLiveResponse = ann.call("Lease/LeaseTimeToLive", request).await.unwrap();
+    assert_eq!(foreign.ttl, -1);
+}

@@ -1,0 +1,283 @@
+//! The JSON gateway, over raw HTTP/1.1, because some of its clients depend on where chunks end.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::client::Etcd;
+use crate::cluster::{Cluster, TIMEOUT};
+
+/// One request and its response, on a connection of its own.
+struct Exchange {
+    stream: BufReader<TcpStream>,
+    /// The status line and the headers of the response.
+    head: String,
+}
+
+impl Exchange {
+    /// Sends the head of a request with a chunked body. `headers` are whole lines.
+    async fn open(node: &Etcd, method: &str, path: &str, headers: &str) -> Self {
+        let mut stream = TcpStream::connect(("127.0.0.1", node.port)).await.unwrap();
+        let head = format!(
+            "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ntransfer-encoding: chunked\r\n{headers}\r\n"
+        );
+        stream.write_all(head.as_bytes()).await.unwrap();
+        Self { stream: BufReader::new(stream), head: String::new() }
+    }
+
+    /// Sends a chunk. An empty one ends the body.
+    async fn send(&mut self, text: &str) {
+        self.stream.write_all(format!("{:x}\r\n{text}\r\n", text.len()).as_bytes()).await.unwrap();
+    }
+
+    async fn line(&mut self) -> String {
+        let mut line = String::new();
+        let read =
+            timeout(TIMEOUT, self.stream.read_line(&mut line)).await.expect("a response arrives in time");
+        assert!(read.unwrap() > 0, "the response ended early");
+        line
+    }
+
+    async fn status(&mut self) -> u16 {
+        while !self.head.ends_with("\r\n\r\n") {
+            let line = self.line().await;
+            self.head += &line;
+        }
+        self.head.split(' ').nth(1).unwrap().parse().unwrap()
+    }
+
+    /// Returns the next chunk; an empty one at the end.
+    async fn chunk(&mut self) -> Vec<u8> {
+        let length = usize::from_str_radix(self.line().await.trim(), 16).unwrap();
+        let mut chunk = vec![0; length + 2];
+        self.stream.read_exact(&mut chunk).await.unwrap();
+        chunk.truncate(length);
+        chunk
+    }
+
+    /// Returns the next message of a stream, which must be one line in one chunk.
+    async fn message(&mut self) -> Value {
+        assert_eq!(self.status().await, 200);
+        let chunk = self.chunk().await;
+        assert_eq!(chunk.iter().position(|byte| *byte == b'\n'), Some(chunk.len() - 1));
+        serde_json::from_slice(&chunk).unwrap()
+    }
+
+    /// Returns the status and the whole body.
+    async fn document(&mut self) -> (u16, Value) {
+        let (status, mut body) = (self.status().await, Vec::new());
+        if self.head.contains("transfer-encoding: chunked") {
+            while let chunk = self.chunk().await
+                && !chunk.is_empty()
+            {
+                body.extend(chunk);
+            }
+        } else {
+            self.stream.read_to_end(&mut body).await.unwrap();
+        }
+        (status, serde_json::from_slice(&body).unwrap())
+    }
+}
+
+async fn start(node: &Etcd, path: &str, headers: &str, body: &str) -> Exchange {
+    let mut exchange = Exchange::open(node, "POST", path, headers).await;
+    if !body.is_empty() {
+        exchange.send(body).await;
+    }
+    exchange.send("").await;
+    exchange
+}
+
+async fn post(node: &Etcd, path: &str, body: &str) -> (u16, Value) {
+    start(node, path, "", body).await.document().await
+}
+
+fn error(code: u8, message: &str) -> Value {
+    json!({ "error": message, "code": code, "message": message })
+}
+
+fn base64(bytes: impl AsRef<[u8]>) -> String {
+    BASE64_STANDARD.encode(bytes)
+}
+
+#[tokio::test]
+async fn requests_may_use_any_spelling_and_responses_use_etcds() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let (status, put) = post(node, "/v3/kv/put", r#"{"key":"+/8=","value":"YmFy"}"#).await;
+    assert_eq!((status, &put["header"]["revision"]), (200, &json!("2")));
+    let pair = json!({ "key": "+/8=", "create_revision": "2", "mod_revision": "2", "version": "1", "value": "YmFy" });
+    for (path, body) in [
+        ("/v3/kv/range", r#"{"key":"AA==","range_end":"AA==","limit":"1","sort_order":"DESCEND"}"#),
+        ("/v3/kv/range", r#"{"key":"AA==","rangeEnd":"AA==","revision":2e+0,"sortOrder":2}"#),
+        ("/v3/kv/range", r#"{"key":"-_8","unknown":[{}],"limit":null} trailing text"#),
+        ("/v3beta/kv/range", r#"{"key":"+\/8="}"#),
+    ] {
+        let expected = json!({ "header": put["header"], "kvs": [pair], "count": "1" });
+        assert_eq!(post(node, path, body).await, (200, expected), "{body}");
+    }
+}
+
+#[tokio::test]
+async fn errors_have_etcds_status_code_and_text() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let future = "etcdserver: mvcc: required revision is a future revision";
+    for (path, body, status, code, message) in [
+        ("/v3/kv/range", "", 400, 3, "etcdserver: key is not provided"),
+        ("/v3/kv/range", r#"{"key":"YQ==","revision":99}"#, 400, 11, future),
+        ("/v3/kv/put", r#"{"key":"YQ==","lease":77}"#, 404, 5, "etcdserver: requested lease not found"),
+        ("/v3/auth/authenticate", "{}", 400, 9, "etcdserver: authentication is not enabled"),
+        ("/v3/kv/nothing", "", 404, 5, "Not Found"),
+    ] {
+        assert_eq!(post(node, path, body).await, (status, error(code, message)), "{path} {body}");
+    }
+    let get = Exchange::open(node, "GET", "/v3/kv/range", "").await.document().await;
+    assert_eq!(get, (501, error(12, "Method Not Allowed")));
+
+    let nested = |levels| r#"{"success":[{"request_txn":"#.repeat(levels) + "{}" + &"}]}".repeat(levels);
+    let wide = format!(r#"{{"compare":[{}{{}}]}}"#, "{},".repeat(20_000));
+    for (path, body, status, part) in [
+        ("/v3/kv/put", "garbage", 400, "cannot be read"),
+        ("/v3/watch", "garbage", 400, "cannot be read"),
+        ("/v3/kv/txn", &nested(1000), 400, "recursion limit"),
+        ("/v3/kv/txn", &wide, 400, "split it into smaller requests"),
+        ("/v3/cluster/member/add", "", 501, "`lograft member`"),
+        ("/v3/auth/role/add", "", 501, "`lograft role`"),
+        ("/v3/maintenance/snapshot", "", 501, "`lograft backup`"),
+    ] {
+        let (found, error) = post(node, path, body).await;
+        assert!(found == status && error["message"].as_str().unwrap().contains(part), "{path}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn the_prefix_v3alpha_is_not_served() {
+    let cluster = Cluster::start(1, &[]).await;
+    let mut range = start(&cluster.nodes[0], "/v3alpha/kv/range", "", r#"{"key":"YQ=="}"#).await;
+    assert_eq!(range.status().await, 404);
+}
+
+#[tokio::test]
+async fn duplicate_fields_quoted_exponents_and_options_differ_from_etcd_as_documented() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    assert_eq!(post(node, "/v3/kv/put", r#"{"key":"YQ==","key":"Yg=="}"#).await.0, 200);
+    assert_eq!((node.list("a").await.len(), node.list("b").await.len()), (0, 1));
+    let (status, refused) = post(node, "/v3/kv/range", r#"{"key":"Yg==","revision":"2e+0"}"#).await;
+    assert_eq!((status, &refused["code"]), (400, &json!(3)));
+    assert_eq!(Exchange::open(node, "OPTIONS", "/v3/kv/range", "").await.status().await, 501);
+}
+
+#[tokio::test]
+async fn size_limits_apply_to_the_message_and_not_to_its_json() {
+    let cluster = Cluster::start(1, &[]).await;
+    let put = |bytes| json!({ "request_put": { "key": base64(format!("{bytes}")), "value": base64(vec![7; bytes]) } });
+    let txn =
+        async |puts| post(&cluster.nodes[0], "/v3/kv/txn", &json!({ "success": puts }).to_string()).await;
+    assert_eq!(txn(vec![put(3 << 19)]).await.0, 200);
+    for puts in [vec![put((3 << 19) + 1)], vec![put(3 << 19), put(1 << 19)], vec![put(4 << 20)]] {
+        assert_eq!(txn(puts).await, (400, error(3, "etcdserver: request is too large")));
+    }
+}
+
+#[tokio::test]
+async fn large_ranges_are_complete_wherever_they_are_in_a_response() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (node, mut pairs) = (&cluster.nodes[0], Vec::new());
+    for key in ["a", "b", "c", "d", "e"] {
+        let value = key.repeat(100_000);
+        let revision = node.put(key, &value, 0).await.unwrap().to_string();
+        pairs.push(json!({
+            "key": base64(key), "value": base64(value), "version": "1",
+            "create_revision": revision, "mod_revision": revision,
+        }));
+    }
+    let all = json!({ "key": "AA==", "range_end": "AA==" });
+    let (_, range) = post(node, "/v3/kv/range", &all.to_string()).await;
+    assert!(range["kvs"] == json!(pairs) && range["count"] == "5");
+
+    let last = json!({ "key": "AA==", "range_end": "AA==", "sort_order": "DESCEND", "limit": 4 });
+    let inner =
+        json!({ "success": [{ "request_range": { "key": base64("b") } }, { "request_range": last }] });
+    let txn = json!({ "success": [{ "request_txn": inner }, { "request_range": all }] });
+    let (_, txn) = post(node, "/v3/kv/txn", &txn.to_string()).await;
+    let inner = &txn["responses"][0]["response_txn"]["responses"];
+    assert!(inner[0]["response_range"]["kvs"] == json!([pairs[1]]));
+    assert!(inner[1]["response_range"]["kvs"] == json!([pairs[4], pairs[3], pairs[2], pairs[1]]));
+    assert_eq!(inner[1]["response_range"]["more"], true);
+    assert!(txn["responses"][1]["response_range"]["kvs"] == json!(pairs));
+}
+
+#[tokio::test]
+async fn a_watch_reads_requests_as_they_arrive_and_outlives_its_body() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let mut watch = Exchange::open(node, "POST", "/v3/watch", "").await;
+    watch.send(r#"{"create_request":{"key":"YQ=="}} {"create_"#).await;
+    assert_eq!(watch.message().await["result"]["created"], true);
+    assert!(watch.head.contains("x-accel-buffering: no"), "{}", watch.head);
+    watch.send(r#"request":{"key":"Yg=="}}"#).await;
+    watch.send("").await;
+    assert_eq!(watch.message().await["result"]["watch_id"], "1");
+
+    let value = "x".repeat(300_000);
+    node.put("b", &value, 0).await.unwrap();
+    assert!(watch.message().await["result"]["events"][0]["kv"]["value"] == base64(value));
+}
+
+#[tokio::test]
+async fn a_keep_alive_ends_with_its_body_or_with_an_error() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    node.grant(7, 600).await.unwrap();
+    let mut renewals = start(node, "/v3/lease/keepalive", "", r#"{"ID":7}{"ID":"8"}"#).await;
+    assert_eq!(renewals.message().await["result"]["TTL"], "600");
+    let unknown = &renewals.message().await["result"];
+    assert_eq!((&unknown["ID"], unknown.get("TTL")), (&json!("8"), None));
+    assert_eq!(renewals.chunk().await, b"");
+
+    let mut renewals = Exchange::open(node, "POST", "/v3/lease/keepalive", "").await;
+    renewals.send(r#"{"ID":7}"#).await;
+    assert_eq!(renewals.message().await["result"]["TTL"], "600");
+    renewals.send(&format!("{{{}", " ".repeat(12_000))).await;
+    let error = &renewals.message().await["error"];
+    assert_eq!((&error["grpc_code"], &error["http_code"]), (&json!(3), &json!(400)));
+    assert_eq!(error["message"], "etcdserver: request is too large");
+    assert_eq!(renewals.chunk().await, b"");
+}
+
+#[tokio::test]
+async fn other_origins_can_neither_read_nor_write() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (node, key) = (&cluster.nodes[0], r#"{"key":"YQ=="}"#);
+    let mut put = start(node, "/v3/kv/put", "origin: http://example.com\r\n", key).await;
+    assert_eq!(put.status().await, 403);
+    let mut range = start(node, "/v3/kv/range", "origin: http://localhost\r\n", key).await;
+    let (status, document) = range.document().await;
+    assert_eq!((status, document.get("kvs")), (200, None));
+    for head in [put.head, range.head] {
+        assert!(
+            head.contains("no-store") && head.contains("nosniff") && !head.contains("access-control"),
+            "{head}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_bare_token_authenticates_and_permissions_apply() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (node, ann) = (&cluster.nodes[0], cluster.add_user("ann", "a").await);
+    cluster.enable_auth().await;
+    let put = async |token: &str, key| {
+        let (headers, body) =
+            (format!("authorization: {token}\r\n"), json!({ "key": base64(key) }).to_string());
+        start(node, "/v3/kv/put", &headers, &body).await.document().await
+    };
+    assert_eq!(put(&ann, "a").await.0, 200);
+    assert_eq!(put(&ann, "b").await, (403, error(7, "etcdserver: permission denied")));
+    assert_eq!(put("stale.1", "a").await, (401, error(16, "etcdserver: invalid auth token")));
+}

@@ -1,0 +1,286 @@
+//! The KV service: ranges of any size, transactions of any shape, and the texts that clients compare.
+
+use lograft::proto::etcd::etcdserverpb as pb;
+use lograft::proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use lograft::proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
+use lograft::proto::etcd::etcdserverpb::request_op::Request;
+use lograft::proto::etcd::etcdserverpb::response_op::Response;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tonic::{Code, Status};
+
+use crate::client::{Etcd, assert_fails, bytes, next};
+use crate::cluster::{Cluster, until};
+
+pub(crate) const MIB: usize = 1 << 20;
+
+/// Returns a request for the keys that begin with an ASCII prefix.
+pub(crate) fn prefix(prefix: &str) -> pb::RangeRequest {
+    let range_end = [prefix.as_bytes(), &[0xff]].concat().into();
+    pb::RangeRequest { key: bytes(prefix), range_end, ..Default::default() }
+}
+
+pub(crate) fn put(key: &str, value: &str) -> Request {
+    Request::RequestPut(pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() })
+}
+
+pub(crate) fn delete(keys: &str) -> Request {
+    let pb::RangeRequest { key, range_end, .. } = prefix(keys);
+    Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false })
+}
+
+pub(crate) fn operations(requests: impl IntoIterator<Item = Request>) -> Vec<pb::RequestOp> {
+    requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect()
+}
+
+fn always(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
+    pb::TxnRequest { success: operations(requests), ..Default::default() }
+}
+
+impl Etcd {
+    pub(crate) async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+        self.call("KV/Range", request).await
+    }
+
+    pub(crate) async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+        self.call("KV/Txn", request).await
+    }
+
+    /// Applies operations in one transaction, and returns the revision.
+    pub(crate) async fn apply(&self, requests: impl IntoIterator<Item = Request>) -> i64 {
+        self.txn(always(requests))
+            .await
+            .expect("the transaction is applied")
+            .header
+            .expect("a header")
+            .revision
+    }
+
+    pub(crate) async fn compact(&self, revision: i64) -> Result<(), Status> {
+        self.call("KV/Compact", pb::CompactionRequest { revision, physical: false }).await
+    }
+
+    async fn http_get(&self, path: &str) -> String {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await.expect("the node listens");
+        let request = format!("GET {path} HTTP/1.0\r\nhost: localhost\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.expect("the request is sent");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("a response");
+        response.split_once("\r\n\r\n").expect("a body").1.to_owned()
+    }
+
+    async fn reserved_bytes(&self) -> usize {
+        let metrics = self.http_get("/metrics").await;
+        let value = metrics.lines().find_map(|line| line.strip_prefix("lograft_reserved_bytes "));
+        value.expect("the metric exists").parse::<f64>().expect("a number") as usize
+    }
+}
+
+/// Returns the results of all ranges of a transaction, in order and without their headers.
+fn ranges(txn: pb::TxnResponse) -> Vec<pb::RangeResponse> {
+    let results = txn.responses.into_iter().flat_map(|operation| match operation.response {
+        Some(Response::ResponseRange(range)) => vec![pb::RangeResponse { header: None, ..range }],
+        Some(Response::ResponseTxn(inner)) => ranges(inner),
+        _ => Vec::new(),
+    });
+    results.collect()
+}
+
+/// Formats a result as `key=value` pairs.
+fn pairs(range: &pb::RangeResponse) -> String {
+    let pairs = range.kvs.iter().map(|kv| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii()));
+    pairs.collect::<Vec<_>>().join(" ")
+}
+
+#[tokio::test]
+async fn a_transaction_may_have_any_shape() {
+    let cluster = Cluster::start(1, &[]).await;
+    let etcd = &cluster.nodes[0];
+    let first = etcd.apply([put("a/1", "y"), put("a/2", "z"), put("a/3", "x"), put("b", "old")]).await;
+    let pb::RangeRequest { key, range_end, .. } = prefix("a/");
+    let values_above = |value| pb::Compare {
+        key: key.clone(),
+        range_end: range_end.clone(),
+        target: CompareTarget::Value.into(),
+        result: CompareResult::Greater.into(),
+        target_union: Some(TargetUnion::Value(bytes(value))),
+    };
+    let by_value = pb::RangeRequest { sort_target: SortTarget::Value.into(), ..prefix("a/") };
+    let inner = pb::TxnRequest {
+        compare: vec![values_above("x")],
+        success: operations([put("never", "")]),
+        failure: operations([delete("b"), Request::RequestRange(by_value)]),
+    };
+    let success = operations([
+        put("a/1", "a"),
+        Request::RequestTxn(inner),
+        Request::RequestRange(pb::RangeRequest { revision: first, ..prefix("b") }),
+        Request::RequestRange(prefix("b")),
+    ]);
+    let response = etcd
+        .txn(pb::TxnRequest { compare: vec![values_above("w")], success, failure: Vec::new() })
+        .await
+        .unwrap();
+    assert_eq!((response.succeeded, response.header.unwrap().revision), (true, first + 1));
+    assert_eq!(ranges(response).iter().map(pairs).collect::<Vec<_>>(), ["a/1=a a/3=x a/2=z", "b=old", ""]);
+    assert_eq!(etcd.list("never").await, []);
+
+    assert_eq!(etcd.apply([]).await, first + 1, "an empty transaction takes no revision");
+    let puts = || operations((0..128).map(|key| put(&format!("c/{key}"), "")));
+    let compare = vec![values_above(""); 128];
+    etcd.txn(pb::TxnRequest { compare, success: puts(), failure: puts() }).await.unwrap();
+    let deepest = (1..16).fold(put("c/deep", ""), |inner, _| Request::RequestTxn(always([inner])));
+    etcd.apply([deepest]).await;
+    assert_eq!(etcd.list("c/").await.len(), 129);
+}
+
+#[tokio::test]
+async fn the_count_is_that_of_the_range_and_not_of_the_page() {
+    let cluster = Cluster::start(1, &[]).await;
+    let etcd = &cluster.nodes[0];
+    let first = etcd.apply((0..10).map(|key| put(&format!("k/{key}"), ""))).await;
+    etcd.apply([delete("k/3"), delete("k/4"), put("k/new", ""), put("other", "")]).await;
+    for (request, expected) in [
+        (pb::RangeRequest { limit: 2, ..prefix("k/") }, (2, true, 9)),
+        (pb::RangeRequest { limit: 9, ..prefix("k/") }, (9, false, 9)),
+        (pb::RangeRequest { limit: 2, revision: first, ..prefix("k/") }, (2, true, 10)),
+        (pb::RangeRequest { limit: 2, key: bytes("k/7"), ..prefix("k/") }, (2, true, 4)),
+        (pb::RangeRequest { min_mod_revision: first + 1, ..prefix("k/") }, (1, false, 9)),
+        (pb::RangeRequest { limit: 2, count_only: true, ..prefix("k/") }, (0, false, 9)),
+    ] {
+        let writing = always([put("other", ""), Request::RequestRange(request.clone())]);
+        let in_txn = ranges(etcd.txn(writing).await.unwrap()).remove(0);
+        for range in [etcd.range(request.clone()).await.unwrap(), in_txn] {
+            assert_eq!((range.kvs.len(), range.more, range.count), expected, "{request:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn errors_have_exactly_the_texts_of_etcd() {
+    let cluster = Cluster::start(1, &[]).await;
+    let etcd = &cluster.nodes[0];
+    etcd.put("k", "1", 0).await.unwrap();
+    let revision = etcd.put("k", "2", 0).await.unwrap();
+    etcd.compact(revision).await.unwrap();
+    for (revision, text) in [
+        (revision - 1, "etcdserver: mvcc: required revision has been compacted"),
+        (revision + 1, "etcdserver: mvcc: required revision is a future revision"),
+    ] {
+        let request = pb::RangeRequest { revision, ..prefix("k") };
+        assert_fails(etcd.range(request.clone()).await, Code::OutOfRange, text);
+        let writing = always([put("k", "3"), Request::RequestRange(request)]);
+        assert_fails(etcd.txn(writing).await, Code::OutOfRange, text);
+        assert_fails(etcd.compact(revision).await, Code::OutOfRange, text);
+    }
+    let with =
+        |request: pb::PutRequest| vec![Request::RequestPut(pb::PutRequest { key: bytes("new"), ..request })];
+    for (requests, text) in [
+        (vec![put("", "")], "key is not provided"),
+        (vec![put("k", ""), put("k", "")], "duplicate key given in txn request"),
+        (vec![Request::RequestRange(prefix("k")); 129], "too many operations in txn request"),
+        (vec![put("k", &"v".repeat(3 * MIB / 2 + 1))], "request is too large"),
+        (with(pb::PutRequest { ignore_value: true, ..Default::default() }), "key not found"),
+        (
+            with(pb::PutRequest { ignore_value: true, value: bytes("v"), ..Default::default() }),
+            "value is provided",
+        ),
+        (with(pb::PutRequest { ignore_lease: true, lease: 1, ..Default::default() }), "lease is provided"),
+    ] {
+        assert_fails(etcd.txn(always(requests)).await, Code::InvalidArgument, &format!("etcdserver: {text}"));
+    }
+    assert_fails(etcd.put("k", "3", 1).await, Code::NotFound, "etcdserver: requested lease not found");
+    assert_eq!(etcd.apply([]).await, revision, "no failed request has changed anything");
+}
+
+#[tokio::test]
+async fn the_version_is_one_of_etcd_that_kubernetes_accepts() {
+    let cluster = Cluster::start(1, &[]).await;
+    let etcd = &cluster.nodes[0];
+    let status: pb::StatusResponse = etcd.call("Maintenance/Status", ()).await.unwrap();
+    let numbers: Vec<u32> = status.version.split('.').map(|number| number.parse().unwrap()).collect();
+    assert!(matches!(numbers[..], [3, minor, patch] if (minor, patch) >= (5, 24)), "{}", status.version);
+    let document: serde_json::Value = serde_json::from_str(&etcd.http_get("/version").await).unwrap();
+    assert_eq!(document["etcdserver"], status.version);
+}
+
+#[tokio::test]
+async fn a_range_larger_than_any_page_is_complete_in_every_form() {
+    const KEYS: usize = 2500;
+    let cluster = Cluster::start(1, &[]).await;
+    let etcd = &cluster.nodes[0];
+    let stored: Vec<_> =
+        (0..KEYS).map(|key| (format!("k/{key:04}"), format!("{:2000}", KEYS - key))).collect();
+    let mut revision = 0;
+    for batch in stored.chunks(125) {
+        revision = etcd.apply(batch.iter().map(|(key, value)| put(key, value))).await;
+    }
+    etcd.apply([delete("k/0000")]).await;
+    for (request, keys) in [
+        (prefix("k/"), (1..KEYS).collect::<Vec<_>>()),
+        (pb::RangeRequest { revision, ..prefix("k/") }, (0..KEYS).collect()),
+        (pb::RangeRequest { limit: 2400, ..prefix("k/") }, (1..=2400).collect()),
+        (
+            pb::RangeRequest { sort_order: SortOrder::Descend.into(), ..prefix("k/") },
+            (1..KEYS).rev().collect(),
+        ),
+        (
+            pb::RangeRequest { sort_target: SortTarget::Value.into(), ..prefix("k/") },
+            (1..KEYS).rev().collect(),
+        ),
+    ] {
+        let whole = etcd.range(request.clone()).await.unwrap();
+        let expected = keys.iter().map(|key| (stored[*key].0.as_bytes(), stored[*key].1.as_bytes()));
+        assert!(whole.kvs.iter().map(|kv| (&kv.key[..], &kv.value[..])).eq(expected), "{request:?}");
+        assert_eq!(
+            (whole.more, whole.count),
+            (request.limit > 0, KEYS as i64 - i64::from(request.revision == 0))
+        );
+
+        let mut stream = etcd.server_stream("KV/RangeStream", request.clone()).await.unwrap();
+        let (mut kvs, mut chunks) = (Vec::new(), 0);
+        let last = loop {
+            let response: pb::RangeStreamResponse = next(&mut stream).await.unwrap();
+            let mut chunk = response.range_response.unwrap();
+            kvs.append(&mut chunk.kvs);
+            if chunk.header.is_some() {
+                break chunk;
+            }
+            assert_eq!(chunk, pb::RangeResponse::default(), "only the last chunk has `more` and `count`");
+            chunks += 1;
+        };
+        assert!(chunks > 1 && stream.message().await.unwrap().is_none());
+        assert!(pb::RangeResponse { kvs, ..last } == whole, "the stream of {request:?}");
+
+        let (range, whole) = (Request::RequestRange(request), pb::RangeResponse { header: None, ..whole });
+        let txn = always([range.clone(), Request::RequestTxn(always([range]))]);
+        assert!(ranges(etcd.txn(txn).await.unwrap()) == [whole.clone(), whole]);
+    }
+
+    // A transaction that writes returns up to 3 MiB, and is refused rather than cut short beyond that.
+    let writing =
+        |limit| always([put("w", ""), Request::RequestRange(pb::RangeRequest { limit, ..prefix("k/") })]);
+    assert!(etcd.txn(writing(0)).await.is_err());
+    assert_eq!(etcd.list("w").await, []);
+    assert_eq!(ranges(etcd.txn(writing(1200)).await.unwrap())[0].kvs.len(), 1200);
+}
+
+#[tokio::test]
+async fn an_unread_range_of_100_mb_reserves_little_memory() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (etcd, value) = (&cluster.nodes[0], "v".repeat(1_000_000));
+    for key in 0..100 {
+        etcd.put(&format!("k/{key}"), &value, 0).await.unwrap();
+    }
+    until("the writes have released their memory", async || etcd.reserved_bytes().await < MIB / 2).await;
+    // A connection of its own, because the unread response uses up its flow control window.
+    let mut unread = Etcd::new(etcd.port).server_stream("KV/Range", prefix("k/")).await.unwrap();
+    until("the response holds memory", async || etcd.reserved_bytes().await > MIB / 2).await;
+    for key in 80..100 {
+        etcd.put(&format!("k/{key}"), "changed", 0).await.unwrap();
+        let reserved_bytes = etcd.reserved_bytes().await;
+        assert!(reserved_bytes < 8 * MIB, "{reserved_bytes} bytes are reserved");
+    }
+    let range: pb::RangeResponse = next(&mut unread).await.unwrap();
+    assert_eq!(range.kvs.iter().filter(|kv| kv.value == value).count(), 100, "the range shows one revision");
+}

@@ -1,0 +1,126 @@
+//! Every way in which Lograft is allowed to differ from etcd. `docs/reference/etcd-compatibility.md` is generated from
+//! this file.
+//!
+//! Wherever the tests avoid a request or normalize a response, they name the difference that allows it. To see one
+//! happen, disallow it in a live run: `ETCD_STRICT=NAME scripts/etcd-differential`.
+
+use std::env;
+use std::sync::LazyLock;
+
+pub(crate) struct Difference {
+    pub(crate) name: &'static str,
+    pub(crate) what: &'static str,
+    pub(crate) reason: &'static str,
+}
+
+impl Difference {
+    pub(crate) fn is_allowed(&self) -> bool {
+        static STRICT: LazyLock<Option<String>> = LazyLock::new(|| env::var("ETCD_STRICT").ok());
+        STRICT.as_deref() != Some(self.name)
+    }
+}
+
+macro_rules! differences {
+    ($(#[$doc:meta])* $list:ident { $($name:ident: $what:literal, $reason:literal;)* }) => {
+        $(pub(crate) const $name: Difference = Difference { name: stringify!($name), what: $what, reason: $reason };)*
+        $(#[$doc])*
+        pub(crate) const $list: &[Difference] = &[$($name),*];
+    };
+}
+
+differences! {
+    /// The differences that generated requests would run into.
+    TESTED {
+        IDS: "Cluster ids, member ids, Raft terms and the ids of leases granted without one have other values.",
+            "Each server chooses them.";
+        LEASE_ORDER: "Lists of leases, and of the keys of a lease, may come in another order.",
+            "etcd does not define the order.";
+        REMAINING_TTL: "The remaining TTL of a lease may differ by the time between two requests.",
+            "It depends on the clock.";
+        EVENT_BATCHES: "A watch response may hold more or fewer revisions, and its header follows from that.",
+            "Batching depends on timing in both servers. The events of each revision are the same.";
+        PROGRESS_INTERVAL: "An idle watch with `progress_notify` gets progress every 10 seconds, not every 10 minutes.",
+            "A client that resumes from a recent revision is less likely to find it compacted.";
+        COMPACTED_WATCH: "A watch that ends as compacted frees its id at once, and canceling it gets no response.",
+            "etcd keeps such a watch until it is canceled, and meanwhile ignores the stream's progress requests.";
+        DUPLICATE_KEY: "A transaction that may both put and delete a key is always refused. etcd misses this if the \
+            deletion has the range end `\\0`, or if it is in a nested transaction that follows the one with the put.",
+            "A key changes at most once in a revision. etcd intends the same rule.";
+        SORT_BEFORE_LIMIT: "A range with a `limit`, a sort target other than the key and no sort order is sorted \
+            before it is cut.",
+            "etcd sorts only the first `limit` + 1 keys in this case, and so returns the wrong keys.";
+        NEGATIVE_REVISION_IN_TXN: "A range at a negative revision reads the present, also in a transaction.",
+            "etcd documents this, and does it outside transactions. Inside one it reports a compacted revision.";
+        UNDEFINED_ENUM: "A comparison or a sort option with an undefined enum value is refused.",
+            "etcd 3.5 executes writes whose condition it did not understand, and crashes on such a sort target.";
+        COMPACT_ZERO: "Compacting at revision 0 always fails as already compacted.",
+            "etcd accepts it once, before the first real compaction, and removes nothing.";
+        ERROR_PRECEDENCE: "A request with several faults may get the error for another of them, such as a Put with \
+            `ignore_value` whose key and lease are both missing.",
+            "Both errors are true. etcd's own order differs between a Put and a transaction.";
+        GATEWAY_ERROR_FIELD: "An error from the JSON gateway repeats its `message` in the field `error`.",
+            "Clients written for earlier versions of etcd read that field.";
+    }
+}
+
+differences! {
+    /// The differences that need more data, users, nodes or time than a generated sequence has.
+    UNREACHED {
+        MEMORY: "All keys, values and history must fit into memory. There is no space quota by default, and \
+            Defragment has nothing to do.",
+            "Lograft serves from memory, and keeps a log and snapshots on disk.";
+        HISTORY_LIMIT: "History is also bounded in bytes, so a revision can be reported as compacted without a \
+            Compact. `lograft history keep` sets the limit.",
+            "A cluster whose clients never compact must not run out of memory.";
+        KEY_SIZE: "Keys and range bounds may have 4 KiB, unless `--max-key-bytes` allows more.",
+            "Keys are held in indexes, tombstones and leases. etcd limits only the whole request.";
+        REQUEST_SIZE: "A value may have 1.5 MiB and a request 2 MiB. In etcd the whole write must fit into 1.5 MiB.",
+            "Both of Lograft's APIs share `--max-value-bytes` and `--max-request-bytes`.";
+        WRITE_SIZE: "A DeleteRange, or a transaction that can write, is refused if its ranges cover more than 100,000 \
+            keys or it would return more than 3 MiB. Reads have no such limit.",
+            "Every node applies the write in one step, and all other writes wait for it.";
+        TXN_SIZE: "Besides etcd's 128 entries per list, a transaction may have 512 comparisons and operations in total, \
+            and 16 levels.",
+            "This bounds the time to check it for duplicate keys.";
+        LEASE_SIZE: "A lease may have 100,000 keys, and a user 200,000 leases.",
+            "The keys of a lease are deleted in one step.";
+        WATCH_COUNT: "A user may have 10,000 watches on each node. While auth is disabled, each client address counts \
+            as a user.",
+            "One client must not exhaust a node's memory.";
+        SORT_TIES: "Keys that tie in a sorted range are in ascending key order.",
+            "etcd does not define their order. It is the same for up to 12 keys.";
+        COMPARISONS_ARE_LINEARIZABLE: "A transaction that has only comparisons is linearizable.",
+            "etcd evaluates it on possibly stale state, although the client did not ask for that.";
+        LEASE_OWNER: "With auth enabled, a lease belongs to the user who granted it, and other users cannot use it.",
+            "Otherwise any user could keep another's lock alive, or release it.";
+        REVOKED_WAITER: "If the token of a waiting Lock or Campaign call is revoked, the call fails, but its key stays \
+            in the queue until its lease ends or a client deletes it.",
+            "The node deletes the key with the caller's permissions, and never bypasses them.";
+        REPEATED_LOCK: "If several Lock or Campaign calls have the same name and lease, abandoning one neither \
+            releases the lock nor fails the others. A waiter may move to the end of the queue.",
+            "etcd deletes their shared key, although a retry of the abandoned call may depend on it.";
+        PASSWORDS: "A user's password is one of their Lograft tokens, and is accepted only over TLS or loopback.",
+            "Lograft stores no passwords, and a token sent in plain text can be stolen.";
+        USERS: "Users and roles are Lograft's, and are managed with `lograft user` and `lograft role`.",
+            "Both APIs share one set of permissions.";
+        MEMBER_URLS: "MemberList has no client URLs for a member that has been down since the responding node started.",
+            "Members announce their client URLs when they connect.";
+        ALARMS: "NOSPACE is reported while the responding node's disk is full, and clears itself.",
+            "Writes resume as soon as there is space, without an operator.";
+        MOVE_LEADER: "Any member accepts MoveLeader, not only the leader.",
+            "Lograft forwards the request.";
+        UNAVAILABLE_WRITE: "A write that a node certainly did not apply, for example because it is stopping, fails \
+            with the text `there is no connection available`.",
+            "etcd's Go client sends a write again after this error, and after no other.";
+        HASHES: "The values of Hash and HashKV can be compared between Lograft nodes, but not with etcd's.",
+            "etcd hashes its storage format.";
+        METRICS: "`/metrics` has Lograft's metrics, so dashboards and alerts for etcd do not work.",
+            "Most of etcd's metrics describe parts that Lograft does not have.";
+        GATEWAY_JSON: "The gateway accepts a duplicate field and uses its last value, and refuses a quoted integer with \
+            an exponent, such as `\"2e+0\"`. etcd does the opposite.",
+            "The JSON libraries differ. Protobuf's JSON encoders produce neither form.";
+        BROWSERS: "The gateway sends no `Access-Control-Allow-Origin: *`, answers OPTIONS with 501, and refuses plain \
+            HTTP to a host name that the node does not advertise, unless `--allowed-host` lists it.",
+            "Otherwise any web page could read and write the keys of a cluster that its visitor can reach.";
+    }
+}

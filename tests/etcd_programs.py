@@ -1,0 +1,350 @@
+"""Checks etcdctl, kube-apiserver and Patroni on three Lograft nodes. Run it with scripts/etcd-programs.
+
+    etcd_programs.py LOGRAFT TOOLS_DIRECTORY PROGRAM...
+"""
+
+import contextlib
+import http.client
+import json
+import os
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.error
+import urllib.parse
+import urllib.request
+from pathlib import Path
+
+PROGRAM_LIMIT_S = 300
+STEP_LIMIT_S = 120
+
+
+class Failure(Exception):
+    pass
+
+
+def expect(what, actual, expected):
+    if actual != expected:
+        raise Failure(f"{what}: got {actual!r}, expected {expected!r}")
+    print(f"ok: {what}", flush=True)
+
+
+def wait_for(what, probe):
+    """Returns the first true result of `probe`. A refused connection or a failed command means "not yet"."""
+    deadline, last = time.monotonic() + STEP_LIMIT_S, None
+    while time.monotonic() < deadline:
+        try:
+            if last := probe():
+                return last
+        except (OSError, http.client.HTTPException, subprocess.SubprocessError) as error:
+            last = error
+        time.sleep(0.2)
+    raise Failure(f"timed out waiting for {what}: {last}")
+
+
+def run(*command, stdin=""):
+    """Returns the output of a command that must succeed."""
+    return subprocess.run(
+        command, input=stdin, stdout=subprocess.PIPE, text=True, check=True, timeout=STEP_LIMIT_S
+    ).stdout.strip()
+
+
+def request(url, method="GET", body=None, headers=None):
+    """Returns the response, whatever its status."""
+    # kube-apiserver signs its own certificate.
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
+    data = None if body is None else json.dumps(body).encode()
+    headers = {"Content-Type": "application/json", **(headers or {})}
+    try:
+        return opener.open(urllib.request.Request(url, data, headers, method=method), timeout=STEP_LIMIT_S)
+    except urllib.error.HTTPError as response:
+        return response
+
+
+class Sandbox(contextlib.ExitStack):
+    """Owns a directory, ports and processes. Leaving it stops the processes, the newest first."""
+
+    def __init__(self, directory):
+        super().__init__()
+        self.directory = directory
+        directory.mkdir()
+        directory.chmod(0o755)
+
+    def port(self):
+        # The socket stays bound, so that no outgoing connection takes the port. Servers set SO_REUSEADDR too.
+        reservation = self.enter_context(socket.socket())
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+        return reservation.getsockname()[1]
+
+    def start(self, name, *command, **options):
+        with open(self.directory / f"{name}.log", "a") as log:
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.directory, **options
+            )
+        self.callback(stop, process)
+        return process
+
+    def output(self, name):
+        return (self.directory / f"{name}.log").read_text()
+
+
+def stop(process):
+    process.terminate()
+    try:
+        process.wait(15)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
+
+
+class Cluster:
+    def __init__(self, sandbox, lograft):
+        self.lograft = lograft
+        peers = {name: f"http://127.0.0.1:{sandbox.port()}" for name in ("n1", "n2", "n3")}
+        members = ",".join(f"{name}={url}" for name, url in peers.items())
+        self.nodes = {}
+        for name, peer_url in peers.items():
+            endpoint = f"127.0.0.1:{sandbox.port()}"
+            self.nodes[endpoint] = sandbox.start(
+                name, lograft, "serve", f"--name={name}", f"--initial-cluster={members}",
+                f"--listen-client-urls=http://{endpoint}", f"--listen-peer-urls={peer_url}",
+            )
+        self.endpoints = list(self.nodes)
+        wait_for("three ready nodes", lambda: all(request(f"http://{e}/readyz").status == 200 for e in self.nodes))
+
+    def leader(self):
+        statuses = json.loads(run(self.lograft, "status", "--endpoints", ",".join(self.endpoints), "-w", "json"))
+        return next((node["endpoint"] for node in statuses if node["status"]["role"] == "leader"), None)
+
+    def kill_leader(self):
+        process = self.nodes[wait_for("a leader", self.leader)]
+        process.kill()
+        process.wait()
+
+
+def check_etcdctl(sandbox, endpoints, tools):
+    etcdctl = [tools / "etcd/usr/bin/etcdctl", "--endpoints", ",".join(endpoints), "--command-timeout=30s"]
+
+    def ctl(*arguments, stdin=""):
+        return run(*etcdctl, *arguments, stdin=stdin).split()
+
+    revision = json.loads(run(*etcdctl, "put", "color", "red", "-w", "json"))["header"]["revision"]
+    expect("get returns what put wrote", ctl("get", "color"), ["color", "red"])
+    sandbox.start("watch", *etcdctl, "watch", "color", f"--rev={revision}")
+    wait_for("the watch to replay the put", lambda: "red" in sandbox.output("watch"))
+
+    swap = 'value("color") = "red"\n\nput color green\n\nget color\n\n'
+    expect("a txn takes the success branch", ctl("txn", stdin=swap), ["SUCCESS", "OK"])
+    expect("a txn takes the failure branch", ctl("txn", stdin=swap), ["FAILURE", "color", "green"])
+
+    lease = ctl("lease", "grant", "600")[1]
+    ctl("put", "color", "blue", f"--lease={lease}")
+    expect("a lease is renewed", ctl("lease", "keep-alive", "--once", lease)[-1], "TTL(600)")
+    expect("a lease lists its keys", ctl("lease", "timetolive", "--keys", lease)[-1], "keys([color])")
+    ctl("lease", "revoke", lease)
+    expect("revoking a lease deletes its keys", ctl("get", "color"), [])
+
+    wait_for("the watch to report the deletion", lambda: "DELETE\ncolor" in sandbox.output("watch"))
+    events = "PUT color red PUT color green PUT color blue DELETE color"
+    expect("a watch reports each change once", sandbox.output("watch").split(), events.split())
+
+    holder = sandbox.start("holder", *etcdctl, "lock", "--ttl=600", "mutex")
+    wait_for("the first client to hold the lock", lambda: "mutex/" in sandbox.output("holder"))
+    sandbox.start("waiter", *etcdctl, "lock", "--ttl=600", "mutex")
+    wait_for("the second client to queue", lambda: len(ctl("get", "--prefix", "--keys-only", "mutex/")) == 2)
+    expect("a held lock blocks a second client", sandbox.output("waiter"), "")
+    stop(holder)
+    key = wait_for("the second client to hold the lock", lambda: sandbox.output("waiter").split())[0]
+    expect("a released lock passes to the waiter", ctl("get", "--prefix", "--keys-only", "mutex/"), [key])
+
+
+class ApiServer:
+    TOKEN = "test-token"
+
+    def __init__(self, sandbox, endpoints, tools):
+        port = sandbox.port()
+        self.url = f"https://127.0.0.1:{port}"
+        (sandbox.directory / "tokens.csv").write_text(f"{self.TOKEN},tester,1,system:masters\n")
+        run("openssl", "genrsa", "-out", sandbox.directory / "signing.pem", "2048")
+        self.process = sandbox.start(
+            "kube-apiserver", tools / "kubernetes/bin/kube-apiserver",
+            "--etcd-servers=" + ",".join(f"http://{endpoint}" for endpoint in endpoints),
+            "--bind-address=127.0.0.1", f"--secure-port={port}", "--cert-dir=certs", "--token-auth-file=tokens.csv",
+            # Kubernetes refuses to publish a loopback address as the endpoint of its own service.
+            "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
+            "--service-account-key-file=signing.pem", "--service-account-signing-key-file=signing.pem",
+            "--service-account-issuer=https://lograft.test", "--service-cluster-ip-range=10.96.0.0/24",
+        )
+        wait_for("kube-apiserver to be ready", lambda: self.call("GET", "/readyz").status == 200)
+        wait_for("the default namespace", lambda: self.call("GET", "/api/v1/namespaces/default").status == 200)
+
+    def call(self, method, path, body=None, **query):
+        url = f"{self.url}{path}?{urllib.parse.urlencode(query)}"
+        return request(url, method, body, {"Authorization": f"Bearer {self.TOKEN}"})
+
+    def json(self, method, path, body=None, **query):
+        response = self.call(method, path, body, **query)
+        if response.status >= 300:
+            raise Failure(f"{method} {path}: {response.status} {response.read().decode()}")
+        return json.load(response)
+
+
+def check_kubernetes(sandbox, cluster, tools):
+    api = ApiServer(sandbox, cluster.endpoints, tools)
+    maps = "/api/v1/namespaces/default/configmaps"
+    names = [f"map-{number:02}" for number in range(25)]
+    start = api.json("GET", maps)["metadata"]["resourceVersion"]
+    watch = sandbox.enter_context(api.call("GET", maps, watch=1, resourceVersion=start))
+    expect("a watch starts", watch.status, 200)
+
+    created = [api.json("POST", maps, {"metadata": {"name": name}}) for name in names]
+    expect("a second create conflicts", api.call("POST", maps, {"metadata": {"name": names[0]}}).status, 409)
+    updated, deleted = f"{maps}/{names[0]}", f"{maps}/{names[-1]}"
+    api.json("PUT", updated, {**created[0], "data": {"writer": "first"}})
+    page = api.json("GET", maps, limit=10)
+    expect("a page counts the remaining objects", page["metadata"]["remainingItemCount"], 15)
+
+    cluster.kill_leader()
+    # A write that races with the kill may have an unknown outcome, so a read waits for the new leader.
+    wait_for("a read after the leader was killed", lambda: api.call("GET", updated).status == 200)
+    stale = {**created[0], "data": {"writer": "second"}}
+    expect("a stale update conflicts", api.call("PUT", updated, stale).status, 409)
+    expect("the first update survives the leader", api.json("GET", updated)["data"], {"writer": "first"})
+    api.json("DELETE", deleted)
+    expect("a deleted object is gone", api.call("GET", deleted).status, 404)
+    api.json("POST", maps, {"metadata": {"name": "map-new"}})
+
+    listed = page["items"]
+    while token := page["metadata"].get("continue"):
+        page = api.json("GET", maps, limit=10, **{"continue": token})
+        listed += page["items"]
+    expect("later pages show the state of the first", [item["metadata"]["name"] for item in listed], names)
+
+    changes = [("ADDED", name) for name in names]
+    changes += [("MODIFIED", names[0]), ("DELETED", names[-1]), ("ADDED", "map-new")]
+    events = [json.loads(line) for _, line in zip(changes, watch)]
+    seen = [(event["type"], event["object"]["metadata"].get("name")) for event in events]
+    expect("the watch reports each change once, across the failover", seen, changes)
+
+
+class PatroniMember:
+    """Patroni with its PostgreSQL server."""
+
+    def __init__(self, sandbox, name, endpoints, tools):
+        self.sandbox, self.name, self.port = sandbox, name, sandbox.port()
+        self.api = f"127.0.0.1:{sandbox.port()}"
+        self.bin = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
+        self.home = sandbox.directory / name
+        self.home.mkdir()
+        # PostgreSQL refuses to run as root, and another user may be unable to read the tools directory.
+        self.user = {"user": "postgres", "group": "postgres", "extra_groups": []} if os.geteuid() == 0 else {}
+        if self.user:
+            shutil.chown(self.home, "postgres")
+        shutil.copytree(tools / "patroni", self.home / "python", symlinks=True)
+        self.python, self.config = self.home / "python/bin/python3", self.home / "patroni.yml"
+        sandbox.callback(self.stop_postgres)
+        self.start(endpoints)
+
+    def start(self, endpoints):
+        address = f"127.0.0.1:{self.port}"
+        self.config.write_text(json.dumps({
+            "scope": "test",
+            "name": self.name,
+            "etcd3": {"hosts": endpoints},
+            "restapi": {"listen": self.api, "connect_address": self.api},
+            "bootstrap": {"dcs": {"loop_wait": 2}, "initdb": ["no-sync", {"auth": "trust"}, {"locale": "C"}]},
+            "postgresql": {
+                "listen": address,
+                "connect_address": address,
+                "bin_dir": str(self.bin),
+                "data_dir": str(self.home / "data"),
+                "pgpass": str(self.home / "pgpass"),
+                "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replicator"}},
+                "parameters": {"unix_socket_directories": ""},
+                "basebackup": [{"checkpoint": "fast"}, "no-sync"],
+            },
+        }))
+        self.process = self.sandbox.start(self.name, self.python, "-m", "patroni", self.config, **self.user)
+
+    def stop_postgres(self):
+        """PostgreSQL outlives a Patroni that had to be killed."""
+        command = [self.bin / "pg_ctl", "stop", "--mode=immediate", "--pgdata", self.home / "data"]
+        subprocess.run(command, capture_output=True, cwd=self.home, check=False, **self.user)
+
+    def wait_for_role(self, role):
+        wait_for(f"{self.name} to be the {role}", lambda: request(f"http://{self.api}/{role}").status == 200)
+
+    def patronictl(self, *arguments):
+        return run(self.python, "-c", "from patroni.ctl import ctl; ctl()", "-c", self.config, *arguments)
+
+    def sql(self, statement):
+        return run(self.bin / "psql", "-XAt", f"postgresql://postgres@127.0.0.1:{self.port}", "-c", statement)
+
+
+def check_patroni(sandbox, endpoints, tools):
+    first = PatroniMember(sandbox, "first", endpoints, tools)
+    first.wait_for_role("primary")
+    first.sql("create table writers as select 'first' as name")
+    second = PatroniMember(sandbox, "second", endpoints, tools)
+
+    def streaming_roles():
+        members = json.loads(first.patronictl("list", "--format=json"))
+        streaming = any(member["State"] == "streaming" for member in members)
+        return streaming and {member["Member"]: member["Role"] for member in members}
+
+    expect("a replica joins", wait_for("a replica", streaming_roles), {"first": "Leader", "second": "Replica"})
+    first.patronictl("switchover", "--leader=first", "--candidate=second", "--force")
+    second.wait_for_role("primary")
+    first.wait_for_role("replica")
+    roles = wait_for("the old primary to follow", streaming_roles)
+    expect("a switchover swaps the roles", roles, {"first": "Replica", "second": "Leader"})
+    second.sql("insert into writers values ('second')")
+    wait_for("the new row to be replicated", lambda: first.sql("select 1 from writers where name = 'second'"))
+    expect("the old primary has both rows", first.sql("select * from writers order by 1").split(), ["first", "second"])
+
+
+def interrupt(number, _frame):
+    sys.exit(f"timed out after {PROGRAM_LIMIT_S} s" if number == signal.SIGALRM else "interrupted")
+
+
+def main(lograft, tools, *programs):
+    lograft, tools = os.path.abspath(shutil.which(lograft) or lograft), Path(tools).resolve()
+    checks = {
+        "etcdctl": lambda sandbox, cluster: check_etcdctl(sandbox, cluster.endpoints, tools),
+        "kubernetes": lambda sandbox, cluster: check_kubernetes(sandbox, cluster, tools),
+        "patroni": lambda sandbox, cluster: check_patroni(sandbox, cluster.endpoints, tools),
+    }
+    # These variables could direct the programs to a real cluster.
+    for name in list(os.environ):
+        if name.startswith(("LOGRAFT_", "ETCDCTL_", "PATRONI", "PG", "DCS_URL")):
+            del os.environ[name]
+    for number in (signal.SIGALRM, signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, interrupt)
+    work = Path(tempfile.mkdtemp(prefix="etcd-programs-"))
+    work.chmod(0o755)
+    try:
+        for program in dict.fromkeys(programs):
+            print(f"== {program}", flush=True)
+            with Sandbox(work / program) as sandbox:
+                signal.alarm(PROGRAM_LIMIT_S)
+                try:
+                    checks[program](sandbox, Cluster(sandbox, lograft))
+                finally:
+                    signal.alarm(0)
+    except BaseException:
+        print(f"the logs are in {work}", file=sys.stderr)
+        raise
+    shutil.rmtree(work)
+    print(f"summary: programs: {', '.join(programs)} on three nodes")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,487 @@
+//! `lograft export` and `lograft import`: formats, refusals, pruning, conflicts and permissions.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use lograft_client::Client;
+use proptest::collection::{btree_map, vec};
+use proptest::prelude::{Strategy, any, prop_oneof};
+use proptest::test_runner::{Config, TestRunner};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio::task::block_in_place;
+
+use crate::support::{Cluster, TIMEOUT, program};
+
+const ERROR: i32 = 1;
+const INVALID_INPUT: i32 = 3;
+const INTERRUPTED: i32 = 5;
+const CONDITION_FAILED: i32 = 8;
+const BAD_ARGUMENTS: i32 = 128;
+
+type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// A node, and a working directory for the commands.
+struct Store {
+    cluster: Cluster,
+    client: Client,
+    dir: TempDir,
+}
+
+impl Store {
+    async fn start(flags: &[&str]) -> Self {
+        let mut cluster = Cluster::new(1);
+        cluster.nodes[0].flags.extend(flags.iter().map(ToString::to_string));
+        cluster.nodes[0].start();
+        cluster.ready().await;
+        let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+        let client = Client::builder().endpoints(&endpoint).timeout(TIMEOUT).build().expect("a client");
+        Self { cluster, client, dir: tempfile::tempdir().expect("a directory") }
+    }
+
+    /// Starts a command line with `input` as its stdin.
+    fn spawn(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
+        let mut child = Command::new(program())
+            .arg("--command-timeout=60s")
+            .args(shlex::split(line).expect("a command line"))
+            .env("LOGRAFT_ENDPOINTS", format!("127.0.0.1:{}", self.cluster.nodes[0].client_port))
+            .current_dir(self.dir.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("the program runs");
+        // The command may exit without reading its input.
+        drop(child.stdin.take().expect("a pipe").write_all(input.as_ref()));
+        child
+    }
+
+    /// Runs a command that must succeed, and returns its stdout.
+    #[track_caller]
+    fn ok(&self, line: &str, input: impl AsRef<[u8]>) -> String {
+        let (code, output, errors) = finish(self.spawn(line, input));
+        assert_eq!(code, 0, "{line}: {errors}");
+        output
+    }
+
+    /// Runs a command that must fail with `expected_code`, print nothing, and have `message` in its stderr.
+    #[track_caller]
+    fn fails(&self, line: &str, input: impl AsRef<[u8]>, expected_code: i32, message: &str) {
+        let (code, output, errors) = finish(self.spawn(line, input));
+        assert_eq!((code, output.as_str()), (expected_code, ""), "{line}: {errors}");
+        assert!(errors.contains(message), "{line}: {errors:?} does not contain {message:?}");
+    }
+
+    /// Runs the `undo` command that an import has printed.
+    #[track_caller]
+    fn undo(&self, report: &str) {
+        let command = report.split_once("to undo this, run: lograft ").expect("an undo command").1;
+        self.ok(&format!("{} --yes", command.trim_end()), "");
+    }
+
+    async fn pairs(&self, prefix: &str) -> Pairs {
+        let entries = self.client.list(prefix).await.expect("a list");
+        entries.iter().map(|entry| (entry.key().to_vec(), entry.value().to_vec())).collect()
+    }
+
+    /// Replaces the keys of `app/`.
+    async fn reset(&self, pairs: &Pairs) {
+        self.client.delete_prefix("app/").await.expect("a deletion");
+        let txn = pairs.iter().fold(self.client.txn(), |txn, (key, value)| txn.set(key, value));
+        txn.await.expect("a write");
+    }
+
+    /// Starts an import through a proxy, and returns when the proxy has held back a request that contains `HOLD`. The
+    /// request continues when the returned sender is dropped.
+    async fn held_import(&self, flags: &str, input: &str) -> (Child, oneshot::Sender<()>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let (proxy, port) = (listener.local_addr().expect("an address"), self.cluster.nodes[0].client_port);
+        let ((is_held, held), (release, released)) = (oneshot::channel(), oneshot::channel::<()>());
+        tokio::spawn(async move {
+            let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
+            let (mut from_node, mut to_node) = TcpStream::connect(("127.0.0.1", port)).await?.into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_node, &mut to_client).await });
+            let (mut received, mut forwarded) = (Vec::new(), 0);
+            while !received.windows(4).any(|window| window == b"HOLD") {
+                to_node.write_all(&received[forwarded..]).await?;
+                forwarded = received.len();
+                assert_ne!(from_client.read_buf(&mut received).await?, 0, "the import sent no write");
+            }
+            is_held.send(()).expect("the test waits");
+            drop(released.await);
+            to_node.write_all(&received[forwarded..]).await?;
+            tokio::io::copy(&mut from_client, &mut to_node).await
+        });
+        let child = self.spawn(&format!("import - --endpoints {proxy} {flags}"), input);
+        tokio::time::timeout(TIMEOUT, held).await.expect("a write in time").expect("a write");
+        (child, release)
+    }
+}
+
+/// Waits for a command. Returns its exit code, stdout and stderr.
+fn finish(child: Child) -> (i32, String, String) {
+    let output = block_in_place(|| child.wait_with_output()).expect("the program exits");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    (output.status.code().expect("an exit code"), text(output.stdout), text(output.stderr))
+}
+
+fn pairs(pairs: &[(&str, &str)]) -> Pairs {
+    pairs.iter().map(|(key, value)| (key.as_bytes().to_vec(), value.as_bytes().to_vec())).collect()
+}
+
+/// Returns jsonl with `count` keys below `prefix`.
+fn numbered(prefix: &str, count: usize, value: &str) -> String {
+    (0..count)
+        .map(|number| json!({"key": format!("{prefix}{number:05}"), "value": value}).to_string() + "\n")
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn export_writes_each_format_from_one_revision_or_names_the_key_that_it_refuses() {
+    let store = Store::start(&[]).await;
+    store.reset(&pairs(&[("app/MOTD", "it's $5\n"), ("app/PORT", "80"), ("other", "x")])).await;
+    let revision = store.client.set("app/PORT", "8080").await.expect("a write");
+    store.client.set(b"app/\xff", b"\xfe").await.expect("a write");
+
+    let jsonl = r#"{"key":"app/MOTD","value":"it's $5\n"}
+{"key":"app/PORT","value":"8080"}
+{"key64":"YXBwL/8=","value64":"/g=="}
+"#;
+    assert_eq!(store.ok("export --prefix app/", ""), jsonl);
+    let past =
+        |format| store.ok(&format!("export --prefix app/ --revision {revision} --format {format}"), "");
+    assert_eq!(past("json"), "{\n  \"app/MOTD\": \"it's $5\\n\",\n  \"app/PORT\": \"8080\"\n}\n");
+    assert_eq!(past("env"), "# lograft prefix: \"app/\"\nMOTD='it'\\''s $5\n'\nPORT=8080\n");
+    assert!(store.ok("import - --prefix copy/", past("env")).starts_with("done: 2 added"));
+    assert_eq!(store.pairs("copy/").await, pairs(&[("copy/MOTD", "it's $5\n"), ("copy/PORT", "8080")]));
+
+    for (format, key, value, message) in [
+        ("json", &b"app/\xff"[..], &b"v"[..], r"$'app/\xff' in this format: it is not UTF-8"),
+        ("json", b"app/z", b"\xff", "app/z in this format: its value is not UTF-8"),
+        ("env", b"app/z", b"\xff", "app/z in this format: its value is not UTF-8"),
+        ("env", b"app/z", b"a\0", "app/z in this format: its value contains a NUL"),
+        ("env", b"app/OPTIND", b"a[$(id)]", "app/OPTIND in this format: a shell would evaluate"),
+        ("env", b"app/db/host", b"v", "app/db/host in this format: the part after the prefix is not"),
+        ("env", b"app/", b"v", "app/ in this format: the part after the prefix is not"),
+    ] {
+        store.reset(&[(b"app/A".to_vec(), vec![b'a'; 100_000]), (key.to_vec(), value.to_vec())].into()).await;
+        store.fails(&format!("export --prefix app/ --format {format}"), "", INVALID_INPUT, message);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_bytes_round_trip_through_jsonl_and_the_other_formats_round_trip_or_refuse() {
+    let store = Store::start(&[]).await;
+    let text = || prop_oneof!["(?s).{0,20}", "[a-z'\"\\\\$`#~=!* \t\r\n]{0,20}"].prop_map(String::into_bytes);
+    let names = || "[A-Za-z_][A-Za-z0-9_]{0,8}|export|key|value".prop_map(String::into_bytes);
+    let bytes = || vec(any::<u8>(), 0..20);
+    let shell_text = text().prop_map(|text| text.into_iter().filter(|byte| *byte != 0).collect::<Vec<_>>());
+    let cases = prop_oneof![
+        btree_map(bytes(), bytes(), 1..40),
+        btree_map(text(), text(), 1..40),
+        btree_map(names(), shell_text, 1..40),
+    ];
+    let check = async |relative: Pairs| {
+        let stored: Pairs =
+            relative.iter().map(|(key, value)| ([b"app/", &key[..]].concat(), value.clone())).collect();
+        let is_text =
+            relative.iter().all(|(key, value)| str::from_utf8(key).and(str::from_utf8(value)).is_ok());
+        let is_name = |key: &[u8]| {
+            key.first().is_some_and(|first| !first.is_ascii_digit())
+                && key.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+        };
+        let is_env = is_text && relative.iter().all(|(key, value)| is_name(key) && !value.contains(&0));
+        store.reset(&stored).await;
+        for (format, fits) in [("jsonl", true), ("json", is_text), ("env", is_env)] {
+            let export = format!("export --prefix app/ --format {format}");
+            if !fits {
+                store.fails(&export, "", INVALID_INPUT, "cannot export");
+                continue;
+            }
+            let file = store.ok(&export, "");
+            store.reset(&Pairs::new()).await;
+            store.ok("import -", &file);
+            assert_eq!(store.pairs("").await, stored, "{file}");
+            let report = store.ok("import - --prefix app/ --prune", &file);
+            assert_eq!(report, format!("done: 0 added, 0 changed, {} unchanged, 0 removed\n", stored.len()));
+        }
+    };
+    let runtime = tokio::runtime::Handle::current();
+    let config = Config { cases: 24, max_shrink_iters: 100, failure_persistence: None, ..Config::default() };
+    let result = block_in_place(|| {
+        TestRunner::new(config).run(&cases, |case| {
+            runtime.block_on(check(case));
+            Ok(())
+        })
+    });
+    result.expect("every case passes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shell_reads_an_env_export_back_exactly() {
+    let store = Store::start(&[]).await;
+    let value = "~ a'b\"c $HOME `id` \\ #! \r\n\nü\n";
+    store.reset(&pairs(&[("app/A", value), ("app/B", ""), ("app/C", "a:b=c,d")])).await;
+    let script = store.ok("export --prefix app/ --format env", "") + r#"printf '%s|' "$A" "$B" "$C""#;
+    let output = Command::new("sh").args(["-uc", &script]).output().expect("a shell");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{value}||a:b=c,d|"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn import_detects_each_format_and_selects_the_prefix() {
+    let store = Store::start(&[]).await;
+    let consul = r#"[
+	{
+		"key": "app/",
+		"flags": 0,
+		"value": ""
+	},
+	{"key": "app/db/", "flags": 0, "value": null},
+	{"key": "app/db/host", "flags": 42, "value": "ZGIx"},
+	{"key": "app/empty", "flags": 0, "value": null},
+	{"key": "web/port", "flags": 0, "value": "ODA="}
+]"#;
+    let etcd = r#"{"header":{"cluster_id":14841639068965178418,"member_id":10276657743932975437,"revision":5,
+"raft_term":2},"kvs":[{"key":"YXBwL2E=","create_revision":2,"mod_revision":2,"version":1,"value":"MQ=="},
+{"key":"YXBwL2I=","create_revision":3,"mod_revision":3,"version":1},
+{"key":"YXBwL2xvY2s=","create_revision":4,"mod_revision":4,"version":1,"value":"MQ==","lease":7587869165137923077},
+{"key":"d2Vi","create_revision":5,"mod_revision":5,"version":1,"value":"MQ=="}],"count":4}"#;
+    let by_hand = "\u{feff}{\"format\":2, \"app/n\": 1.10, \"app/on\": true,\n\
+                   \"app/o\": {\"z\": [1, \"a \\\" b\\\\\"],\n \"a\": null}}";
+    let env = "# settings\r\nexport A=1 # one\r\n\nB=\"x \\\"y\\\" \\$ \\n\"\nC=http://h/?a&b#c\nD=\n";
+    let jsonl = "{\"key\":\"app/a\",\"value\":7,\"version\":1}\r\n\n{\"key\":\"b\",\"value64\":\"\"}";
+    for (file, expected) in [
+        (consul, &[("app/db/host", "db1"), ("app/empty", "")][..]),
+        (&etcd.replace('\n', ""), &[("app/a", "1"), ("app/b", "")]),
+        (by_hand, &[("app/n", "1.10"), ("app/on", "true"), ("app/o", r#"{"z":[1,"a \" b\\"],"a":null}"#)]),
+        (r#"{"app/a":"1"}"#, &[("app/a", "1")]),
+        (env, &[("app/A", "1"), ("app/B", r#"x "y" $ \n"#), ("app/C", "http://h/?a&b#c"), ("app/D", "")]),
+        (jsonl, &[("app/a", "7")]),
+        ("", &[]),
+    ] {
+        store.reset(&Pairs::new()).await;
+        fs::write(store.dir.path().join("file"), file).expect("a file");
+        store.ok("import file --prefix app/", "");
+        assert_eq!(store.pairs("").await, pairs(expected), "{file}");
+    }
+    store.ok("import - --format json", r#"{"key":"a","value":"b"}"#);
+    assert_eq!(store.pairs("").await, pairs(&[("key", "a"), ("value", "b")]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn import_recovers_one_prefix_from_a_backup_and_names_a_corrupt_one() {
+    let store = Store::start(&[]).await;
+    store.reset(&pairs(&[("app/a", "first"), ("other", "old")])).await;
+    store.client.set("app/lock", "me").ttl(Duration::from_secs(3600)).await.expect("a write");
+    store.ok("backup monday.db", "");
+    let mut backup = fs::read(store.dir.path().join("monday.db")).expect("a backup");
+    for source in ["monday.db", "-"] {
+        store.reset(&pairs(&[("other", "new")])).await;
+        store.ok(&format!("import {source} --prefix app/"), &backup);
+        assert_eq!(store.pairs("").await, pairs(&[("app/a", "first"), ("other", "new")]));
+    }
+    store.client.set("app/lock", "permanent now").await.expect("a write");
+    assert!(store.ok("import monday.db --prefix app/ --prune", "").contains("0 removed"));
+    store.fails("import -", &backup[..backup.len() / 2], INVALID_INPUT, "stdin is corrupt");
+    let middle = backup.len() / 2;
+    backup[middle] ^= 1;
+    fs::write(store.dir.path().join("monday.db"), backup).expect("a file");
+    store.fails("import monday.db", "", INVALID_INPUT, "monday.db is corrupt");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_invalid_file_is_refused_before_the_first_write() {
+    let store = Store::start(&["--max-key-bytes=20", "--max-value-bytes=1000"]).await;
+    let valid = numbered("app/", 300, "v");
+    for (last_line, message) in [
+        (r#"{"key":"app/00001","value":"v"}"#, "duplicate key app/00001, first on line 2"),
+        (r#"{"key":"","value":"v"}"#, "the key is empty"),
+        (r#"{"key":"z"}"#, r#"a line of jsonl needs either "value""#),
+        (r#"{"key":"z","key64":"eg==","value":""}"#, r#"a line of jsonl needs either "key""#),
+        (r#"{"key":"z","value64":"?"}"#, r#""value64" is not valid base64"#),
+        (r#"{"key":"z","val"#, "EOF while parsing"),
+        (r#"{"key":"zzzzzzzzzzzzzzzzzzzzz","value":""}"#, "zzzzzzzzzzzzzzzzzzzzz: key is 21 bytes"),
+        (&json!({"key": "z", "value": "v".repeat(1001)}).to_string(), "z: value is 1001 bytes"),
+        (&json!({"key": "z", "value": "v".repeat(3 << 20)}).to_string(), "z: "),
+    ] {
+        store.fails(
+            "import -",
+            valid.clone() + last_line,
+            INVALID_INPUT,
+            &format!("stdin, line 301: {message}"),
+        );
+    }
+    for (flags, file, message) in [
+        ("", &b"{\n\"a\": 1,\n\"a\": 2}"[..], "line 3: duplicate key a, first on line 2"),
+        ("", b"{\n\"a\": null}", "line 2: null cannot be stored"),
+        ("", b"{\n\"a\": 1,\n}", "line 3: trailing comma"),
+        ("--prefix app/", b"{\"a\": 1}", "no key with the prefix app/"),
+        ("", b"[\n{\"key\":\"a\",\"value\":\"test\"}]", "line 2: not an entry of `consul kv export`"),
+        ("", br#"{"header":{"cluster_id":1},"kvs":[{"key":"YQ=="}]}"#, "without --keys-only"),
+        ("", br#"{"header":{"cluster_id":1},"kvs":[],"more":true}"#, "without --limit"),
+        ("", store.ok("list -w json", "").as_bytes(), "use `lograft export`"),
+        ("", b"A=1\n", "need a prefix"),
+        ("--prefix p", b"A='1\n2'\nB=$A\n", "line 3: $ and ` are not expanded"),
+        ("--prefix p", b"A=1\nB='2\n", "line 2: a quote is not closed"),
+        ("--prefix p", b"A=1 2\n", "line 1: a value with spaces needs quotes"),
+        ("--prefix p", b"a: 1\n", "line 1: expected NAME=value"),
+        ("", b"\n\xff", "line 2: the file is neither UTF-8 text nor a Lograft backup"),
+    ] {
+        store.fails(&format!("import - {flags}"), file, INVALID_INPUT, message);
+    }
+    store.fails("import missing.json", "", INVALID_INPUT, "missing.json: cannot read it");
+    assert_eq!(store.pairs("").await, Pairs::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prune_is_planned_atomic_and_reversible_and_spares_leased_keys() {
+    let store = Store::start(&[]).await;
+    store.reset(&pairs(&[("app/old", "1"), ("app/same", "1"), ("other", "1")])).await;
+    for key in ["app/leased", "app/lock"] {
+        store.client.set(key, "1").ttl(Duration::from_secs(3600)).await.expect("a write");
+    }
+    let before = store.pairs("").await;
+    let (import, file) = ("import - --prefix app/ --prune", r#"{"app/leased":2,"app/new":2,"app/same":1}"#);
+
+    store.fails("import - --prune", file, BAD_ARGUMENTS, "--prefix");
+    store.fails("import - --prune --prefix ''", file, BAD_ARGUMENTS, "not empty");
+    for unrelated in ["", "{}", r#"{"other":2}"#] {
+        store.fails(&format!("{import} --yes"), unrelated, INVALID_INPUT, "would delete them all");
+    }
+    store.fails(import, "WRONG=file", INVALID_INPUT, "would delete 2 of 2 keys");
+    let plan = "change  app/leased\nadd     app/new\nremove  app/old\n\
+                dry run: 1 to add, 1 to change, 1 unchanged, 1 to remove\n";
+    assert_eq!(store.ok(&format!("{import} --dry-run"), file), plan);
+    let plan: Value =
+        serde_json::from_str(&store.ok(&format!("{import} --dry-run -w json"), file)).expect("JSON");
+    assert_eq!(
+        (&plan["atomic"], &plan["keys"][2]),
+        (&json!(true), &json!({"action": "remove", "key": "app/old"}))
+    );
+    assert_eq!(store.pairs("").await, before);
+
+    let report = store.ok(import, file);
+    assert!(report.starts_with("done: 1 added, 1 changed, 1 unchanged, 1 removed\n"), "{report}");
+    assert!(report.contains("undo --prefix app/ --revision "), "one transaction: {report}");
+    let expected =
+        [("app/leased", "2"), ("app/lock", "1"), ("app/new", "2"), ("app/same", "1"), ("other", "1")];
+    assert_eq!(store.pairs("").await, pairs(&expected));
+    assert!(store.client.get("app/leased").await.expect("a read").expect("the key").lease().is_some());
+    store.undo(&report);
+    assert_eq!(store.pairs("").await, before);
+    assert!(
+        store
+            .ok(&format!("{import} --yes"), "A=1")
+            .starts_with("done: 1 added, 0 changed, 0 unchanged, 2 removed")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_that_changes_during_the_import_is_left_alone() {
+    let store = Store::start(&[]).await;
+    store.reset(&pairs(&[("app/changed", "1"), ("app/deleted", "1"), ("app/pruned", "1")])).await;
+    // The limits are checked with the longest key and the largest value, so only the write contains HOLD.
+    let file =
+        r#"{"app/a":"HOLD","app/changed":"imported","app/created":"imported","app/deleted":"imported"}"#;
+    let (import, release) = store.held_import("--prefix app/ --prune -w json", file).await;
+    let theirs = [("app/changed", "theirs"), ("app/created", "theirs"), ("app/pruned", "theirs")];
+    store.reset(&pairs(&theirs)).await;
+    drop(release);
+
+    let (code, report, errors) = finish(import);
+    assert_eq!(code, CONDITION_FAILED, "{errors}");
+    let report: Value = serde_json::from_str(&report).expect("JSON");
+    let skipped: Vec<_> = report["skipped"].as_array().expect("keys").iter().map(|key| &key["key"]).collect();
+    assert_eq!(skipped, ["app/changed", "app/created", "app/deleted", "app/pruned"]);
+    assert_eq!([&report["added"], &report["changed"], &report["removed"]], [1, 0, 0]);
+    assert_eq!(store.pairs("").await, pairs(&[&theirs[..], &[("app/a", "HOLD")]].concat()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_import_reports_exactly_what_it_wrote_and_can_be_run_again() {
+    let store = Store::start(&[]).await;
+    let file = numbered("app/", 1, "HOLD") + &numbered("app/k", 4999, "a longer value");
+    let (import, release) = store.held_import("-w json", &file).await;
+    kill_process(Pid::from_child(&import), Signal::INT).expect("a signal");
+    drop(release);
+    let (code, report, errors) = finish(import);
+    assert_eq!(code, INTERRUPTED, "{errors}");
+    let (report, written) =
+        (serde_json::from_str::<Value>(&report).expect("JSON"), store.pairs("").await.len());
+    assert_eq!((&report["added"], &report["complete"]), (&json!(written), &json!(false)));
+
+    let report = store.ok("import -", &file);
+    let expected = format!("done: {} added, 0 changed, {written} unchanged", 5000 - written);
+    assert!(report.starts_with(&expected), "{report}");
+    assert_eq!(store.ok("export", ""), file);
+    store.undo(&report);
+    assert_eq!(store.pairs("").await.len(), written);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batches_fit_the_default_request_limit_and_a_lower_one() {
+    let lowered = ["--max-value-bytes=32KiB", "--max-request-bytes=200KiB"];
+    for flags in [&[][..], &lowered] {
+        let (store, file) = (Store::start(flags).await, numbered("app/", 100, &"v".repeat(30_000)));
+        assert!(store.ok("import -", &file).starts_with("done: 100 added"));
+        assert!(store.ok("export", "") == file, "the export differs");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_needs_permissions_only_for_the_imported_keys() {
+    let store = Store::start(&[]).await;
+    for (name, permissions) in [
+        ("admin", "--read '' --write '' --operator"),
+        ("ann", "--read app/ --write app/ --read web/ --write web/ --read shared/"),
+    ] {
+        store.ok(&format!("role set {name} {permissions}"), "");
+        store.ok(&format!("user set {name} {name}"), "");
+        fs::write(store.dir.path().join(name), store.ok(&format!("token new {name}"), "")).expect("a file");
+    }
+    store.ok("auth enable --token-file admin", "");
+
+    let (app, web) = (numbered("app/", 200, "v"), numbered("web/", 200, "v"));
+    store.undo(&store.ok("import - --token-file ann", &app));
+    assert!(store.ok("import - --token-file ann", app.clone() + &web).starts_with("done: 400 added"));
+    assert_eq!(store.ok("export --prefix app/ --token-file ann", ""), app);
+    let report = store.ok("import - --prefix app/ --prune --token-file ann", numbered("app/", 150, "v"));
+    assert!(report.contains("150 unchanged, 50 removed"), "{report}");
+
+    store.fails("export --token-file ann", "", ERROR, "lacks permission");
+    store.fails("import - --token-file ann", r#"{"app/a":1,"secret":1}"#, ERROR, "lacks permission");
+    let (code, report, _) = finish(store.spawn("import - --token-file ann", r#"{"app/a":1,"shared/a":1}"#));
+    assert_eq!((code, report.as_str()), (ERROR, "incomplete: 0 added, 0 changed, 0 unchanged, 0 removed\n"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_final_error_names_a_corrupt_snapshot() {
+    let mut store = Store::start(&[]).await;
+    store.ok("set k v", "");
+    store.ok("snapshot", "");
+    store.cluster.nodes[0].kill();
+    let data_dir = &store.cluster.nodes[0].data_dir;
+    let mut files = fs::read_dir(data_dir).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let is_snapshot = |path: &std::path::PathBuf| path.extension().is_some_and(|extension| extension == "db");
+    let (snapshot, etcd) = (files.find(is_snapshot).expect("a snapshot"), store.dir.path().join("etcd.db"));
+    fs::copy(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/etcd-3.5.30/keys.db"), &etcd)
+        .expect("a copy");
+    for (file, command) in [(&snapshot, "verify"), (&etcd, "restore --data-dir new")] {
+        let mut bytes = fs::read(file).expect("a file");
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(file, bytes).expect("a file");
+        let argument = if file == &snapshot { data_dir } else { file };
+        let output =
+            Command::new(program()).args(command.split(' ')).arg(argument).current_dir(&store.dir).output();
+        let errors = String::from_utf8(output.expect("the program runs").stderr).expect("text");
+        assert!(errors.contains(&file.display().to_string()) && errors.contains("corrupt"), "{errors}");
+    }
+}
