@@ -15,7 +15,7 @@ use super::args::{ClientArgs, Format};
 use super::exit::{Code, Failure, print_stderr};
 use super::output::{self, quoted_bytes};
 use super::render;
-use super::subcommands::{INTERRUPTED_WRITE, client, input, interruptible, run_to_completion};
+use super::subcommands::{client, input, interruptible, run_to_completion};
 use lograft_client::{Client, Entry, Error};
 
 pub const EDIT_NOTES: &str = "\
@@ -68,8 +68,8 @@ pub fn edit(args: &EditArgs) -> Result<(), Failure> {
             return print_result(args.client.write_out, false, old.map_or(0, |old| old.revision()));
         }
         edited.map_err(keep_draft)?;
-        let saved = interruptible(save(&client, args, old.as_ref(), &value), INTERRUPTED_WRITE).await;
-        let revision = saved.map_err(keep_draft)?;
+        // Only the timeout ends the write, because a Ctrl-C that was meant for the editor may be noticed late.
+        let revision = save(&client, args, old.as_ref(), &value).await.map_err(keep_draft)?;
         drop(fs::remove_file(&draft));
         print_result(args.client.write_out, true, revision)
     })
