@@ -101,7 +101,8 @@ def test_charts_show_real_traffic(page, cluster):
     with subprocess.Popen(load, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as bench:
         try:
             page.open("overview")
-            until("about 50 writes a second", lambda: re.search(r"Writes\s+[3-6]\d/s", page.text(".legend")), limit=60)
+            rate = r"Writes\s+[3-6]\d(\.\d)?/s"
+            until("about 50 writes a second", lambda: re.search(rate, page.text(".legend")), limit=60)
             for name in ("p99", "majority", "n3"):
                 until(f"a time for {name}", lambda: re.search(rf"{name}\s+[\d.]+ [µm]?s", page.text(".legend")))
             page.picture("overview-real-traffic")
