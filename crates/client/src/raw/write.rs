@@ -35,6 +35,11 @@ pub(super) trait Write: Send {
         false
     }
 
+    /// Whether a retry can return the response of an earlier attempt. If not, a slow attempt is not abandoned.
+    fn can_recover_response(&self) -> bool {
+        true
+    }
+
     /// Prepares another attempt.
     fn renew(&mut self) {}
 }
@@ -95,7 +100,22 @@ macro_rules! writes {
     )+};
 }
 
-writes!(SetRequest, DeleteRequest, DeleteRangeRequest, TxnRequest);
+writes!(SetRequest, DeleteRequest, TxnRequest);
+
+impl Write for v1::DeleteRangeRequest {
+    fn encoded(&self) -> Bytes {
+        self.encode_to_vec().into()
+    }
+
+    fn mark(&mut self) -> Option<(&mut String, &mut u64)> {
+        Some((&mut self.request_id, &mut self.issued_revision))
+    }
+
+    /// Once an attempt is applied, the limit selects other keys, so the cluster rejects the retry.
+    fn can_recover_response(&self) -> bool {
+        self.limit == 0
+    }
+}
 
 /// Implements [`Write`] for requests without a request id, which are not retried after a lost response.
 macro_rules! writes_once {
@@ -267,7 +287,11 @@ impl<'a> Attempts<'a> {
     /// The deadline for the next attempt.
     fn next_deadline(&self) -> Instant {
         let deadline = self.backoff.deadline;
-        if self.is_repeatable { deadline.min(Instant::now() + self.attempt_timeout) } else { deadline }
+        if self.is_repeatable && self.message.can_recover_response() {
+            deadline.min(Instant::now() + self.attempt_timeout)
+        } else {
+            deadline
+        }
     }
 
     /// Records an attempt that was sent and failed. Returns the error of the write if no other attempt may follow.

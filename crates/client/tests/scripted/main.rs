@@ -162,6 +162,16 @@ async fn the_write_after_one_that_was_not_retried_goes_to_the_next_node() {
 }
 
 #[tokio::test]
+async fn a_range_deletion_with_a_limit_gets_the_whole_timeout() {
+    let port = Port::open(Limits::default()).await;
+    let client = client_with_dial_timeout(&[port.address.to_string()], Duration::from_secs(30));
+    let delete = v1::DeleteRangeRequest { prefix: "k".to_owned(), limit: 10, ..Default::default() };
+    client.delete_range(delete).await.unwrap();
+    let (request, timeout_ms) = port.script.seen().pop().unwrap();
+    assert!(matches!(request, ClientRequest::Write(_)) && timeout_ms > 2000, "{request:?}, {timeout_ms} ms");
+}
+
+#[tokio::test]
 async fn a_write_too_old_to_deduplicate_is_not_retried() {
     let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     let client = client(&[&lost.address, &port.address].map(ToString::to_string));
