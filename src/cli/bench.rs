@@ -19,7 +19,7 @@ use render::Report;
 
 use super::exit::{Code, Failure, cannot_start, print_stderr};
 use super::output;
-use super::subcommands::{client, interruptible};
+use super::subcommands::{CtrlC, client};
 
 /// How often the progress bar is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,12 +36,13 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), Failure> {
         let writes = plan.fill > 0 || plan.reads_percent < 100;
         let start_revision =
             if writes && !args.keep { Some(cleanup::revision(&client).await?) } else { None };
-        let report = measure(&load, &plan).await?;
+        let mut ctrl_c = CtrlC::listen()?;
+        let report = measure(&load, &plan, &mut ctrl_c).await?;
         let printed = output::print(&render::report(args.client.write_out, &report));
         let result = printed.and_then(|()| verdict(&report));
         let Some(start_revision) = start_revision else { return result };
         let deletion = async { Ok(cleanup::delete_keys(&client, &plan, start_revision).await?) };
-        let Err(failure) = interruptible(deletion, "interrupted").await else { return result };
+        let Err(failure) = ctrl_c.interruptible(deletion, "interrupted").await else { return result };
         if let Err(earlier) = result {
             print_stderr(&earlier.message);
         }
@@ -56,19 +57,20 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), Failure> {
 }
 
 /// Runs the phases of the plan.
-async fn measure(load: &Arc<Load<RawClient>>, plan: &Plan) -> Result<Report, Failure> {
+async fn measure(load: &Arc<Load<RawClient>>, plan: &Plan, ctrl_c: &mut CtrlC) -> Result<Report, Failure> {
     let mut report = Report { seed: plan.seed, ..Report::default() };
     if plan.fill > 0 {
         report.fill =
-            Some(with_progress_bar(load, "fill", Length::Operations(plan.fill), load.fill()).await?);
+            Some(with_progress_bar(load, ctrl_c, "fill", Length::Operations(plan.fill), load.fill()).await?);
     }
     if !plan.duration.is_zero() && !load.is_stopped() {
         let length = Length::Time(plan.warm_up + plan.duration);
-        report.run = Some(with_progress_bar(load, "run", length, load.run()).await?);
+        report.run = Some(with_progress_bar(load, ctrl_c, "run", length, load.run()).await?);
     }
     if plan.check && !load.is_stopped() {
         let written = plan.fill.max(plan.keys);
-        report.check = with_progress_bar(load, "check", Length::Operations(written), load.check()).await?;
+        report.check =
+            with_progress_bar(load, ctrl_c, "check", Length::Operations(written), load.check()).await?;
     }
     report.interrupted = load.is_stopped();
     Ok(report)
@@ -94,6 +96,7 @@ enum Length {
 /// Ctrl-C exits the program.
 async fn with_progress_bar<T: Target, R>(
     load: &Arc<Load<T>>,
+    ctrl_c: &mut CtrlC,
     name: &'static str,
     length: Length,
     part: impl Future<Output = R>,
@@ -107,7 +110,7 @@ async fn with_progress_bar<T: Target, R>(
     let result = loop {
         tokio::select! {
             result = &mut part => break result,
-            Ok(()) = tokio::signal::ctrl_c() => {
+            () = ctrl_c.pressed() => {
                 if load.is_stopped() {
                     bar.finish_and_clear();
                     return Err(Failure::new(Code::Interrupted, "interrupted twice: exiting with requests in flight; no keys were deleted"));

@@ -13,7 +13,7 @@ use super::history::prefix_flag;
 use super::keys::{Columns, Target, bytes, print_list};
 use super::output::{self, quoted_bytes};
 use super::render::{self, undo::count_keys};
-use super::subcommands::{INTERRUPTED_WRITE, client, interruptible, run, run_to_completion};
+use super::subcommands::{CtrlC, INTERRUPTED_WRITE, client, run, run_to_completion};
 use super::undo::revert_command;
 use lograft_client::{Client, Error, v1};
 
@@ -103,12 +103,13 @@ async fn dry_run(client: &Client, args: &DelArgs, prefix: &OsStr) -> Result<(), 
 }
 
 async fn delete_prefix(client: &Client, args: &DelArgs, prefix: &OsStr) -> Result<(), Failure> {
+    let mut ctrl_c = CtrlC::listen()?;
     // With stderr redirected, the user would not see the question.
     if !args.yes && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-        interruptible(ask(client, prefix), "interrupted: nothing was changed").await?;
+        ctrl_c.interruptible(ask(client, prefix), "interrupted: nothing was changed").await?;
     }
     let mut deletion = Deletion::default();
-    let result = interruptible(deletion.execute(client, args, prefix), INTERRUPTED_WRITE).await;
+    let result = ctrl_c.interruptible(deletion.execute(client, args, prefix), INTERRUPTED_WRITE).await;
     let Deletion { report, revisions, was_retried } = deletion;
     let find_revisions = || {
         let connection: String =
@@ -136,7 +137,7 @@ async fn delete_prefix(client: &Client, args: &DelArgs, prefix: &OsStr) -> Resul
         print_stderr(&find_revisions());
     } else if let Some(command) = revert_command(b"", prefix.as_bytes(), &args.client, &revisions) {
         let advice = async { Ok(undo_advice(client, prefix, &revisions, command).await) };
-        print_stderr(&interruptible(advice, "").await.unwrap_or_else(|_| find_revisions()));
+        print_stderr(&ctrl_c.interruptible(advice, "").await.unwrap_or_else(|_| find_revisions()));
     }
     Ok(())
 }

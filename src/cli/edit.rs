@@ -15,7 +15,7 @@ use super::args::{ClientArgs, Format};
 use super::exit::{Code, Failure, print_stderr};
 use super::output::{self, quoted_bytes};
 use super::render;
-use super::subcommands::{client, input, interruptible, run_to_completion};
+use super::subcommands::{CtrlC, client, input, run_to_completion};
 use lograft_client::{Client, Entry, Error};
 
 pub const EDIT_NOTES: &str = "\
@@ -45,7 +45,7 @@ pub fn edit(args: &EditArgs) -> Result<(), Failure> {
     let (editor, client) = (editor()?, client(&args.client)?);
     run_to_completion(async {
         let key = args.key.as_bytes();
-        let old = interruptible(async { Ok(client.get(key).await?) }, "interrupted").await?;
+        let old = CtrlC::listen()?.interruptible(async { Ok(client.get(key).await?) }, "interrupted").await?;
         let old_value = old.as_ref().map_or(&[][..], Entry::value);
         let draft = create_draft(key, old_value)?;
         let keep_draft = |failure: Failure| {

@@ -22,7 +22,7 @@ use super::confirm::confirm;
 use super::exit::{Code, Failure, print_stderr};
 use super::output::{self, quoted_bytes};
 use super::render::undo::count_keys;
-use super::subcommands::{client, run_to_completion};
+use super::subcommands::{CtrlC, client, run_to_completion};
 use super::undo::revert_command;
 use apply::{Applied, apply};
 pub use file::ImportFormat;
@@ -77,10 +77,9 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     let contents = Contents::read(&args.file, args.format, prefix)?;
     check_selection(&contents, args.prune)?;
     run_to_completion(async {
+        let mut ctrl_c = CtrlC::listen()?;
         let mut interrupt = pin!(async {
-            if tokio::signal::ctrl_c().await.is_err() {
-                std::future::pending::<()>().await;
-            }
+            ctrl_c.pressed().await;
             Failure::new(Code::Interrupted, "interrupted")
         });
         let plan = tokio::select! {

@@ -8,6 +8,7 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use lograft_types::LARGEST_VALUE_BYTES;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use lograft_client::HttpUrl;
 use lograft_client::v1;
@@ -180,17 +181,35 @@ pub fn run<T>(
     work: impl Future<Output = Result<T, Failure>>,
     interrupted: &'static str,
 ) -> Result<T, Failure> {
-    run_to_completion(interruptible(work, interrupted))
+    run_to_completion(async { CtrlC::listen()?.interruptible(work, interrupted).await })
 }
 
-/// Runs one step of a subcommand until it completes or the user presses Ctrl-C.
-pub async fn interruptible<T>(
-    work: impl Future<Output = Result<T, Failure>>,
-    interrupted: &'static str,
-) -> Result<T, Failure> {
-    tokio::select! {
-        result = work => result,
-        Ok(()) = tokio::signal::ctrl_c() => Err(Failure::new(Code::Interrupted, interrupted)),
+/// Listens for Ctrl-C. A subcommand keeps one listener for all its steps, because a signal is lost if it arrives while
+/// there is none.
+#[derive(Debug)]
+pub struct CtrlC(Signal);
+
+impl CtrlC {
+    /// Starts listening. From now on, Ctrl-C does not kill the process.
+    pub fn listen() -> Result<Self, Failure> {
+        signal(SignalKind::interrupt()).map(Self).map_err(cannot_start)
+    }
+
+    /// Waits for a Ctrl-C that has not been reported yet. Cancel safe.
+    pub async fn pressed(&mut self) {
+        self.0.recv().await;
+    }
+
+    /// Runs one step of a subcommand until it completes or the user presses Ctrl-C.
+    pub async fn interruptible<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Failure>>,
+        interrupted: &'static str,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            result = work => result,
+            () = self.pressed() => Err(Failure::new(Code::Interrupted, interrupted)),
+        }
     }
 }
 
