@@ -169,7 +169,6 @@ impl Node {
             Ok(store) => {
                 self.applier.replace(*store);
                 self.snapshots.loaded(self.applier.store());
-                self.answer_snapshot_requests(effects);
                 self.snapshots.prune();
             }
             Err(why) => effects.halt = Some(HaltReason::UnreadableSnapshot { index: id.index, why }),

@@ -12,8 +12,9 @@ use crate::snapshot_file::SnapshotInfo;
 use crate::snapshots::snapshot_header;
 
 impl Node {
-    /// Starts writing a snapshot if one is due, compacts the log, and prunes old snapshots.
+    /// Serves snapshot requests, starts writing a snapshot if one is due, compacts the log, and prunes old snapshots.
     pub(super) fn advance_snapshots(&mut self, effects: &mut Effects) {
+        self.answer_snapshot_requests(effects);
         self.snapshots.take_if_due(view!(self), &self.applier);
         effects.snapshot = self.snapshots.start_writing(self.raft.persisted_index());
         if self.snapshots.start_compaction() {
@@ -42,10 +43,7 @@ impl Node {
         effects: &mut Effects,
     ) {
         match result {
-            Ok(info) => {
-                self.snapshots.written(info, view!(self), &self.credit);
-                self.answer_snapshot_requests(effects);
-            }
+            Ok(info) => self.snapshots.written(info, view!(self), &self.credit),
             Err(reason) => {
                 self.snapshots.not_written(&reason, &self.config);
                 self.fail_snapshot_requests(&reason, effects);
@@ -63,11 +61,10 @@ impl Node {
             return;
         }
         self.snapshots.request(token, covered);
-        self.answer_snapshot_requests(effects);
     }
 
     /// Responds to the clients whose requested snapshot has been written.
-    pub(super) fn answer_snapshot_requests(&mut self, effects: &mut Effects) {
+    fn answer_snapshot_requests(&mut self, effects: &mut Effects) {
         for (token, file) in self.snapshots.serve_requests(view!(self), &self.applier) {
             let response = self.response(self.store().revision(), ResponseBody::Snapshot(file));
             effects.client_responses.push((token, Ok(response)));

@@ -51,7 +51,12 @@ fn disable_history(bench: &mut Bench) {
 
 #[test]
 fn pitfall_37_an_added_node_writes_no_snapshot_with_the_membership_from_its_join() {
-    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(1));
+    // With the second interval, only the waiting request causes the snapshot.
+    [1, 1000].into_iter().for_each(added_node_defers_its_snapshot);
+}
+
+fn added_node_defers_its_snapshot(interval: u64) {
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(interval));
     bench.node.config.added_index = LogIndex::new(9);
     let token = bench.ask(ClientRequest::Snapshot);
     bench.peer(N2, append(N2, 1, (0, 0), vec![nth(1), nth(2)], 2));
