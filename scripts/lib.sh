@@ -80,6 +80,9 @@ ensure_docker() {
     die "the docker daemon does not start on this machine: see /var/log/docker.log"
 }
 
+# Prints the version in Cargo.toml.
+workspace_version() { sed -n '/^\[workspace.package\]$/,/^$/s/^version = "\(.*\)"$/\1/p' "$REPO/Cargo.toml"; }
+
 # Prints cargo's target directory.
 target_dir() { echo "${CARGO_TARGET_DIR:-$REPO/target}"; }
 

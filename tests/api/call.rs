@@ -7,10 +7,10 @@ use bytes::Bytes;
 use lograft::proto::{DESCRIPTOR_SET, etcd};
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, ReflectMessage, Value};
 
-static POOL: LazyLock<DescriptorPool> =
+pub(crate) static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR_SET).expect("valid descriptors"));
 
-static ETCD_POOL: LazyLock<DescriptorPool> =
+pub(crate) static ETCD_POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(etcd::DESCRIPTOR_SET).expect("valid descriptors"));
 
 /// The methods of etcd's API.

@@ -11,6 +11,7 @@ mod servers;
 mod browse;
 mod call;
 mod cluster;
+mod compatibility;
 mod coverage;
 mod endpoint;
 mod gateway;

@@ -15,6 +15,7 @@ mod by_hand;
 mod client;
 mod cluster_life;
 mod commands;
+mod compatibility;
 mod corruption;
 mod deploy;
 mod disk_full;

@@ -1,0 +1,123 @@
+//! Checks that this version reads what released versions wrote. A failure here means that an upgrade would lose data, or
+//! make replicas diverge: fix the code, not the fixtures.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use lograft_kv::{Store, with_time};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::backup::restore;
+use crate::support::{Cluster, Node, TIMEOUT, pause, run};
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
+
+/// The fields of a response that depend on the node or on the time, rather than on the stored data.
+const VOLATILE_FIELDS: [&str; 2] = ["header", "left_ms"];
+
+/// Returns the directories that `scripts/fixtures` wrote, one for each version.
+fn versions() -> Vec<PathBuf> {
+    let entries = fs::read_dir(FIXTURES).expect("the fixtures exist").map(|entry| entry.expect("an entry"));
+    let versions = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("format-"));
+    let versions: Vec<_> = versions.map(|entry| entry.path()).collect();
+    assert!(!versions.is_empty());
+    versions
+}
+
+/// Whether `actual` equals `recorded`, apart from volatile fields and fields that were added later.
+fn extends(actual: &Value, recorded: &Value) -> bool {
+    match (actual, recorded) {
+        (Value::Object(actual), Value::Object(recorded)) => recorded.iter().all(|(name, recorded)| {
+            actual
+                .get(name)
+                .is_some_and(|actual| VOLATILE_FIELDS.contains(&&**name) || extends(actual, recorded))
+        }),
+        (Value::Array(actual), Value::Array(recorded)) => {
+            actual.len() == recorded.len() && actual.iter().zip(recorded).all(|(new, old)| extends(new, old))
+        }
+        _ => actual == recorded,
+    }
+}
+
+fn json_lines(text: &str) -> Value {
+    text.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")).collect()
+}
+
+fn assert_intact(path: &Path) {
+    let (code, out, errors) = run(&["verify", &path.display().to_string()]);
+    assert_eq!(code, 0, "{out}{errors}");
+}
+
+/// Starts the node, repeats the commands in the version's `responses.txt`, and checks that the node accepts a write.
+async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
+    node.start();
+    let endpoints = format!("--endpoints=127.0.0.1:{}", node.client_port);
+    let token = format!("--token-file={}", version.join("admin.token").display());
+    let admin = |command: &str| {
+        run(&command.split(' ').chain([&endpoints, &token, "--write-out=json"]).collect::<Vec<_>>())
+    };
+    let begun = Instant::now();
+    while admin("list").0 != 0 {
+        assert!(node.try_wait().is_none() && begun.elapsed() < TIMEOUT, "{}", node.log_tail());
+        pause().await;
+    }
+    let responses = fs::read_to_string(version.join("responses.txt")).expect("the responses exist");
+    for response in responses.strip_prefix("$ ").expect("a command").split("\n$ ") {
+        let (command, recorded) = response.split_once('\n').expect("a command and its output");
+        let (code, out, errors) = admin(command);
+        assert!(
+            code == 0 && extends(&json_lines(&out), &json_lines(recorded)),
+            "{}: `{command}` printed\n{out}{errors}instead of\n{recorded}",
+            version.display()
+        );
+    }
+    assert_ne!(run(&["list", &endpoints]).0, 0, "auth is enabled");
+    let (code, _, errors) = admin("set after upgrade");
+    assert_eq!(code, 0, "{errors}");
+    assert!(node.terminate().success(), "{}", node.log_tail());
+    assert_intact(&node.data_dir);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_starts_on_the_data_directory_of_every_version() {
+    for version in versions() {
+        let mut cluster = Cluster::new(1);
+        let node = &mut cluster.nodes[0];
+        let mut tar = Command::new("tar");
+        tar.args(["--extract", "--gzip", "--file"]).arg(version.join("n1.tar.gz"));
+        tar.current_dir(node.data_dir.parent().expect("the cluster's directory"));
+        assert!(tar.status().expect("tar runs").success());
+        assert_intact(&node.data_dir);
+        assert_serves_the_recorded_responses(node, &version).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_backup_of_every_version_is_restored() {
+    for version in versions() {
+        let mut cluster = Cluster::new(1);
+        let (node, backup) = (&mut cluster.nodes[0], version.join("backup.db"));
+        assert_intact(&backup);
+        let (code, _, errors) = restore(node, &backup);
+        assert_eq!(code, 0, "{errors}");
+        assert_serves_the_recorded_responses(node, &version).await;
+    }
+}
+
+#[test]
+fn every_command_keeps_its_encoding_and_its_effect_on_the_state_hash() {
+    let text = fs::read_to_string(Path::new(FIXTURES).join("commands.txt")).expect("the commands exist");
+    let mut store = Store::new();
+    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.starts_with('#')) {
+        let (hash, entry) = line.split_once(' ').expect("a hash and an entry");
+        let mut encoded = lograft_kv::Command::decode(entry.as_bytes()).expect(entry).encode();
+        if let Some(time_ms) = serde_json::from_str::<Value>(entry).expect("JSON")["time_ms"].as_u64() {
+            encoded = with_time(&encoded, time_ms);
+        }
+        assert_eq!(str::from_utf8(&encoded), Ok(entry), "line {number}");
+        let outcome = store.apply(store.applied().next(), entry.as_bytes()).expect(entry);
+        assert_eq!(format!("{:032x}", store.state_hash()), hash, "line {number}: {outcome:?}");
+    }
+}
