@@ -36,10 +36,12 @@ RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
        done \
     && rm -r src crates testing
 
+# The debug symbols stay in this stage, as /lograft.debug. To reach them, build with `--target build`.
 COPY . .
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
     && cargo build --locked --profile dist --bin lograft --target "$target" \
-    && cp "target/$target/dist/lograft" /lograft \
+    && objcopy --only-keep-debug "target/$target/dist/lograft" /lograft.debug \
+    && objcopy --strip-all --add-gnu-debuglink=/lograft.debug "target/$target/dist/lograft" /lograft \
     && mkdir -p -m 700 /data/lograft /data/certs \
     && mkdir -m 700 /data/certs/n1 /data/certs/n2 /data/certs/n3 /data/certs/admin
 
