@@ -1,8 +1,5 @@
 //! The real file system.
 //!
-//! Caveat: preparing a segment writes every byte of the log once more, as zeros. Without that, a flush would
-//! also have to write the file's extent map, and a full disk would raise SIGBUS in the middle of an append.
-//!
 //! Caveat: a file system frees a large removed file in one journal commit, and every flush waits for that commit: 130
 //! ms for 350 MiB. So a removed file is truncated incrementally, unless it is still open elsewhere: an administrator's
 //! copy in progress would be silently cut short.
@@ -24,11 +21,6 @@ use rustix::io::Errno;
 use crate::mmap::{MappedFile, may_be_open_elsewhere};
 use crate::{Lock, Os, Output, PAGE_BYTES, ReadFile, Segment};
 
-/// Zeros are written in bursts of this size. Each is flushed and followed by a pause that leaves the disk to
-/// the log.
-const FILL_BURST_BYTES: u64 = 512 * 1024;
-/// The pause after each burst.
-const FILL_PAUSE: Duration = Duration::from_millis(2);
 /// A removed file is freed in pieces of this size.
 const FREE_BURST_BYTES: u64 = 4 << 20;
 /// The pause after each piece.
@@ -104,7 +96,7 @@ impl Os for RealOs {
     }
 
     fn prepare(&self, path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
-        let prepared = fill(path, header, size_bytes);
+        let prepared = allocate(path, header, size_bytes);
         if prepared.is_err() {
             // Free the allocated space, since the disk may be full. Report the original error, not one from the
             // cleanup.
@@ -247,28 +239,27 @@ fn free(file: &File, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Allocates the file and fills it. Pages are written one by one: with large folios in the page cache, each
-/// small record flushed later would write up to 1 MiB.
-fn fill(path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
+/// Creates a file with all of its space allocated, so that a full disk cannot raise SIGBUS in the middle of an append.
+fn allocate(path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     match fallocate(&file, FallocateFlags::empty(), 0, size_bytes) {
-        // A file system without `fallocate` allocates while zeros are written.
-        Ok(()) | Err(Errno::OPNOTSUPP) => {}
+        Ok(()) => {}
+        Err(Errno::OPNOTSUPP) => write_zeros(&file, size_bytes)?,
         Err(error) => return Err(error.into()),
-    }
-    let zeros = [0; PAGE_BYTES];
-    let mut offset = 0;
-    while offset < size_bytes {
-        let count = zeros.len().min(usize::try_from(size_bytes - offset).unwrap_or(usize::MAX));
-        file.write_all_at(&zeros[..count], offset)?;
-        offset += count as u64;
-        if offset % FILL_BURST_BYTES == 0 && offset < size_bytes {
-            file.sync_data()?;
-            thread::sleep(FILL_PAUSE);
-        }
     }
     file.write_all_at(header, 0)?;
     file.sync_all()
+}
+
+/// Allocates space on a file system that lacks `fallocate`. Pages are written one by one: with large folios in the page
+/// cache, each small record flushed later would write up to 1 MiB.
+fn write_zeros(file: &File, size_bytes: u64) -> io::Result<()> {
+    let zeros = [0; PAGE_BYTES];
+    for offset in (0..size_bytes).step_by(PAGE_BYTES) {
+        let count = zeros.len().min(usize::try_from(size_bytes - offset).unwrap_or(usize::MAX));
+        file.write_all_at(&zeros[..count], offset)?;
+    }
+    Ok(())
 }
 
 impl RealSegment {

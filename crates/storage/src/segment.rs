@@ -128,7 +128,7 @@ pub(super) enum SegmentSize {
     Enlarged,
 }
 
-/// A segment that is ready to be rolled into: allocated, zero-filled, durable under its name, mapped, and open
+/// A segment that is ready to be rolled into: allocated, durable under its name, mapped, and open
 /// for readers. So rolling needs no file descriptor.
 #[derive(Debug)]
 pub struct PreparedSegment<O: Os> {

@@ -8,9 +8,9 @@
 //! After a failure the thread touches nothing more. The same holds once its handle was dropped: a node that
 //! halts leaves its log as it is.
 //!
-//! A second thread prepares segments and removes old ones, so that the log never waits for zeros or for the file
-//! system. If preparing fails, it retries every second: the disk may be full, or memory or file descriptors may have
-//! run out.
+//! A second thread prepares segments and removes old ones, so that the log never waits for the file system. It
+//! removes one segment at a time, and prepares a segment in between if one is needed. If preparing fails, it retries
+//! every second: the disk may be full, or memory or file descriptors may have run out.
 //!
 //! Caveat: writes wait in an unbounded channel. Only the callers' permits and the credit in the reports bound it.
 
@@ -250,13 +250,25 @@ impl<O: Os> BackgroundJobs<O> {
 
     /// Runs the pending segment removal, if any. Returns false if the log thread has exited.
     fn remove(&mut self) -> bool {
-        let Some(job) = &mut self.removal else { return true };
-        if let Err(error) = job.run() {
-            tracing::warn!(%error, "cannot remove an old log segment; retrying");
-            return true;
+        let Some(mut job) = self.removal.take() else { return true };
+        loop {
+            match job.remove_oldest() {
+                Ok(true) => return self.report(JobOutcome::Removed),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot remove an old log segment; retrying");
+                    self.removal = Some(job);
+                    return true;
+                }
+            }
+            // Removing many segments can take longer than filling one. Only one removal is outstanding at a time.
+            if let Ok(Job::Prepare(preparation)) = self.orders.try_recv() {
+                self.preparation = Some(preparation);
+                if !self.prepare() {
+                    return false;
+                }
+            }
         }
-        self.removal = None;
-        self.report(JobOutcome::Removed)
     }
 
     /// Runs the pending segment preparation, if any. Returns false if the log thread has exited.

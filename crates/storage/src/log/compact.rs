@@ -37,7 +37,13 @@ impl<O: Os> Removal<O> {
     /// # Errors
     /// Fails on any I/O error. The remaining segments stay in the job, which may be run again.
     pub fn run(&mut self) -> io::Result<()> {
-        while let Some(oldest) = self.segments.front_mut() {
+        while !self.remove_oldest()? {}
+        Ok(())
+    }
+
+    /// Removes the oldest remaining segment. Returns whether the job is finished.
+    pub(crate) fn remove_oldest(&mut self) -> io::Result<bool> {
+        if let Some(oldest) = self.segments.front_mut() {
             // Close the file first: its space is freed incrementally only if it is not open.
             oldest.file = None;
             match self.os.remove(&segment_path(&self.dir, u64::from(oldest.id))) {
@@ -50,7 +56,7 @@ impl<O: Os> Removal<O> {
             mark!(SegmentRemoved);
             self.segments.pop_front();
         }
-        Ok(())
+        Ok(self.segments.is_empty())
     }
 }
 
