@@ -283,13 +283,10 @@ impl Snapshots {
     /// Registers a client's request for a snapshot that covers `index`.
     pub(crate) fn request(&mut self, token: ClientToken, index: LogIndex) {
         self.pending.push((token, index));
-        if let SnapshotStage::Taken { delay_ticks, .. } = &mut self.stage {
-            *delay_ticks = 0;
-        }
     }
 
-    /// Returns the clients whose requested snapshot has been written. If other clients are still waiting and no
-    /// snapshot is in progress, starts a new snapshot.
+    /// Returns the clients whose requested snapshot has been written. If other clients are still waiting, starts the
+    /// next snapshot without a delay.
     pub(crate) fn serve_requests(
         &mut self,
         view: ClusterView<'_>,
@@ -304,11 +301,14 @@ impl Snapshots {
             let done = self.pending.extract_if(.., |(_, index)| *index <= newest.last.index);
             served.extend(done.map(|(token, _)| (token, newest)));
         }
-        if !self.pending.is_empty()
-            && matches!(self.stage, SnapshotStage::Idle)
-            && may_take_snapshot(view, applier)
-        {
-            self.take(0, view, applier.store());
+        if !self.pending.is_empty() {
+            match &mut self.stage {
+                SnapshotStage::Idle if may_take_snapshot(view, applier) => {
+                    self.take(0, view, applier.store())
+                }
+                SnapshotStage::Taken { delay_ticks, .. } => *delay_ticks = 0,
+                SnapshotStage::Idle | SnapshotStage::Writing { .. } => {}
+            }
         }
         served
     }
