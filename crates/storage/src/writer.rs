@@ -264,7 +264,11 @@ impl<O: Os> BackgroundJobs<O> {
             // Removing many segments can take longer than filling one. Only one removal is outstanding at a time.
             if let Ok(Job::Prepare(preparation)) = self.orders.try_recv() {
                 self.preparation = Some(preparation);
-                if !self.prepare() {
+            }
+            // A failure is not reported yet, because the rest of the removal may free enough space.
+            if let Some(Ok(segment)) = self.preparation.as_ref().map(Preparation::run) {
+                self.preparation = None;
+                if !self.report(JobOutcome::Prepared(Ok(segment))) {
                     return false;
                 }
             }

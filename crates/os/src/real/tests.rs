@@ -191,3 +191,18 @@ fn a_duplicated_descriptor_does_not_keep_a_released_lock() {
     drop(lock);
     assert!(RealOs.lock_file(&path, true).is_ok());
 }
+
+#[test]
+fn writing_ahead_changes_no_byte_and_stops_at_the_end_of_the_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("segment");
+    let mut expected: Vec<u8> = (1..=255).cycle().take(40 * PAGE_BYTES).collect();
+    RealOs.prepare(&path, &expected, expected.len() as u64).unwrap();
+    let mut segment = RealOs.map(&path).unwrap();
+    for offset in [0, 20 * PAGE_BYTES - 3, 38 * PAGE_BYTES, 40 * PAGE_BYTES - 3] {
+        segment.write(offset as u64, b"new").unwrap();
+        segment.flush().unwrap();
+        expected[offset..offset + 3].copy_from_slice(b"new");
+        assert!(fs::read(&path).unwrap() == expected, "after a write at offset {offset}");
+    }
+}
