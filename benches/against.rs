@@ -2,10 +2,12 @@
 //!
 //!     scripts/bench against 7b4b845 [--rounds 3] [--seconds 5] [--clients 1,64,256,1000] [--bare]
 //!     scripts/bench etcd /usr/bin/etcd [the same options, except --bare] [--kinds sets,txns,lists,watches]
+//!     scripts/bench etcd /usr/bin/etcd --tails [--seconds 60] [--value-bytes 256,4096,100000,1048576]
 //!     scripts/bench state 2GiB
 //!
 //! Lograft and etcd are both driven through etcd's protocol, by the same client. That comparison has three more loads,
-//! which [`kubernetes`] describes. [`state`] measures the memory and start time of this build alone.
+//! which [`kubernetes`] describes. [`tails`] compares tail latencies, and [`state`] measures the memory and start time
+//! of this build alone.
 //!
 //! Each row is one load. Rates are medians over the rounds. The ratio is this build's rate divided by the other's:
 //! median, then minimum and maximum. Machine speed varies during a run, but the ratios barely do. If a ratio's range
@@ -22,6 +24,8 @@ mod kubernetes;
 #[path = "against/state.rs"]
 mod state;
 mod support;
+#[path = "against/tails.rs"]
+mod tails;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -64,6 +68,12 @@ struct Arguments {
     /// Instead of comparing, fill this build with a state of this size, such as 2GiB, and restart one node.
     #[arg(long, value_parser = |text: &str| lograft::config::parse_size(text).ok_or("expected a size"))]
     state: Option<u64>,
+    /// Compare the tail latencies of writes instead, in one turn for each size and kind of value.
+    #[arg(long)]
+    tails: bool,
+    /// The sizes of the values for --tails.
+    #[arg(long, value_delimiter = ',', default_values_t = [256, 4096, 100_000, 1 << 20])]
+    value_bytes: Vec<usize>,
     /// Use a minimal client for both builds, which needs less CPU than the client library.
     #[arg(long)]
     bare: bool,
@@ -258,6 +268,9 @@ async fn main() {
         return state::measure(&arguments.this, size_bytes).await;
     }
     let other = arguments.other.as_deref().expect("required without --state");
+    if arguments.tails {
+        return tails::compare(&arguments, other).await;
+    }
     let is_etcd = other.ends_with("etcd");
     let mut kinds = KINDS.to_vec();
     if arguments.kinds.is_empty() {
@@ -275,15 +288,36 @@ async fn main() {
     }
 }
 
-/// Runs the comparison. `N` is the client for the sets and gets of both clusters.
-async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
-    let other_flags = |data: &Path, name: &str, client: &str, peer: &str| {
+/// Measures the CPU time of the leaders while there are no requests.
+async fn print_idle_cpu<N: Node>(clusters: &[Cluster; 2], duration: Duration) {
+    let mut leaders = Vec::new();
+    for cluster in clusters {
+        ready::<N>(&cluster.endpoints).await;
+        let leader = leader::<N>(&cluster.endpoints).await;
+        let at = cluster.endpoints.iter().position(|endpoint| *endpoint == leader).expect("the leader");
+        leaders.push(&cluster.nodes[at]);
+    }
+    let before = [0, 1].map(|side| cpu_ticks(leaders[side]));
+    tokio::time::sleep(duration).await;
+    let [this, other] =
+        [0, 1].map(|side| (cpu_ticks(leaders[side]) - before[side]) as f64 / duration.as_secs_f64());
+    println!("CPU of an idle leader, % of a core: {this:.1} / {other:.1}\n");
+}
+
+/// Starts a cluster of Lograft or etcd.
+fn start_either(program: &Path, ports: u16) -> Cluster {
+    start(program, ports, |data, name, client, peer| {
         let mut flags = url_flags(data, name, client, peer);
         // Nothing compacts etcd's history during a run, so it could reach the default quota of 2 GiB.
-        flags.extend(other.ends_with("etcd").then(|| format!("--quota-backend-bytes={}", 8_u64 << 30)));
+        flags.extend(program.ends_with("etcd").then(|| format!("--quota-backend-bytes={}", 8_u64 << 30)));
         flags
-    };
-    let clusters = [start(&arguments.this, 24790, url_flags), start(other, 24890, other_flags)];
+    })
+}
+
+/// Runs the comparison. `N` is the client for the sets and gets of both clusters.
+async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
+    let clusters = [start_either(&arguments.this, 24790), start_either(other, 24890)];
+    print_idle_cpu::<N>(&clusters, Duration::from_secs(2 * arguments.seconds)).await;
     for cluster in &clusters {
         fill::<N>(cluster, kinds, arguments.keys).await;
     }

@@ -37,24 +37,24 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The measurements of one or more clients.
 pub(crate) struct Tally {
     operations: u64,
-    failed: u64,
+    pub(crate) failed: u64,
     latencies_us: Histogram<u64>,
     elapsed: Duration,
 }
 
 impl Tally {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let latencies_us = Histogram::new(3).expect("a valid precision");
         Self { operations: 0, failed: 0, latencies_us, elapsed: Duration::ZERO }
     }
 
-    fn record(&mut self, operations: usize, latency: Duration) {
+    pub(crate) fn record(&mut self, operations: usize, latency: Duration) {
         self.operations += operations as u64;
         self.latencies_us.record(latency.as_micros() as u64).expect("the histogram grows");
     }
 
     /// Waits for all clients, and adds up their tallies.
-    async fn sum(clients: JoinSet<Self>, started: Instant) -> Self {
+    pub(crate) async fn sum(clients: JoinSet<Self>, started: Instant) -> Self {
         let tallies = clients.join_all().await;
         let mut sum = Self { elapsed: started.elapsed(), ..Self::new() };
         for tally in tallies {
@@ -65,11 +65,15 @@ impl Tally {
         sum
     }
 
+    pub(crate) fn latency_ms(&self, quantile: f64) -> f64 {
+        self.latencies_us.value_at_quantile(quantile) as f64 / 1000.0
+    }
+
     pub(crate) fn into_turn(self, leader: usize) -> Turn {
         Turn {
             operations: self.operations,
             per_second: self.operations as f64 / self.elapsed.as_secs_f64(),
-            p99_ms: self.latencies_us.value_at_quantile(0.99) as f64 / 1000.0,
+            p99_ms: self.latency_ms(0.99),
             failed: self.failed,
             leader,
         }
@@ -77,7 +81,7 @@ impl Tally {
 }
 
 /// Returns one connection for each client. Clients share [`CONNECTIONS`].
-async fn connect(endpoint: &str, clients: usize) -> Vec<Etcd> {
+pub(crate) async fn connect(endpoint: &str, clients: usize) -> Vec<Etcd> {
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS.min(clients) {
         connections.push(Etcd::dial(endpoint).await.expect("the node listens"));
