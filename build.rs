@@ -28,8 +28,8 @@ const PACKAGE: &str = "lograft.v1.";
 /// The requests that are accepted as HTTP bodies. Only these and their nested messages get deserializers.
 const BODIES: [&str; 3] = ["TxnRequest", "ChangeAuthRequest", "MemberChangeRequest"];
 
-/// The only response without a JSON form. All other responses and their nested messages get serializers.
-const RAW_RESPONSE: &str = "BackupChunk";
+/// The responses without a JSON form. All other responses and their nested messages get serializers.
+const WITHOUT_JSON: [&str; 2] = ["BackupChunk", "PipelineResponse"];
 
 /// Field names, grouped by message. The name of a text field also covers its `_bytes` counterpart.
 type Fields = &'static [(&'static str, &'static [&'static str])];
@@ -137,7 +137,8 @@ fn json(pool: &DescriptorPool) -> String {
         }
     }
     let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
-    let responses = methods.map(|method| method.output()).filter(|output| output.name() != RAW_RESPONSE);
+    let responses =
+        methods.map(|method| method.output()).filter(|output| !WITHOUT_JSON.contains(&output.name()));
     let writers = with_parts(responses.collect()).map(|message| writer(&message));
     let readers = with_parts(BODIES.map(message).into()).map(|message| reader(&message));
     writers.chain(readers).chain([field_table(pool)]).collect()

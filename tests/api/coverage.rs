@@ -7,6 +7,9 @@ use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, V
 use crate::call::{Call, etcd_methods, methods};
 use crate::{permissions, watches, writes};
 
+/// A pipeline has no cases of its own. It carries the requests of other methods, and runs their handlers.
+const PIPELINE: &str = "Kv.Pipeline";
+
 /// Collects the fields that a message can contain, and the enum values other than the default.
 fn declared(message: &MessageDescriptor, names: &mut BTreeSet<String>) {
     for field in message.fields() {
@@ -66,7 +69,7 @@ fn the_permission_table_covers_the_api() {
     assert_covers(
         methods(),
         permissions::cases("position").into_iter().map(|case| case.call),
-        &only_in_responses,
+        &[&only_in_responses[..], &[PIPELINE]].concat(),
     );
 }
 
@@ -103,7 +106,7 @@ fn the_write_table_covers_all_writes_of_keys() {
     ];
     let other_services = ["History.", "Lease.", "Cluster.", "Auth."];
     let calls = writes::cases().into_iter().map(|case| case.call(1, Some("id")));
-    assert_covers(methods(), calls, &[&reads[..], &other_services].concat());
+    assert_covers(methods(), calls, &[&reads[..], &other_services, &[PIPELINE]].concat());
 }
 
 #[test]
@@ -112,5 +115,5 @@ fn the_watch_table_covers_all_options() {
         ["Kv.Get", "Kv.Set", "Kv.Delete", "Kv.List", "Kv.DeleteRange", "Kv.Txn", "Kv.Tree", "Kv.Search"];
     let other_services = ["History.", "Lease.", "Cluster.", "Auth."];
     let calls = watches::cases().into_iter().map(|(call, _)| watches::resumed(&call, "position"));
-    assert_covers(methods(), calls, &[&other_methods[..], &other_services].concat());
+    assert_covers(methods(), calls, &[&other_methods[..], &other_services, &[PIPELINE]].concat());
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use lograft::proto::OUTCOME;
+use lograft::proto::v1::kv_client::KvClient;
+use lograft::proto::v1::pipeline_operation::Request as Operation;
+use lograft::proto::{OUTCOME, v1};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor, Value};
 use serde_json::Value as Json;
@@ -42,6 +44,15 @@ impl Failure {
 
     pub(crate) fn says(&self, text: &str) -> bool {
         self.body.contains(text)
+    }
+
+    /// Whether the result of a pipelined operation is the same error.
+    pub(crate) fn matches(&self, response: &v1::pipeline_result::Response) -> bool {
+        matches!(response, v1::pipeline_result::Response::Error(error)
+            if Code::from(error.code) == self.code
+                && Some(&error.reason) == self.reason.as_ref()
+                && error.outcome == self.outcome().unwrap_or_default()
+                && self.says(&error.message))
     }
 
     fn from_grpc(status: Status) -> Self {
@@ -136,11 +147,35 @@ impl Endpoint {
         opened.unwrap_or_else(|_| panic!("{protocol:?} {call}: no response"))
     }
 
-    async fn open_grpc(&self, call: &Call) -> Result<Responses, Failure> {
-        let mut request = Request::new(call.message.clone());
+    /// Sends a request as the only operation of a pipeline. Returns `None` if pipelines do not carry its method.
+    pub(crate) async fn send_pipelined(&self, call: &Call) -> Option<v1::pipeline_result::Response> {
+        let message = &call.message;
+        let request = match call.name {
+            "Kv/Get" => message.transcode_to().map(Operation::Get),
+            "Kv/Set" => message.transcode_to().map(Operation::Set),
+            "Kv/Delete" => message.transcode_to().map(Operation::Delete),
+            "Kv/Txn" => message.transcode_to().map(Operation::Txn),
+            _ => return None,
+        };
+        let request = Some(request.expect("the method's request type"));
+        let operations = vec![v1::PipelineOperation { request, ..Default::default() }];
+        let request = self.request(tokio_stream::once(v1::PipelineRequest { operations }));
+        let opened = KvClient::new(self.channel.clone()).pipeline(request).await;
+        let response = opened.expect("the stream opens").into_inner().message().await;
+        let result = response.expect("no error").expect("a message").results.remove(0);
+        Some(result.response.expect("a response"))
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("ASCII"));
         }
+        request
+    }
+
+    async fn open_grpc(&self, call: &Call) -> Result<Responses, Failure> {
+        let request = self.request(call.message.clone());
         let mut client = tonic::client::Grpc::new(self.channel.clone());
         client.ready().await.expect("the channel is open");
         let path = format!("/{}/{}", call.method.parent_service().full_name(), call.method.name());

@@ -424,6 +424,15 @@ impl Fixture {
                     if is_write && is_certain {
                         assert_eq!(failure.outcome(), Some("not-applied"), "{context}");
                     }
+                    if is_user
+                        && protocol == Protocol::Grpc
+                        && let Some(result) = self.endpoint(replies.len(), caller).send_pipelined(&call).await
+                    {
+                        assert!(
+                            failure.matches(&result),
+                            "{context}: {failure:?}, but pipelined: {result:?}"
+                        );
+                    }
                     replies.push((context, failure));
                 }
             }

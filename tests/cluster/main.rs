@@ -13,6 +13,7 @@ mod leases;
 mod limits;
 mod members;
 mod nodes;
+mod pipelining;
 mod reference;
 mod requests;
 mod snapshots;

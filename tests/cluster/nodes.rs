@@ -185,6 +185,11 @@ impl Node {
         drop(self.stop.take());
     }
 
+    /// Stops the node without a graceful shutdown.
+    pub(crate) fn kill(&mut self) {
+        self.server.take().expect("the node runs").abort();
+    }
+
     /// Waits until the node has shut down.
     pub(crate) async fn ended(&mut self) -> ActorEnd {
         let server = self.server.take().expect("the node runs");

@@ -3,7 +3,8 @@
 //! An empty list element takes two bytes on the wire but hundreds in memory. With only a size limit, even an
 //! unauthenticated client could keep a node decoding for longer than the election timeout.
 
-use lograft_service::Error;
+use lograft_proto::pipeline::MAX_OPERATIONS;
+use lograft_service::{Error, Reason};
 
 /// The maximum number of fields and list elements in a request.
 ///
@@ -39,8 +40,7 @@ impl Nesting {
         let (mut unread, mut fields) = (vec![(self, message)], 0);
         while let Some((nesting, mut rest)) = unread.pop() {
             while !rest.is_empty() {
-                let (number, content) = next_field(&mut rest)
-                    .ok_or_else(|| Error::invalid("the request is not a valid protobuf message"))?;
+                let (number, content) = next_field(&mut rest).ok_or_else(malformed)?;
                 unread.extend((nesting.0)(number).map(|inner| (inner, content)));
                 fields += 1;
                 check_count(fields)?;
@@ -48,6 +48,29 @@ impl Nesting {
         }
         Ok(())
     }
+}
+
+/// Checks the number of operations in an encoded `PipelineRequest`.
+///
+/// # Errors
+/// Fails if the message is malformed, or has more than [`MAX_OPERATIONS`] fields.
+pub(crate) fn check_pipeline(mut message: &[u8]) -> Result<(), Error> {
+    for _ in 0..MAX_OPERATIONS {
+        if message.is_empty() {
+            break;
+        }
+        next_field(&mut message).ok_or_else(malformed)?;
+    }
+    if !message.is_empty() {
+        let why =
+            format!("the message has more than {MAX_OPERATIONS} operations: send them in several messages");
+        return Err(Error::rejected(Reason::TooManyOperations, why));
+    }
+    Ok(())
+}
+
+fn malformed() -> Error {
+    Error::invalid("the request is not a valid protobuf message")
 }
 
 /// Consumes the next field and returns its number and, if length-delimited, its content. `None` if it is malformed.

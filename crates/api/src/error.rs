@@ -1,7 +1,7 @@
 //! How errors appear on the wire. One table maps error reasons to gRPC codes, and the HTTP status is derived from the
 //! code.
 
-use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME};
+use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
 use lograft_service::{Detail, Error, MAX_QUOTED_BYTES, Reason};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
@@ -110,6 +110,33 @@ pub(crate) fn status(error: &Error) -> Status {
         None => ErrorDetails::with_error_info(reason, Reason::DOMAIN, []),
     };
     Status::with_error_details_and_metadata(code(error), error.message(), details, metadata(error))
+}
+
+/// The error of one operation of a pipeline. It has the same content as [`status`].
+pub(crate) fn pipeline_error(error: &Error) -> v1::PipelineError {
+    v1::PipelineError {
+        code: code(error).into(),
+        message: error.message().to_owned(),
+        reason: error.reason.as_str().to_owned(),
+        outcome: error.outcome.map_or("", |outcome| outcome.as_str()).to_owned(),
+        found_mod_revision: match error.detail {
+            Some(Detail::ModRevision(found)) => Some(found.get()),
+            Some(
+                Detail::OldestRevision(_)
+                | Detail::Cluster(_)
+                | Detail::NoCredentials
+                | Detail::InsecureToken
+                | Detail::UnknownCertificate,
+            )
+            | None => None,
+        },
+        oldest_revision: oldest_revision(error),
+    }
+}
+
+/// The error for a request that is not a valid message of its type.
+pub(crate) fn unreadable(error: &prost::DecodeError) -> Error {
+    Error::invalid(format!("the request cannot be read: {}", shorten(&error.to_string())))
 }
 
 /// Converts tonic's error for an unreadable request message into an [`Error`].

@@ -9,6 +9,7 @@
 pub(crate) mod deadline;
 mod health;
 mod library_errors;
+mod pipeline;
 mod reflection;
 pub(crate) mod transport;
 
@@ -65,6 +66,8 @@ pub(crate) enum SizeLimit {
     Range,
     /// The limit is [`MAX_NAME_REQUEST_BYTES`], for requests that contain only a name or two.
     Name,
+    /// The limit fits a batch of small requests.
+    Pipeline,
 }
 
 macro_rules! methods {
@@ -93,6 +96,7 @@ static METHODS: &[Method] = methods! {
     "lograft.v1" "Kv/Watch": ServerStream, Users, Request, None => server_stream(Call::watch);
     "lograft.v1" "Kv/Tree": Unary, Users, Request, None => unary(Call::tree);
     "lograft.v1" "Kv/Search": Unary, Users, Request, None => unary(Call::search);
+    "lograft.v1" "Kv/Pipeline": Bidirectional, Users, Pipeline, Some(&decode_guard::TXN) => pipeline();
     "lograft.v1" "History/Changes": Unary, Users, Request, None => unary(Call::changes);
     "lograft.v1" "History/Diff": Unary, Users, Request, None => unary(Call::diff);
     "lograft.v1" "History/Undo": ServerStream, Users, Request, None => server_stream(Call::undo);
@@ -144,7 +148,19 @@ impl SizeLimit {
             Self::Key => limits.max_key_bytes + KIB,
             Self::Range => 2 * limits.max_key_bytes + KIB,
             Self::Name => MAX_NAME_REQUEST_BYTES,
+            Self::Pipeline => lograft_proto::pipeline::MAX_REQUEST_BYTES,
         }
+    }
+
+    /// Rejects a request of `bytes` if it exceeds the limit.
+    fn check(self, bytes: usize, limits: &Limits) -> Result<(), Error> {
+        let limit = self.bytes(limits);
+        if bytes <= limit {
+            return Ok(());
+        }
+        let flag = if matches!(self, Self::Request) { " (--max-request-bytes)" } else { "" };
+        let message = format!("request is {bytes} bytes, the limit is {limit}{flag}");
+        Err(Error::rejected(Reason::RequestTooLarge, message))
     }
 }
 

@@ -128,6 +128,11 @@ impl Session {
     pub fn is_saturated(&self) -> bool {
         self.connection.is_saturated()
     }
+
+    /// Reports that the connection is closing gracefully: see [`Connection::begin_close`].
+    pub fn begin_close(&self) {
+        self.connection.begin_close();
+    }
 }
 
 /// The error as a response in the protocol of `request`.

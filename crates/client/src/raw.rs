@@ -6,6 +6,7 @@ mod failure;
 mod history;
 mod known_cluster;
 mod lease;
+mod pipeline;
 mod watch;
 mod write;
 
@@ -22,11 +23,10 @@ use lograft_net::wording;
 use prost::Message;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 
 use call::{Call, decode, next_message};
-use endpoint::Endpoint;
+use endpoint::{Connection, Endpoint};
 use failure::Failure;
 pub use history::Undo;
 pub use watch::RawWatch;
@@ -105,6 +105,7 @@ pub type Answers<A> = Vec<(String, Result<A, Error>)>;
 /// A client that takes and returns the messages in [`v1`]; see [`Client::raw`](crate::Client::raw).
 ///
 /// Concurrent calls and clones share one connection per endpoint. Lease keep-alives share a second connection.
+/// Concurrent Gets, Sets, Deletes and transactions are batched on one stream of that connection.
 #[derive(Clone, Debug)]
 pub struct RawClient {
     endpoints: Arc<[Endpoint]>,
@@ -349,7 +350,7 @@ impl RawClient {
         let (mut failures, mut asked, mut backoff) = (Vec::new(), Vec::new(), Backoff::new(deadline));
         while asked.len() < self.endpoints.len() {
             // Connecting is cheap, so race the connections: a slow endpoint must not delay the others.
-            let connect = |at: usize| self.endpoints[at].channel(deadline).boxed();
+            let connect = |at: usize| self.endpoints[at].connection(deadline).boxed();
             let at = match self.race(deadline, &asked, connect).await {
                 Ok((at, _)) => at,
                 Err(closed) if asked.is_empty() && backoff.may_reconnect(&closed) && backoff.next().await => {
@@ -399,41 +400,62 @@ impl RawClient {
         message: Bytes,
         deadline: Instant,
     ) -> Result<A, Failure> {
-        let connect = || self.endpoints[at].channel(deadline);
-        match self.call(at, connect().await?, call, message.clone(), deadline).await {
+        let connect = || self.endpoints[at].connection(deadline);
+        match self.call(at, &*connect().await?, call, message.clone(), deadline).await {
             // The node was closing the connection (at its maximum age, for example) and did not process the request.
             Err(Failure::NotConnected { .. }) => {}
             answer => return answer,
         }
-        self.call(at, connect().await?, call, message, deadline).await
+        self.call(at, &*connect().await?, call, message, deadline).await
     }
 
-    /// Makes one attempt on `channel`. After a timeout or transport error, the request may still have reached the node.
+    /// Makes one attempt on `connection`, as an operation of its pipeline or as a call of its own. After a timeout or
+    /// transport error, the request may still have reached the node.
     async fn call<A>(
         &self,
         at: usize,
-        channel: Channel,
+        connection: &Connection,
         call: Call<A>,
         message: Bytes,
         deadline: Instant,
     ) -> Result<A, Failure> {
         let attempt_timeout = deadline.saturating_duration_since(Instant::now());
-        let called = timeout_at(deadline, call.send(channel, self.request(message, deadline))).await;
+        let cluster = self.cluster.id();
+        let connect = || (connection.channel.clone(), self.request(cluster));
+        let mut pipelined = call.pipelined.map(|(payload, response)| {
+            (connection.pipeline.begin(payload(message.clone()), deadline, cluster, connect), response)
+        });
+        let sending = async {
+            if let Some((attempt, response)) = &mut pipelined
+                && let Some(result) = attempt.reply().await
+            {
+                return result.map(*response);
+            }
+            let called = {
+                let (channel, mut request) = connect();
+                request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+                call.send(channel, request.map(|()| message))
+            };
+            called.await
+        };
+        let called = timeout_at(deadline, sending).await;
+        let is_unsent = pipelined.is_some_and(|(attempt, _)| attempt.withdraw());
         let failure = match called {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(status)) if !failure::is_local(&status) => {
                 if status.metadata().contains_key(CLUSTER_ID) {
                     self.cluster.refused(at, self.endpoints.len());
                     // Behind a load balancer, the next connection may reach the right cluster.
-                    self.endpoints[at].disconnect().await;
+                    self.endpoints[at].disconnect();
                 }
                 return Err(Failure::Status(status));
             }
             Ok(Err(status)) => Failure::from_status(status, attempt_timeout),
+            Err(_) if is_unsent => Failure::unreachable("timed out waiting behind earlier requests"),
             Err(_) => Failure::Silent(attempt_timeout),
         };
         // The next call must not wait for this connection again.
-        self.endpoints[at].disconnect().await;
+        self.endpoints[at].disconnect();
         self.fail_over(at);
         Err(failure)
     }
@@ -493,16 +515,15 @@ impl RawClient {
         Err(tried.into_iter().filter_map(named).collect())
     }
 
-    /// Builds a request with the remaining timeout, the bearer token and the cluster id in its metadata.
-    fn request(&self, message: Bytes, deadline: Instant) -> Request<Bytes> {
-        let mut request = Request::new(message);
-        if let Some(cluster) = self.cluster.id() {
+    /// Builds a request with the bearer token and the id of `cluster` in its metadata.
+    fn request(&self, cluster: Option<u64>) -> Request<()> {
+        let mut request = Request::new(());
+        if let Some(cluster) = cluster {
             request.metadata_mut().insert(CLUSTER_ID, cluster.into());
         }
         if let Some(authorization) = &self.authorization {
             request.metadata_mut().insert("authorization", authorization.clone());
         }
-        request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         request
     }
 

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod json;
+pub mod pipeline;
 
 /// Package `lograft.v1`.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]

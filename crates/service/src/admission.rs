@@ -17,10 +17,13 @@
 //! A stream reserves each of its responses separately, so a response of any size can be sent in pieces, and any number
 //! of watches can share one stream.
 //!
+//! Each operation of a pipeline has its own reservation in the pools of unary calls. Where a call would be rejected,
+//! the pipeline waits.
+//!
 //! Caveats: a response's size is estimated from its keys, its values and a fixed amount per pair, but JSON can be six
 //! times as large if every character is escaped. The HTTP library buffers up to 64 KiB of small messages per stream.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lograft_actor::metrics::Metrics;
@@ -28,7 +31,7 @@ use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::MAX_TOUCHED_KEYS;
 use lograft_node::RequestError;
 use lograft_node::limits::{KIB, Limits, MIB};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{Error, Remote};
@@ -41,6 +44,9 @@ const SMALL_BYTES: usize = 4 * KIB;
 
 /// The maximum size of a request's head: its request line and headers.
 pub const MAX_HEAD_BYTES: usize = 64 * KIB;
+
+/// The HTTP/2 flow-control window of a stream. It fits a whole request, so that a Set never waits for a window update.
+pub const STREAM_WINDOW_BYTES: usize = 2 * MIB;
 
 /// How many requests of one connection the node executes concurrently. Further requests wait.
 ///
@@ -77,6 +83,11 @@ pub struct Admission {
     /// therefore blocks only its own connection, and not the user's other connections.
     connection_response_bytes: usize,
     max_pending_bytes: usize,
+    /// The pipelines of a connection start no operation while it has this many open requests. It is a quarter of
+    /// `--max-pending-requests`, and at least [`MAX_EXECUTING`].
+    max_pipelined: usize,
+    /// How many operations pipelines have started.
+    pipelined_total: AtomicU64,
 }
 
 /// One set of memory pools. Unary calls and streams each have their own set.
@@ -94,8 +105,10 @@ pub struct Connection {
     pub(crate) remote: Remote,
     response_bytes: Arc<Semaphore>,
     executing: Arc<Semaphore>,
-    /// The number of open requests, excluding streams.
+    /// The number of open unary calls and pipelined operations.
     calls: AtomicUsize,
+    /// Whether the connection closes once its open requests have finished.
+    is_closing: watch::Sender<bool>,
 }
 
 /// The memory reserved for one request and its response. It is released when the last clone is dropped.
@@ -114,7 +127,22 @@ struct ReservationState {
 pub(crate) struct Account {
     pub(crate) tenant: Tenant,
     pub(crate) is_anonymous: bool,
-    pub(crate) is_stream: bool,
+    pub(crate) kind: RequestKind,
+}
+
+/// How a request reached the node, which selects its memory pools and its concurrency limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    Unary,
+    Stream,
+    /// An operation of a pipeline.
+    Pipelined,
+}
+
+impl Account {
+    fn is_stream(self) -> bool {
+        self.kind == RequestKind::Stream
+    }
 }
 
 #[derive(Debug)]
@@ -164,6 +192,8 @@ impl Admission {
             request_pool_bytes,
             connection_response_bytes: (response_pool_bytes / 4).max(largest_response_bytes),
             max_pending_bytes: limits.max_pending_bytes,
+            max_pipelined: (limits.max_pending_requests / 4).max(MAX_EXECUTING),
+            pipelined_total: AtomicU64::new(0),
         })
     }
 
@@ -175,6 +205,7 @@ impl Admission {
             response_bytes: Arc::new(Semaphore::new(self.connection_response_bytes)),
             executing: Arc::new(Semaphore::new(MAX_EXECUTING)),
             calls: AtomicUsize::new(0),
+            is_closing: watch::Sender::default(),
         })
     }
 
@@ -184,14 +215,22 @@ impl Admission {
         used(&self.calls) + used(&self.streams)
     }
 
-    /// Exports [`Self::reserved_bytes`] as the gauge `lograft_reserved_bytes`.
+    /// How many operations pipelines have started.
+    pub fn pipelined_operations(&self) -> u64 {
+        self.pipelined_total.load(Ordering::Relaxed)
+    }
+
+    /// Exports [`Self::reserved_bytes`] and [`Self::pipelined_operations`].
     pub fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
         let (admission, help) = (Arc::clone(self), "Memory reserved for client requests and responses.");
         metrics.register_gauge("lograft_reserved_bytes", help, move || admission.reserved_bytes() as f64);
+        let (admission, help) = (Arc::clone(self), "Requests that arrived as operations of `Kv.Pipeline`.");
+        let count = move || admission.pipelined_operations() as f64;
+        metrics.register_counter("lograft_pipelined_operations_total", help, count);
     }
 
-    const fn pools(&self, account: Account) -> &Pools {
-        if account.is_stream { &self.streams } else { &self.calls }
+    fn pools(&self, account: Account) -> &Pools {
+        if account.is_stream() { &self.streams } else { &self.calls }
     }
 
     fn exhausted(&self) -> Error {
@@ -205,6 +244,33 @@ impl Connection {
         self.calls.load(Ordering::Relaxed) >= MAX_EXECUTING
     }
 
+    /// Ends the connection's pipelines gracefully. Without this, a busy pipeline would keep it open indefinitely.
+    pub fn begin_close(&self) {
+        self.is_closing.send_replace(true);
+    }
+
+    /// Waits for [`Self::begin_close`].
+    pub(crate) async fn closing(&self) {
+        // Cannot fail: the sender lives as long as `self`.
+        let _ = self.is_closing.subscribe().wait_for(|is_closing| *is_closing).await;
+    }
+
+    /// Reserves memory for a pipelined operation of `size_bytes`. Returns `None` if it has to wait.
+    pub(crate) fn reserve_pipelined(
+        self: &Arc<Self>,
+        account: Account,
+        size_bytes: usize,
+    ) -> Option<Reservation> {
+        if self.calls.load(Ordering::Relaxed) >= self.admission.max_pipelined {
+            return None;
+        }
+        let reservation = self.reserve(account, 0).ok()?;
+        // Cover both copies of a write now, because a lack of memory would reject it later.
+        reservation.cover_write(size_bytes).ok()?;
+        self.admission.pipelined_total.fetch_add(1, Ordering::Relaxed);
+        Some(reservation)
+    }
+
     /// Reserves memory for a new request whose path and headers take `head_bytes`.
     pub(crate) fn reserve(
         self: &Arc<Self>,
@@ -212,7 +278,7 @@ impl Connection {
         head_bytes: usize,
     ) -> Result<Reservation, Error> {
         let request = self.take(account, REQUEST_OVERHEAD_BYTES + head_bytes)?;
-        self.calls.fetch_add(usize::from(!account.is_stream), Ordering::Relaxed);
+        self.calls.fetch_add(usize::from(!account.is_stream()), Ordering::Relaxed);
         let held = Mutex::new(Held { request, body_bytes: 0, response: ResponsePermit::default() });
         Ok(Reservation(Arc::new(ReservationState { connection: Arc::clone(self), account, held })))
     }
@@ -225,7 +291,7 @@ impl Connection {
                 || Error::overloaded("the memory limit for unauthenticated requests", ANONYMOUS_POOL_BYTES);
             return pools.anonymous.take(tenant, bytes).ok_or_else(exhausted);
         }
-        if account.is_stream {
+        if account.is_stream() {
             let exhausted = || Error::overloaded("the stream memory limit", STREAM_POOL_BYTES);
             return pools.requests.take(tenant, bytes).ok_or_else(exhausted);
         }
@@ -261,8 +327,21 @@ impl Reservation {
     /// Returns `None` once the user holds half of the stream memory limit, because the other half is kept for opening
     /// new streams. The stream then executes its requests one at a time.
     pub(crate) fn reserve_in_flight(&self) -> Option<PoolPermit> {
-        let pool = &self.0.connection.admission.streams.requests;
-        pool.take_leaving(self.tenant(), REQUEST_OVERHEAD_BYTES, STREAM_POOL_BYTES / 2)
+        self.reserve_buffer(REQUEST_OVERHEAD_BYTES).ok()
+    }
+
+    /// Reserves memory that a stream can do without, or whose client can use unary calls instead.
+    ///
+    /// # Errors
+    /// Fails with [`crate::Reason::Overloaded`] once the user holds half of the stream memory limit.
+    pub fn reserve_buffer(&self, bytes: usize) -> Result<PoolPermit, Error> {
+        let (pool, half) = (&self.0.connection.admission.streams.requests, STREAM_POOL_BYTES / 2);
+        let exhausted = || Error::overloaded("the memory limit for the buffers of streams", half);
+        pool.take_leaving(self.tenant(), bytes, half).ok_or_else(exhausted)
+    }
+
+    pub(crate) fn connection(&self) -> &Arc<Connection> {
+        &self.0.connection
     }
 
     pub(crate) fn tenant(&self) -> Tenant {
@@ -352,18 +431,25 @@ impl Reservation {
         self.held().response.merge(permit);
     }
 
-    /// Waits until the node is executing fewer than [`MAX_EXECUTING`] requests of this connection.
+    /// Waits until the node is executing fewer than [`MAX_EXECUTING`] requests of this connection. A pipelined
+    /// operation needs no slot, because its concurrency was limited when it was admitted.
     pub(crate) async fn execution_slot(
         &self,
         deadline: Instant,
-    ) -> Result<OwnedSemaphorePermit, RequestError> {
+    ) -> Result<Option<OwnedSemaphorePermit>, RequestError> {
+        if self.0.account.kind == RequestKind::Pipelined {
+            return Ok(None);
+        }
         let slots = &self.0.connection.executing;
         if let Ok(slot) = Arc::clone(slots).try_acquire_owned() {
-            return Ok(slot);
+            return Ok(Some(slot));
         }
         let slot = Box::pin(timeout_at(deadline, Arc::clone(slots).acquire_owned())).await;
         let what = "this connection's quota of concurrent requests";
-        slot.ok().and_then(Result::ok).ok_or(RequestError::Overloaded { what, limit: MAX_EXECUTING })
+        slot.ok()
+            .and_then(Result::ok)
+            .map(Some)
+            .ok_or(RequestError::Overloaded { what, limit: MAX_EXECUTING })
     }
 
     /// Waits until the user's concurrency limit for this kind of work allows it to start.
@@ -400,7 +486,7 @@ impl Reservation {
 
 impl Drop for ReservationState {
     fn drop(&mut self) {
-        self.connection.calls.fetch_sub(usize::from(!self.account.is_stream), Ordering::Relaxed);
+        self.connection.calls.fetch_sub(usize::from(!self.account.is_stream()), Ordering::Relaxed);
     }
 }
 

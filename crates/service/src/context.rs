@@ -7,7 +7,7 @@ use lograft_actor::traces::Trace;
 use lograft_node::limits::KIB;
 use tokio::time::Instant;
 
-use crate::admission::Account;
+use crate::admission::{Account, RequestKind};
 use crate::authorizer::Permission;
 use crate::principal::Principal;
 use crate::{Connection, Error, Reservation, Service, WriteOutcome};
@@ -105,7 +105,8 @@ impl Service {
         let is_anonymous =
             remote.is_observer || identity.denial.is_some() || is_public && identity.user.is_none();
         let denial = identity.denial.filter(|_| !is_public);
-        let account = Account { tenant: identity.tenant, is_anonymous, is_stream };
+        let kind = if is_stream { RequestKind::Stream } else { RequestKind::Unary };
+        let account = Account { tenant: identity.tenant, is_anonymous, kind };
         let reservation = connection.reserve(account, head.size_bytes)?;
         let (now, request_timeout) =
             (Instant::now(), Duration::from_millis(self.limits().request_timeout_ms));
@@ -122,6 +123,36 @@ impl Service {
             // it. That body could be a retry of a write that was applied while the credential was still valid.
             unauthenticated: denial
                 .map(|denial| Box::new(Error::from(denial).with_outcome(WriteOutcome::Unknown))),
+        })
+    }
+
+    /// Authenticates an operation of the pipeline `stream` against the current auth state, and reserves memory for its
+    /// `size_bytes`. Its timeout counts from `received`.
+    ///
+    /// Returns `None` if the connection has too many open requests, or no memory is available. The operation must then
+    /// wait. As with [`Self::admit`], an unauthenticated operation is admitted, and denied later.
+    pub fn admit_pipelined(
+        &self,
+        stream: &RequestContext,
+        size_bytes: usize,
+        received: Instant,
+        timeout: Option<Duration>,
+    ) -> Option<RequestContext> {
+        let (connection, request_timeout) = (stream.reservation.connection(), stream.request_timeout);
+        let identity = self.0.authorizer.authenticate(&stream.principal, &connection.remote);
+        let is_anonymous = identity.denial.is_some();
+        let account = Account { tenant: identity.tenant, is_anonymous, kind: RequestKind::Pipelined };
+        Some(RequestContext {
+            reservation: connection.reserve_pipelined(account, size_bytes)?,
+            principal: stream.principal.clone(),
+            deadline: received + timeout.map_or(request_timeout, |timeout| timeout.min(request_timeout)),
+            client_deadline: timeout.and_then(|timeout| received.checked_add(timeout)),
+            request_timeout,
+            trace: None,
+            audit_line: stream.audit_line.clone(),
+            admitted_user: identity.user.or_else(|| stream.admitted_user.clone()),
+            // No majority has confirmed a denial, so the operation must not be denied early.
+            unauthenticated: None,
         })
     }
 
@@ -160,6 +191,16 @@ impl RequestContext {
     /// The memory reserved for this request. The caller must hold it until the response is written.
     pub fn reservation(&self) -> &Reservation {
         &self.reservation
+    }
+
+    /// The time by which the request must be answered.
+    pub const fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Sets the span to which the stages of the request are added.
+    pub fn set_trace(&mut self, trace: Option<Trace>) {
+        self.trace = trace;
     }
 
     /// Restarts `--request-timeout`, so that the time spent receiving the body does not count against execution.

@@ -12,7 +12,7 @@ use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
 
 use crate::admission::Work;
-use crate::authorizer::{Freshness, Permission};
+use crate::authorizer::Permission;
 use crate::lease::reserve_scan;
 use crate::offload::{KEY_BYTES, offload};
 use crate::principal::Denial;
@@ -65,10 +65,7 @@ impl Service {
         context: &RequestContext,
         leases: BoxStream<'static, Result<LeaseId, Error>>,
     ) -> Result<BoxStream<'static, KeepAliveResult>, Error> {
-        // A stream may stay idle forever, so only authenticated users may open one.
-        let freshness =
-            if self.0.node.has_caught_up() { Freshness::ConfirmDenial } else { Freshness::Confirmed };
-        self.0.authorizer.authorize(context, Permission::Authenticated, freshness).await?;
+        self.authorize_stream(context).await?;
         let stream = KeepAliveStream {
             service: self.clone(),
             context: context.clone(),

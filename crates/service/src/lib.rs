@@ -36,6 +36,7 @@ mod metrics;
 mod monitor;
 mod node;
 mod offload;
+mod pipeline;
 mod principal;
 mod range;
 mod stream;

@@ -12,7 +12,7 @@ use lograft_actor::tasks::spawn;
 use lograft_kv::KeyRange;
 use tokio::task::AbortHandle;
 
-use crate::authorizer::Permission;
+use crate::authorizer::{Freshness, Permission};
 use crate::{Error, RequestContext, Service};
 
 /// The permission that a stream needs for as long as it lasts.
@@ -33,6 +33,17 @@ struct State<T> {
 }
 
 impl Service {
+    /// Authorizes a stream whose requests are authorized one by one. It may stay idle forever, so only authenticated
+    /// users may open one.
+    ///
+    /// # Errors
+    /// Fails if the client is not authenticated, or the node has just started and no leader responds in time.
+    pub async fn authorize_stream(&self, context: &RequestContext) -> Result<(), Error> {
+        let freshness =
+            if self.0.node.has_caught_up() { Freshness::ConfirmDenial } else { Freshness::Confirmed };
+        self.0.authorizer.authorize(context, Permission::Authenticated, freshness).await
+    }
+
     /// Yields `items` until the caller loses `permission`, and then ends the stream with the denial error.
     pub(crate) fn while_authorized<T: Send + 'static>(
         &self,

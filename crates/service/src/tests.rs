@@ -14,7 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::admission::{Account, Work};
+use crate::admission::{Account, RequestKind, Work};
 
 #[derive(Debug)]
 struct Isolated;
@@ -213,7 +213,8 @@ async fn the_keep_alives_of_one_user_leave_permits_for_those_of_another() {
 fn streams_take_nothing_from_calls_and_leave_memory_for_other_users() {
     let admission = Admission::new(&Limits::default());
     let reserve = |user, is_stream| {
-        let account = Account { tenant: Tenant::user(user), is_anonymous: false, is_stream };
+        let kind = if is_stream { RequestKind::Stream } else { RequestKind::Unary };
+        let account = Account { tenant: Tenant::user(user), is_anonymous: false, kind };
         admission.connect(Remote::default()).reserve(account, 0).unwrap()
     };
     let (mut responses, mut queued) = (Vec::new(), Vec::new());

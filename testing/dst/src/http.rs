@@ -66,6 +66,15 @@ impl Response {
         self.headers.get(lograft::client::OUTCOME).is_some_and(|outcome| outcome == "not-applied")
     }
 
+    /// Reads a body in Prometheus's text format up to the metric `name`, and returns its value.
+    pub(crate) async fn sample(&mut self, name: &str) -> Option<f64> {
+        loop {
+            if let Some(value) = self.line().await?.strip_prefix(name) {
+                return value.trim().parse().ok();
+            }
+        }
+    }
+
     /// Reads the body as JSON; `None` if it is truncated.
     pub(crate) async fn json(&mut self) -> Option<Value> {
         let mut body = Vec::new();

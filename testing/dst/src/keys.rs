@@ -21,6 +21,7 @@ mod watchers;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lograft::client::v1::op::Op;
 use lograft::client::v1::op_result::Result as OpResult;
 use lograft::client::{Options, RawClient, v1};
@@ -35,6 +36,8 @@ use transport::{Failure, Transport};
 const WRITERS: u64 = 4;
 /// Additional writers, which use etcd's API.
 const ETCD_WRITERS: u64 = 2;
+/// Additional writers, which share one client.
+const PIPELINED_WRITERS: u64 = 4;
 const WATCHERS: u64 = 5;
 /// Clients that open one short watch after another.
 const VISITORS: u64 = 2;
@@ -85,17 +88,32 @@ impl Writer {
             if locked(&self.seen).has_ended {
                 return;
             }
-            let id = format!("{}.{count}", self.name);
-            match self.requests.chance.below(10) {
-                0..5 if self.uses_etcd() => self.write_marked(&id).await,
-                0..5 => {
-                    let operation = self.requests.write();
-                    self.write_until_answered(operation, &id).await;
-                }
-                5 | 6 => self.write_once(&id).await,
-                _ => self.read().await,
-            }
+            self.step(count).await;
             sleep_ms(self.requests.chance.below(50)).await;
+        }
+    }
+
+    /// Runs writers that share a client. They begin each step together, so that the client pipelines their requests.
+    async fn run_together(mut writers: Vec<Self>) {
+        for count in 0_u64.. {
+            if locked(&writers[0].seen).has_ended {
+                return;
+            }
+            join_all(writers.iter_mut().map(|writer| writer.step(count))).await;
+            sleep_ms(writers[0].requests.chance.below(150)).await;
+        }
+    }
+
+    async fn step(&mut self, count: u64) {
+        let id = format!("{}.{count}", self.name);
+        match self.requests.chance.below(10) {
+            0..5 if self.uses_etcd() => self.write_marked(&id).await,
+            0..5 => {
+                let operation = self.requests.write();
+                self.write_until_answered(operation, &id).await;
+            }
+            5 | 6 => self.write_once(&id).await,
+            _ => self.read().await,
         }
     }
 
@@ -214,6 +232,18 @@ impl Writer {
     }
 }
 
+/// Waits until one of the nodes reports a pipelined operation.
+async fn pipeline_is_used(endpoints: Vec<String>) {
+    for endpoint in endpoints.iter().cycle() {
+        if let Some(mut metrics) = crate::http::send(endpoint, "GET /metrics", &[], "").await
+            && metrics.sample("lograft_pipelined_operations_total").await.is_some_and(|count| count > 0.0)
+        {
+            return;
+        }
+        sleep_ms(50).await;
+    }
+}
+
 /// Sends a DeleteRange with a `limit` twice under one request id. The retry must delete nothing more.
 async fn delete_a_page(
     transports: [Transport; 2],
@@ -329,6 +359,18 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             _ => cluster.spawn(writer.run()),
         });
     }
+    let options = Options { request_ids: chance.percent(50), ..cluster.options(&nodes) };
+    let client = RawClient::new(&options).expect("the endpoints are valid");
+    let together = (0..PIPELINED_WRITERS).map(|number| Writer {
+        name: format!("p{number}"),
+        transports: vec![Transport::Library(client.clone())],
+        http: cluster.endpoints().into_iter().map(|endpoint| Transport::Http(endpoint, None)).collect(),
+        seen: Arc::clone(&seen),
+        verdict: cluster.verdict.clone(),
+        requests: Generator::new(chance.seed(), "k/", LEASE),
+    });
+    let together = Writer::run_together(together.collect());
+    writers.push(cluster.spawn(together));
     let watchers =
         (0..WATCHERS + VISITORS).map(|number| watchers::spawn(cluster, number, &seen, chance)).collect();
     let etcd_watcher =
@@ -344,6 +386,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         ));
     }
     cluster.run_for(Duration::from_secs(1))?;
+    cluster.wait("a node has served a pipeline", pipeline_is_used(cluster.endpoints()))?;
     locked(&seen).has_ended = true;
     cluster.join("all writes are answered", writers)?;
     // Make a final change that most watchers must receive. The others receive a progress notification.

@@ -11,12 +11,14 @@ use axum::http::{HeaderMap, HeaderName};
 const MAX_MARGIN: Duration = Duration::from_millis(250);
 
 /// Returns how long the node may work on a request; `None` if the `grpc-timeout` header is missing or malformed.
-///
-/// This is the client's timeout minus a margin of one fifth (at most 250 ms). The margin lets the response arrive
-/// before the client gives up, so that the client learns the outcome of its write.
 pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
-    let timeout = parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?)?;
-    Some(timeout.saturating_sub((timeout / 5).min(MAX_MARGIN)))
+    parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?).map(without_margin)
+}
+
+/// Returns the client's timeout minus a margin of one fifth (at most 250 ms). The margin lets the response arrive
+/// before the client gives up, so that the client learns the outcome of its write.
+pub(super) fn without_margin(timeout: Duration) -> Duration {
+    timeout.saturating_sub((timeout / 5).min(MAX_MARGIN))
 }
 
 /// Parses a `grpc-timeout` value: at most eight digits and a unit, as the gRPC protocol specifies.

@@ -32,10 +32,10 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::server::Grpc;
 use tonic::{Status, Streaming};
 
-use super::{Kind, Method, SizeLimit, deadline, error_response};
+use super::{Kind, Method, SizeLimit, deadline, error_response, pipeline};
 use crate::call::{Admit, Call};
 use crate::decode_guard::Nesting;
-use crate::error::{from_status, shorten, status};
+use crate::error::{from_status, status, unreadable};
 use crate::{Served, Session};
 
 /// The size of the gRPC message prefix: a compression flag and a big-endian length.
@@ -118,6 +118,16 @@ impl Incoming {
             let request = Request::from_parts(parts, read_ahead(body, call.context.reservation().clone()));
             let requests = decode(method, request, method.limit.bytes(call.limits()))?;
             Ok(stream_response(handler(call, requests).await?))
+        })
+    }
+
+    /// Serves `Kv.Pipeline`. The method's decode guard applies to each operation, not to the whole message.
+    pub(super) fn pipeline(self) -> impl Future<Output = Served> + Send {
+        let method = self.method;
+        self.exchange(0, move |call, parts, body| async move {
+            let requests =
+                split_messages(Request::from_parts(parts, body), method.limit.bytes(call.limits()))?;
+            Ok(framed_response(pipeline::open(call, requests, method.nesting).await?))
         })
     }
 
@@ -247,7 +257,26 @@ fn stream_response<Resp: Message + 'static>(mut messages: Messages<Resp>) -> Res
         let is_first = !std::mem::replace(&mut has_ended, true);
         Poll::Ready(is_first.then(|| status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
     });
-    let mut response = Response::new(Body::new(StreamBody::new(frames)));
+    grpc_response(Body::new(StreamBody::new(frames)))
+}
+
+/// Sends messages that already have their prefixes, and then the status.
+fn framed_response(messages: Messages<Bytes>) -> Response<Body> {
+    let frames = stream::unfold(Some(messages), |messages| async move {
+        let mut messages = messages?;
+        let end = match messages.next().await {
+            Some(Ok(message)) => return Some((Ok(Frame::data(message)), Some(messages))),
+            Some(Err(error)) => status(&error),
+            None => Status::ok(""),
+        };
+        let mut trailers = HeaderMap::new();
+        Some((end.add_header(&mut trailers).map(|()| Frame::trailers(trailers)), None))
+    });
+    grpc_response(Body::new(StreamBody::new(frames.fuse())))
+}
+
+fn grpc_response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
@@ -259,12 +288,8 @@ pub(crate) async fn read_message(
     parts: Parts,
     body: Body,
 ) -> Result<(Request<Body>, usize), Error> {
-    let limit = size_limit.bytes(call.limits());
-    let check_size = |bytes| {
-        let flag = if matches!(size_limit, SizeLimit::Request) { " (--max-request-bytes)" } else { "" };
-        let message = || format!("request is {bytes} bytes, the limit is {limit}{flag}");
-        if bytes > limit { Err(Error::rejected(Reason::RequestTooLarge, message())) } else { Ok(()) }
-    };
+    let front_end = Arc::clone(&call.front_end);
+    let check_size = |bytes| size_limit.check(bytes, front_end.service.limits());
     let check = |received: &[u8]| match split_prefix(received) {
         Some((_, length, rest)) if rest.len() > length => {
             Err(Error::invalid("the request has more than one message: send one in each call"))
@@ -410,10 +435,7 @@ impl<Req: Message + Default, Resp> tonic::codec::Decoder for Codec<Req, Resp> {
         if let Some(nesting) = self.nesting {
             nesting.check(buffer.chunk()).map_err(|error| status(&error))?;
         }
-        let unreadable = |error: prost::DecodeError| {
-            format!("the request cannot be read: {}", shorten(&error.to_string()))
-        };
-        Req::decode(buffer).map(Some).map_err(|error| status(&Error::invalid(unreadable(error))))
+        Req::decode(buffer).map(Some).map_err(|error| status(&unreadable(&error)))
     }
 
     fn buffer_settings(&self) -> BufferSettings {

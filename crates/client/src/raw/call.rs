@@ -5,7 +5,8 @@ use std::task::{Context, Poll};
 use bytes::{Buf, BufMut, Bytes};
 use futures_util::future::BoxFuture;
 use futures_util::future::Map;
-use futures_util::{FutureExt, stream};
+use futures_util::{FutureExt, Stream, stream};
+use lograft_proto::pipeline::Payload;
 use prost::Message;
 use tonic::body::Body;
 use tonic::client::Grpc;
@@ -15,7 +16,7 @@ use tonic::codegen::{Service, StdError, http};
 use tonic::transport::{self, Channel, channel};
 use tonic::{Request, Status, Streaming};
 
-use super::{Error, v1};
+use super::{Error, pipeline, v1};
 
 /// The largest response: a server may allow values far above the default limit of gRPC clients.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
@@ -29,7 +30,12 @@ type ResponseFuture<A> = BoxFuture<'static, Result<A, Status>>;
 pub(super) struct Call<A> {
     method: &'static str,
     send: fn(Grpc<Checked>, PathAndQuery, Request<Bytes>) -> ResponseFuture<A>,
+    /// Set if the call can also be an operation of a pipeline.
+    pub(super) pipelined: Option<Pipelined<A>>,
 }
+
+/// How a call's request becomes an operation of a pipeline, and how the operation's result becomes its response.
+type Pipelined<A> = (fn(Bytes) -> Payload, fn(Bytes) -> A);
 
 impl<A> Clone for Call<A> {
     fn clone(&self) -> Self {
@@ -48,7 +54,8 @@ impl Call<Bytes> {
                 Ok(grpc.unary(request, path, RawCodec).await?.into_inner())
             })
         };
-        Self { method, send }
+        let unchanged: fn(Bytes) -> Bytes = std::convert::identity;
+        Self { method, send, pipelined: pipeline::payload_for(method).map(|payload| (payload, unchanged)) }
     }
 
     /// A call to a bidirectional streaming method that sends one request and returns the first response.
@@ -61,7 +68,7 @@ impl Call<Bytes> {
                 answers.message().await?.ok_or_else(|| Status::unavailable("the node is shutting down"))
             })
         };
-        Self { method, send }
+        Self { method, send, pipelined: None }
     }
 }
 
@@ -74,16 +81,30 @@ impl Call<Streaming<Bytes>> {
                 Ok(grpc.server_streaming(request, path, RawCodec).await?.into_inner())
             })
         };
-        Self { method, send }
+        Self { method, send, pipelined: None }
     }
 }
 
 impl<A> Call<A> {
     /// Sends the request on `channel`.
     pub(super) fn send(self, channel: Channel, request: Request<Bytes>) -> ResponseFuture<A> {
-        let grpc = Grpc::new(Checked(channel)).max_decoding_message_size(MAX_ANSWER_BYTES);
-        (self.send)(grpc, PathAndQuery::from_static(self.method), request)
+        (self.send)(grpc(channel), PathAndQuery::from_static(self.method), request)
     }
+}
+
+/// Opens a bidirectional stream, and returns its responses.
+pub(super) async fn bidirectional(
+    channel: Channel,
+    method: &'static str,
+    request: Request<impl Stream<Item = Bytes> + Send + 'static>,
+) -> Result<Streaming<Bytes>, Status> {
+    let mut grpc = grpc(channel);
+    ready(&mut grpc).await?;
+    Ok(grpc.streaming(request, PathAndQuery::from_static(method), RawCodec).await?.into_inner())
+}
+
+fn grpc(channel: Channel) -> Grpc<Checked> {
+    Grpc::new(Checked(channel)).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// A channel that fails a call whose response is not gRPC, before tonic tries to decode a proxy's error page.

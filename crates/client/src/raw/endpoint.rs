@@ -7,11 +7,11 @@
 use std::future::ready;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -20,6 +20,7 @@ use tonic::codegen::http::uri::InvalidUri;
 use tonic::transport::{self, Channel};
 
 use super::failure::Failure;
+use super::pipeline::Pipeline;
 use crate::Error;
 use lograft_net::HttpUrl;
 use lograft_net::tls::{self, TlsFiles};
@@ -38,13 +39,16 @@ pub(super) struct Endpoint {
     tls: Option<(ServerName<'static>, TlsFiles)>,
     transport: transport::Endpoint,
     dial_timeout: Duration,
-    /// The lock is held while connecting, so that only one call connects.
-    connection: Mutex<Option<Connection>>,
+    connection: Mutex<Option<Arc<Connection>>>,
+    /// Held while connecting, so that only one call connects. Calls on an open connection do not queue for it.
+    connecting: tokio::sync::Mutex<()>,
 }
 
+/// An established connection, shared by the calls that use it.
 #[derive(Debug)]
-struct Connection {
-    channel: Channel,
+pub(super) struct Connection {
+    pub(super) channel: Channel,
+    pub(super) pipeline: Pipeline,
     /// Tracks whether the connection is open. The stream holds the matching `Arc` and drops it on close.
     open: Weak<()>,
 }
@@ -85,6 +89,7 @@ impl Endpoint {
             transport,
             dial_timeout,
             connection: Mutex::default(),
+            connecting: tokio::sync::Mutex::default(),
         })
     }
 
@@ -97,6 +102,7 @@ impl Endpoint {
             tls: self.tls.clone(),
             transport: self.transport.clone(),
             connection: Mutex::default(),
+            connecting: tokio::sync::Mutex::default(),
             ..*self
         }
     }
@@ -126,25 +132,35 @@ impl Endpoint {
     }
 
     /// Returns the open connection, connecting first if necessary. The error describes why connecting failed.
-    pub(super) async fn channel(&self, deadline: Instant) -> Result<Channel, Failure> {
-        let Ok(mut connection) = timeout_at(deadline, self.connection.lock()).await else {
-            return Err(Failure::unreachable("timed out waiting for a connection"));
-        };
-        if let Some(connection) = connection.as_ref().filter(|connection| connection.open.strong_count() > 0)
-        {
-            return Ok(connection.channel.clone());
+    pub(super) async fn connection(&self, deadline: Instant) -> Result<Arc<Connection>, Failure> {
+        let open = || self.current().clone().filter(|connection| connection.open.strong_count() > 0);
+        if let Some(connection) = open() {
+            return Ok(connection);
         }
-        *connection = None;
-        let is_interrupted = AtomicBool::new(false);
-        let fresh = self.connect(deadline, &is_interrupted).await;
-        let fresh = fresh
-            .map_err(|why| Failure::NotConnected { why, is_interrupted: is_interrupted.into_inner() })?;
-        Ok(connection.insert(fresh).channel.clone())
+        // Boxed to keep the future of each call small.
+        Box::pin(async {
+            let Ok(_connecting) = timeout_at(deadline, self.connecting.lock()).await else {
+                return Err(Failure::unreachable("timed out waiting for a connection"));
+            };
+            if let Some(connection) = open() {
+                return Ok(connection);
+            }
+            let is_interrupted = AtomicBool::new(false);
+            let fresh = self.connect(deadline, &is_interrupted).await;
+            let fresh = fresh
+                .map_err(|why| Failure::NotConnected { why, is_interrupted: is_interrupted.into_inner() })?;
+            Ok(Arc::clone(self.current().insert(Arc::new(fresh))))
+        })
+        .await
     }
 
-    /// Drops the connection, so that the next call reconnects.
-    pub(super) async fn disconnect(&self) {
-        *self.connection.lock().await = None;
+    /// Drops the connection, so that the next call reconnects. Calls in flight continue on it.
+    pub(super) fn disconnect(&self) {
+        *self.current() = None;
+    }
+
+    fn current(&self) -> MutexGuard<'_, Option<Arc<Connection>>> {
+        self.connection.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens a connection. Only `deadline` limits the DNS lookup; TCP and the handshake each get the dial timeout.
@@ -196,7 +212,7 @@ impl Endpoint {
             let channel = net::channel(self.transport.clone(), Box::new(once)).await;
             let channel = channel.map_err(|error| io::Error::other(root_cause(&error)))?;
             first_bytes.await.map_err(|_| io::Error::other(self.why_closed()))?;
-            Ok(Connection { channel, open: Arc::downgrade(&open) })
+            Ok(Connection { channel, pipeline: Pipeline::default(), open: Arc::downgrade(&open) })
         };
         let limit = self.stage_timeout(deadline);
         timeout_at(deadline.min(Instant::now() + limit), handshake).await.unwrap_or_else(|_| {

@@ -200,7 +200,7 @@ fn describe_failures(failures: &[(&str, Failure)]) -> String {
 }
 
 /// Whether the node reported that the request was not applied and never will be.
-fn is_not_applied(status: &Status) -> bool {
+pub(super) fn is_not_applied(status: &Status) -> bool {
     status.metadata().get(OUTCOME).is_some_and(|outcome| outcome == "not-applied")
 }
 

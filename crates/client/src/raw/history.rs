@@ -154,7 +154,7 @@ impl Undo {
                 Ok(Ok(None)) => Failure::Status(tonic::Status::unavailable("the undo ended early")),
                 Ok(Err(status)) => Failure::Status(status),
                 Err(_) => {
-                    self.client.endpoints[at].disconnect().await;
+                    self.client.endpoints[at].disconnect();
                     Failure::Silent(waited)
                 }
             };

@@ -75,7 +75,7 @@ impl RawWatch {
                     return Ok(response);
                 }
                 // The connection may be dead, or blocked by unread data of other watches.
-                Err(_) => self.client.endpoints[at].disconnect().await,
+                Err(_) => self.client.endpoints[at].disconnect(),
                 Ok(Ok(None)) => {}
                 Ok(Err(status)) => {
                     if let Some(error) = Error::from_watch(&status) {

@@ -196,12 +196,12 @@ impl RawClient {
     async fn send_until_answered(&self, call: Call<Bytes>, message: &mut dyn Write) -> Result<Bytes, Error> {
         let deadline = self.deadline();
         let mut attempts = Attempts::new(self, message, deadline);
-        let connect = |at: usize| self.endpoints[at].channel(deadline).boxed();
+        let connect = |at: usize| self.endpoints[at].connection(deadline).boxed();
         let mut unsent = Vec::new();
         // If the connection is lost before the write is sent, connect again. That may happen repeatedly, so there is a
         // limit.
         while unsent.len() < 2 * self.endpoints.len() {
-            let (at, channel) = match self.race(deadline, &[], connect).await {
+            let (at, connection) = match self.race(deadline, &[], connect).await {
                 Ok(connected) => connected,
                 // A node that rejected an earlier attempt, or did not respond to it, may be restarting.
                 Err(_) if attempts.was_sent() && attempts.backoff.next().await => continue,
@@ -214,7 +214,7 @@ impl RawClient {
             };
             let address = self.endpoints[at].address();
             let (until, encoded) = (attempts.next_deadline(), attempts.message.encoded());
-            match self.call(at, channel, call, encoded, until).await {
+            match self.call(at, &connection, call, encoded, until).await {
                 Ok(answer) => {
                     self.cluster.responded(cluster_of(&answer));
                     return Ok(answer);

@@ -24,6 +24,7 @@ mod keys;
 mod locks;
 mod mirrors;
 mod mute_port;
+mod pipelining;
 mod proxies;
 mod setup;
 mod watches;

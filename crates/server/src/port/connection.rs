@@ -27,8 +27,9 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use lograft_actor::Activity;
+use lograft_api::Session;
 use lograft_net::{Duplex, Stream};
-use lograft_service::admission::MAX_HEAD_BYTES;
+use lograft_service::admission::{MAX_HEAD_BYTES, STREAM_WINDOW_BYTES};
 use lograft_service::{Error, Reason};
 use tokio::sync::watch;
 use tokio::time::{Instant, interval_at, sleep, timeout};
@@ -43,10 +44,9 @@ use super::usage::ConnectionUsage;
 use super::{Audience, Port, Routes};
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 
-/// The HTTP/2 flow-control window of a stream. It fits a whole request, so that a Set never waits for a window update.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// The HTTP/2 flow-control window of a connection. It bounds only the bytes that the server has not read yet. The
-/// server reads bytes as soon as they arrive, and then counts them against the request's memory reservation.
+/// server reads bytes as soon as they arrive, and then counts them against the request's memory reservation. Only a
+/// pipeline may pause, and it reserves its stream's window first.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The timeout for receiving the headers of an HTTP/1.1 request, measured from the end of the previous request.
 const HEAD: Duration = Duration::from_secs(90);
@@ -120,7 +120,7 @@ fn http(max_streams: u32) -> Http {
         .max_concurrent_streams(max_streams)
         .max_local_error_reset_streams(MAX_LATE_FRAMES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES as u32)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size(MAX_HEAD_BYTES as u32);
     http
@@ -216,6 +216,8 @@ async fn serve_stream(
             Target::Router(Box::new(port), router, activity.map(|activity| (remote.certificate, activity)))
         }
     };
+    let session = if let Target::Api(_, session) = &target { Some(session.clone()) } else { None };
+    let end_pipelines = || session.iter().for_each(Session::begin_close);
     let routes = Handler { target, usage: Arc::clone(&usage), is_closing: Arc::clone(&leaving) };
     let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
     let mut first = pin!(sleep(timeouts.first_bytes));
@@ -249,12 +251,14 @@ async fn serve_stream(
                 leaving.store(true, Ordering::Relaxed);
                 if spoken.get() == Some(&Version::HTTP_2) {
                     served.as_mut().graceful_shutdown();
+                    end_pipelines();
                 }
             }
             () = &mut certificate_invalidated, if cut.is_none() => {
                 debug!("closing connection: its certificate has expired, or its CA is no longer trusted");
                 leaving.store(true, Ordering::Relaxed);
                 served.as_mut().graceful_shutdown();
+                end_pipelines();
                 cut.set(Some(sleep(timeouts.close_grace)));
             }
             Some(()) = OptionFuture::from(cut.as_mut().as_pin_mut()), if cut.is_some() => return,
@@ -262,6 +266,7 @@ async fn serve_stream(
             _ = stopping.changed(), if !stopped => {
                 stopped = true;
                 served.as_mut().graceful_shutdown();
+                end_pipelines();
             }
         }
     };

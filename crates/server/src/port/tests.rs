@@ -34,6 +34,7 @@ mod admission;
 mod endings;
 mod library_errors;
 mod members;
+mod pipeline;
 mod ports;
 mod wire;
 

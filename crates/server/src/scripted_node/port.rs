@@ -151,6 +151,11 @@ impl Port {
         Self { address, script, handle, front_end, stop: Some(stop), server }
     }
 
+    /// How many operations the pipelines of this port have started.
+    pub fn pipelined_operations(&self) -> u64 {
+        self.front_end.as_ref().expect("must be a client port").admission().pipelined_operations()
+    }
+
     /// The memory that the requests to this port hold.
     pub(crate) fn reserved_bytes(&self) -> usize {
         self.front_end.as_ref().expect("must be a client port").admission().reserved_bytes()

@@ -1,0 +1,364 @@
+//! Sends concurrent Gets, Sets, Deletes and transactions on one `Kv.Pipeline` stream per connection.
+//!
+//! The stream is only another transport for a single attempt. It yields the bytes or the status that a unary call
+//! would, so retries and failover do not depend on it.
+//!
+//! No call waits for the stream to open. Calls stay unary until the node has answered an empty first message, which
+//! also covers proxies that do not pass bidirectional streams. A lone call is always unary, because batching would only
+//! add to its latency.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream;
+use lograft_net::wording::status_message;
+use lograft_proto::pipeline::{self, MAX_OPERATIONS, MAX_REQUEST_BYTES, Operation, OperationResult, Payload};
+use prost::Message;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status, Streaming};
+use tonic_types::{ErrorDetails, StatusExt};
+
+use super::call::bidirectional;
+use super::failure::is_not_applied;
+use crate::{FOUND_MOD_REVISION, OUTCOME, Reason, v1};
+
+/// Larger requests are sent as unary calls. HTTP/2 interleaves those with the stream, so they do not hold it up.
+const MAX_PIPELINED_BYTES: usize = 64 << 10;
+
+/// The most bytes that the id, the timeout and the framing add to a request.
+const OPERATION_OVERHEAD_BYTES: usize = 32;
+
+/// A stream is closed after one to two such periods without an operation, because it holds memory on the node.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the node may take to answer the first message.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause after a stream could not be opened. The cause may be permanent, so attempts must be rare.
+const REOPEN_AFTER: Duration = Duration::from_secs(5);
+
+/// Returns the function that wraps a request for a pipeline, if pipelines can carry the RPC `method`.
+pub(super) fn payload_for(method: &str) -> Option<fn(Bytes) -> Payload> {
+    match method {
+        "/lograft.v1.Kv/Get" => Some(Payload::Get),
+        "/lograft.v1.Kv/Set" => Some(Payload::Set),
+        "/lograft.v1.Kv/Delete" => Some(Payload::Delete),
+        "/lograft.v1.Kv/Txn" => Some(Payload::Txn),
+        _ => None,
+    }
+}
+
+/// The pipeline of one connection. Dropping it ends its stream.
+#[derive(Debug, Default)]
+pub(super) struct Pipeline(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    state: Mutex<State>,
+    /// Notified when an operation is queued, or fewer are in flight than before.
+    sendable: Notify,
+    dropped: Notify,
+}
+
+/// `queued` and `sent` are empty unless the stream is open, and hold only operations whose caller is still waiting.
+#[derive(Debug, Default)]
+struct State {
+    phase: Phase,
+    /// The number of live [`Attempt`]s, including those that are unary calls.
+    attempts: usize,
+    last_id: u64,
+    queued: BTreeMap<u64, Queued>,
+    /// The operations that may have reached the node: at most [`MAX_OPERATIONS`], which is what it executes at a time.
+    sent: BTreeMap<u64, oneshot::Sender<Reply>>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Phase {
+    #[default]
+    Closed,
+    Opening,
+    /// The node has checked that it belongs to this cluster.
+    Open {
+        cluster: u64,
+    },
+    /// The stream could not be opened.
+    Unavailable {
+        until: Instant,
+    },
+}
+
+#[derive(Debug)]
+struct Queued {
+    request: Payload,
+    deadline: Instant,
+    reply: oneshot::Sender<Reply>,
+}
+
+/// The result of an operation; `None` if the stream has ended and the node certainly did not execute it.
+type Reply = Option<Result<Bytes, Status>>;
+
+/// A call in flight on a connection. Dropping it withdraws its operation from the queue.
+#[derive(Debug)]
+pub(super) struct Attempt<'a> {
+    shared: &'a Shared,
+    /// The id and the reply of the operation; `None` if the call is unary, or has its reply.
+    operation: Option<(u64, oneshot::Receiver<Reply>)>,
+}
+
+impl Pipeline {
+    /// Begins a call to `cluster`. If other calls are in flight, queues it on the stream, or opens the stream for later
+    /// calls. `connect` returns the channel and the metadata for that.
+    pub(super) fn begin(
+        &self,
+        request: Payload,
+        deadline: Instant,
+        cluster: Option<u64>,
+        connect: impl FnOnce() -> (Channel, Request<()>),
+    ) -> Attempt<'_> {
+        let mut attempt = Attempt { shared: &self.0, operation: None };
+        let mut state = self.0.state();
+        state.attempts += 1;
+        let is_suitable = state.attempts > 1 && request.bytes().len() <= MAX_PIPELINED_BYTES;
+        // The node checks the cluster id only when the stream opens, so the id must be known by then.
+        let Some(cluster) = cluster.filter(|_| is_suitable) else { return attempt };
+        match state.phase {
+            Phase::Open { cluster: checked } if checked == cluster => {
+                let (reply, replied) = oneshot::channel();
+                state.last_id += 1;
+                let (id, is_first) = (state.last_id, state.queued.is_empty());
+                state.queued.insert(id, Queued { request, deadline, reply });
+                attempt.operation = Some((id, replied));
+                drop(state);
+                if is_first {
+                    self.0.sendable.notify_one();
+                }
+            }
+            Phase::Open { .. } | Phase::Opening => {}
+            Phase::Unavailable { until } if Instant::now() < until => {}
+            Phase::Closed | Phase::Unavailable { .. } => {
+                state.phase = Phase::Opening;
+                drop(state);
+                let (channel, metadata) = connect();
+                let driver = Driver { shared: Arc::clone(&self.0), end: None };
+                tokio::spawn(driver.run(channel, metadata, cluster));
+            }
+        }
+        attempt
+    }
+}
+
+impl Drop for Pipeline {
+    fn drop(&mut self) {
+        self.0.dropped.notify_one();
+    }
+}
+
+impl Attempt<'_> {
+    /// Waits for the result. Returns `None` if the node has not executed the request, which must then be sent as a
+    /// unary call.
+    pub(super) async fn reply(&mut self) -> Reply {
+        let reply = (&mut self.operation.as_mut()?.1).await;
+        self.operation = None;
+        reply.unwrap_or_else(|_| Some(Err(broken(None))))
+    }
+
+    /// Gives up the call. Returns whether it was still queued, and so will never be sent.
+    pub(super) fn withdraw(self) -> bool {
+        self.operation.as_ref().is_some_and(|(id, _)| self.shared.state().queued.remove(id).is_some())
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        let mut state = self.shared.state();
+        state.attempts -= 1;
+        if let Some((id, _)) = &self.operation
+            && state.queued.remove(id).is_none()
+            && state.sent.remove(id).is_some()
+        {
+            self.shared.sendable.notify_one();
+        }
+    }
+}
+
+/// The task that runs one stream. However it ends, its drop replies to all remaining operations.
+struct Driver {
+    shared: Arc<Shared>,
+    /// The error with which the stream has ended.
+    end: Option<Status>,
+}
+
+impl Driver {
+    async fn run(mut self, channel: Channel, metadata: Request<()>, cluster: u64) {
+        let shared = &self.shared;
+        let stream = async {
+            let (requests, responses) = timeout(OPEN_TIMEOUT, open(channel, metadata)).await.ok()??;
+            shared.state().phase = Phase::Open { cluster };
+            tokio::select! {
+                biased;
+                end = shared.receive(responses) => end.err(),
+                // If the node has stopped reading, its remaining results and its status are still to come.
+                () = async { shared.send(requests).await; std::future::pending().await } => None,
+                () = shared.idle() => None,
+            }
+        };
+        let end = tokio::select! {
+            biased;
+            () = shared.dropped.notified() => None,
+            end = stream => end,
+        };
+        self.end = end;
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        let mut state = self.shared.state();
+        state.phase = match state.phase {
+            Phase::Opening => Phase::Unavailable { until: Instant::now() + REOPEN_AFTER },
+            Phase::Open { .. } | Phase::Closed | Phase::Unavailable { .. } => Phase::Closed,
+        };
+        let (queued, sent) = (std::mem::take(&mut state.queued), std::mem::take(&mut state.sent));
+        drop(state);
+        let may_be_executed = !self.end.as_ref().is_some_and(is_not_applied);
+        for reply in sent.into_values() {
+            drop(reply.send(may_be_executed.then(|| Err(broken(self.end.as_ref())))));
+        }
+        for Queued { reply, .. } in queued.into_values() {
+            drop(reply.send(None));
+        }
+    }
+}
+
+/// Opens a stream, and waits for the response to an empty message.
+async fn open(channel: Channel, metadata: Request<()>) -> Option<(mpsc::Sender<Bytes>, Streaming<Bytes>)> {
+    let (requests, mut messages) = mpsc::channel(1);
+    requests.try_send(Bytes::new()).ok()?;
+    let request = metadata.map(|()| stream::poll_fn(move |context| messages.poll_recv(context)));
+    let mut responses = bidirectional(channel, "/lograft.v1.Kv/Pipeline", request).await.ok()?;
+    responses.message().await.ok()??;
+    Some((requests, responses))
+}
+
+impl Shared {
+    /// Sends the queued operations in batches, until the request stream is closed.
+    async fn send(&self, requests: mpsc::Sender<Bytes>) {
+        while let Ok(permit) = requests.reserve().await {
+            let operations = loop {
+                let operations = self.state().take_batch();
+                if !operations.is_empty() {
+                    break operations;
+                }
+                self.sendable.notified().await;
+                // tokio runs a woken task next. Let the other ready callers go first, or each batch would have one
+                // operation.
+                yield_now().await;
+            };
+            permit.send(pipeline::Request { operations }.encode_to_vec().into());
+        }
+    }
+
+    /// Passes results to their callers, until the stream ends.
+    async fn receive(&self, mut responses: Streaming<Bytes>) -> Result<(), Status> {
+        while let Some(message) = responses.message().await? {
+            // Decoding from a slice copies each result. Otherwise a value would keep its whole batch in memory.
+            let response = pipeline::Response::decode(&message[..])
+                .map_err(|error| Status::internal(format!("the response cannot be read: {error}")))?;
+            let (replies, has_queued): (Vec<_>, _) = {
+                let mut state = self.state();
+                let replies = response.results.iter().map(|result| state.sent.remove(&result.id)).collect();
+                (replies, !state.queued.is_empty())
+            };
+            if has_queued {
+                self.sendable.notify_one();
+            }
+            for (result, reply) in response.results.into_iter().zip(replies) {
+                if let Some(reply) = reply {
+                    drop(reply.send(Some(unary_result(result))));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until there has been no operation for [`IDLE_TIMEOUT`].
+    async fn idle(&self) {
+        loop {
+            let last_id = self.state().last_id;
+            sleep(IDLE_TIMEOUT).await;
+            let state = self.state();
+            if state.last_id == last_id && state.queued.is_empty() && state.sent.is_empty() {
+                return;
+            }
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Marks as many queued operations as sent as fit into one message, and returns them.
+    fn take_batch(&mut self) -> Vec<Operation> {
+        let (mut operations, mut size_bytes, now) = (Vec::new(), 0, Instant::now());
+        while self.sent.len() < MAX_OPERATIONS
+            && let Some(first) = self.queued.first_entry()
+        {
+            size_bytes += OPERATION_OVERHEAD_BYTES + first.get().request.bytes().len();
+            if size_bytes > MAX_REQUEST_BYTES {
+                break;
+            }
+            let (id, Queued { request, deadline, reply }) = first.remove_entry();
+            // A timeout of 0 would mean none.
+            let timeout_ms = (deadline.saturating_duration_since(now).as_millis() as u64).max(1);
+            operations.push(Operation { id, timeout_ms, request: Some(request) });
+            self.sent.insert(id, reply);
+        }
+        operations
+    }
+}
+
+/// Converts a result into what a unary call would have returned.
+fn unary_result(result: OperationResult) -> Result<Bytes, Status> {
+    match (result.error, result.response) {
+        (Some(error), _) => Err(status(*error)),
+        (None, Some(response)) => Ok(response.bytes().clone()),
+        (None, None) => Err(Status::internal("the response cannot be read: it is empty")),
+    }
+}
+
+fn status(error: v1::PipelineError) -> Status {
+    let v1::PipelineError { code, message, reason, outcome, found_mod_revision, oldest_revision } = error;
+    let mut metadata = MetadataMap::new();
+    if let Some(outcome) = outcome.parse().ok().filter(|_| !outcome.is_empty()) {
+        metadata.insert(OUTCOME, outcome);
+    }
+    if let Some(found) = found_mod_revision {
+        metadata.insert(FOUND_MOD_REVISION, found.into());
+    }
+    let details = match oldest_revision {
+        Some(oldest) => {
+            let info = [("oldest_revision".to_owned(), oldest.to_string())];
+            ErrorDetails::with_error_info(reason, Reason::DOMAIN, info)
+        }
+        None => ErrorDetails::with_error_info(reason, Reason::DOMAIN, []),
+    };
+    Status::with_error_details_and_metadata(Code::from_i32(code), message, details, metadata)
+}
+
+/// The error of an operation that may have been executed, but whose stream has ended with `end`.
+///
+/// It is a transport error, like that of a broken connection. The stream's own status says nothing about the operation:
+/// UNAUTHENTICATED, for example, would be taken for a rejection.
+fn broken(end: Option<&Status>) -> Status {
+    let why = end.map_or_else(|| "the node closed the stream".to_owned(), status_message);
+    Status::from_error(Box::new(io::Error::other(why)))
+}
