@@ -1,4 +1,4 @@
-//! Local three-node clusters and their resource usage, for the load benchmarks.
+//! Local clusters and their resource usage, for the load benchmarks.
 
 pub(crate) mod etcd;
 
@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 /// The program that was built with the benchmark.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_lograft");
-const NODES: u16 = 3;
 
 /// A local cluster. Kills its processes when dropped.
 pub(crate) struct Cluster {
@@ -44,7 +43,18 @@ impl Drop for Cluster {
     }
 }
 
+/// Starts three nodes.
+#[allow(dead_code, reason = "not every benchmark has three nodes")]
 pub(crate) fn start(
+    program: &Path,
+    ports: u16,
+    flags: impl Fn(&Path, &str, &str, &str) -> Vec<String>,
+) -> Cluster {
+    start_nodes(3, program, ports, flags)
+}
+
+pub(crate) fn start_nodes(
+    count: u16,
     program: &Path,
     ports: u16,
     flags: impl Fn(&Path, &str, &str, &str) -> Vec<String>,
@@ -52,8 +62,8 @@ pub(crate) fn start(
     let data = tempfile::tempdir().expect("a directory for the data");
     let client = |node: u16| format!("http://127.0.0.1:{}", ports + 2 * node);
     let peer = |node: u16| format!("http://127.0.0.1:{}", ports + 2 * node + 1);
-    let members: Vec<_> = (0..NODES).map(|node| format!("n{node}={}", peer(node))).collect();
-    let commands = (0..NODES).map(|node| {
+    let members: Vec<_> = (0..count).map(|node| format!("n{node}={}", peer(node))).collect();
+    let commands = (0..count).map(|node| {
         let name = format!("n{node}");
         let mut common = vec![
             format!("--name={name}"),
@@ -71,7 +81,7 @@ pub(crate) fn start(
     });
     let mut commands: Vec<_> = commands.collect();
     let nodes = commands.iter_mut().map(|command| command.spawn().expect("the node starts")).collect();
-    Cluster { nodes, endpoints: (0..NODES).map(client).collect(), commands, _data: data }
+    Cluster { nodes, endpoints: (0..count).map(client).collect(), commands, _data: data }
 }
 
 pub(crate) fn url_flags(_: &Path, _: &str, client: &str, peer: &str) -> Vec<String> {

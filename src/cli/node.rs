@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lograft_os::process::raise_descriptor_limit;
+use lograft_os::process::{raise_descriptor_limit, release_free_memory};
 use tracing::{error, warn};
 
 use lograft_actor::ActorEnd;
@@ -17,6 +17,9 @@ use super::{logging, signals};
 /// How long to wait for the last log lines to be written before the process aborts.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How often free memory is returned to the operating system.
+const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Runs a node in the foreground until a signal stops it ([`signals`]); returns after a graceful shutdown.
 ///
 /// The node uses a single-threaded runtime. With so few tasks, that is faster than handing them between threads.
@@ -29,6 +32,13 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     if let Err(error) = raise_descriptor_limit() {
         warn!(%error, "cannot raise the file descriptor limit");
     }
+    // The allocator has a heap for each thread, so this must run on the actor's thread.
+    runtime.spawn(async {
+        loop {
+            tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
+            release_free_memory();
+        }
+    });
     let end = runtime.block_on(async {
         let mut stop = std::pin::pin!(stop);
         let server = tokio::select! {

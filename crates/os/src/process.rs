@@ -43,6 +43,14 @@ pub fn lower_thread_priority() {
     }
 }
 
+/// Returns memory that has been free for a while to the operating system. The allocator does that by itself only while
+/// the program keeps allocating.
+#[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper for this function")]
+pub fn release_free_memory() {
+    // SAFETY: the function has no preconditions, and frees only memory that is not in use.
+    unsafe { libmimalloc_sys::mi_collect(false) }
+}
+
 /// The CPU time that this process has used.
 pub fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
