@@ -1,5 +1,6 @@
 //! A fuzz target for `testing/fuzz` that sends arbitrary bytes as requests of etcd's API.
 
+use std::future::pending;
 use std::pin::pin;
 
 use axum::body::Body;
@@ -9,7 +10,7 @@ use futures_util::{FutureExt, StreamExt};
 use lograft_node::limits::Limits;
 use lograft_service::Reason;
 use serde_json::Value;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::error::REASON;
 use super::output::prefix;
@@ -22,6 +23,14 @@ const MAX_REQUESTS: usize = 8;
 
 /// How often the scripted node gets to run before a call counts as waiting, like an idle watch or a contended lock.
 const TURNS: usize = 64;
+
+/// The errors that etcd, too, reports with the code UNKNOWN and the status 500. Any other is an internal error.
+const UNKNOWN_ERRORS: [&str; 4] = [
+    "\"leader\" field must be provided",
+    "mutex: session is expired",
+    "election: not leader",
+    "election: no leader",
+];
 
 /// Sends each line of the input as a request: a path, a space and a body. The body is JSON for a path of the gateway,
 /// and a protobuf message for any other. Returns a label for the outcome of the last request.
@@ -64,9 +73,15 @@ async fn unless_waiting<T>(future: impl Future<Output = T>) -> Option<T> {
     None
 }
 
-async fn exchange(session: &Session, request: Request<Body>) -> &'static str {
+/// Sends a request of the gateway or of gRPC, and checks as much of the response as arrives without waiting.
+pub(crate) async fn exchange(session: &Session, request: Request<Body>) -> &'static str {
     let is_grpc = crate::grpc::is_grpc(&request);
-    let Some(served) = unless_waiting(session.serve(request)).await else { return "waiting" };
+    let has_deadline = crate::grpc::deadline::timeout(request.headers()).is_some();
+    let Some(served) = unless_waiting(session.serve(request)).await else {
+        // A cancelled lock request deletes its key, which must not overlap with the next request.
+        unless_waiting(pending::<()>()).await;
+        return "waiting";
+    };
     let (head, body) = served.response.into_parts();
     let (mut frames, mut text) = (body.into_data_stream(), Vec::new());
     while let Some(Some(frame)) = unless_waiting(frames.next()).await {
@@ -79,15 +94,43 @@ async fn exchange(session: &Session, request: Request<Body>) -> &'static str {
     }
     let documents = serde_json::Deserializer::from_slice(&text).into_iter::<Value>();
     let documents: Vec<_> = documents.map(|document| document.expect("a response is JSON")).collect();
+    if head.status != StatusCode::OK {
+        let [error] = &documents[..] else { panic!("an error is one document: {documents:?}") };
+        assert_eq!(error["error"], error["message"]);
+        assert_eq!(head.status, expected_status(error, has_deadline), "{error}");
+        return "error";
+    }
     match &documents[..] {
-        [first, ..] if first["result"].is_object() => "stream",
         [] => "empty stream",
-        [_] if head.status == StatusCode::OK => "ok",
-        [error] => {
-            assert!(error["code"].is_u64() && error["message"].is_string(), "{error}");
-            "error"
+        [only] if only["result"].is_null() && only["error"].is_null() => "ok",
+        [results @ .., last] => {
+            assert!(results.iter().all(|line| line["result"].is_object()), "{documents:?}");
+            if !last["result"].is_object() {
+                let error = &last["error"];
+                assert_eq!(error["http_code"], expected_status(error, has_deadline).as_u16(), "{error}");
+            }
+            "stream"
         }
-        _ => panic!("several documents outside a stream: {documents:?}"),
+    }
+}
+
+/// The HTTP status that belongs to an error of the gateway. Panics if a healthy node must not return that error.
+fn expected_status(error: &Value, has_deadline: bool) -> StatusCode {
+    let code = error["code"].as_i64().and_then(|code| i32::try_from(code).ok()).expect("a numeric code");
+    let message = error["message"].as_str().expect("a message");
+    match Code::from_i32(code) {
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        // An earlier request has given the user's role a quota.
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unknown if UNKNOWN_ERRORS.contains(&message) => StatusCode::INTERNAL_SERVER_ERROR,
+        // The method is not offered, or the request is not a POST.
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable if has_deadline => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded if has_deadline => StatusCode::GATEWAY_TIMEOUT,
+        _ => panic!("unexpected error: {error}"),
     }
 }
 

@@ -3,15 +3,14 @@
 use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
-use lograft_actor::testing::Script;
-use lograft_node::limits::{KIB, Limits};
+use lograft_node::limits::{Limits, MIB};
 use tokio_stream::StreamExt;
 
 use super::keys::PREFIX;
 use super::query::decode;
 use super::respond::EVENT_STREAM;
-use crate::Session;
 use crate::fuzzing::{keeps_to, run};
+use crate::{Session, etcd, grpc};
 
 /// The most requests sent from one input.
 const MAX_REQUESTS: usize = 8;
@@ -20,13 +19,17 @@ const MAX_REQUESTS: usize = 8;
 /// a body. A line of `---` separates two requests.
 ///
 /// Asserts that no request causes an internal error, that no request over a limit reaches the node, and that a stored
-/// value can be read back.
+/// value can be read back. Responses of etcd's gateway and of gRPC are checked by [`etcd::fuzzing::exchange`].
 pub fn http(bytes: &[u8]) -> &'static str {
     let limits = Limits { max_key_bytes: 24, max_value_bytes: 64, max_list_keys: 10, ..Limits::default() };
-    run(limits, async |session, script| play(session, script, &limits, bytes).await)
+    run(limits, async |session, script| {
+        let reached = play(session, bytes).await;
+        script.seen().iter().for_each(|(request, _)| keeps_to(request, &limits));
+        reached
+    })
 }
 
-async fn play(session: &Session, script: &Script, limits: &Limits, bytes: &[u8]) -> &'static str {
+async fn play(session: &Session, bytes: &[u8]) -> &'static str {
     let mut reached = "no request";
     let mut rest = Some(bytes);
     for _ in 0..MAX_REQUESTS {
@@ -34,7 +37,11 @@ async fn play(session: &Session, script: &Script, limits: &Limits, bytes: &[u8])
         let (one, others) = split_once(next, b"\n---\n");
         rest = others;
         let Some(request) = parse(one) else { continue };
-        reached = exchange(session, script, request, limits).await;
+        reached = if etcd::is_etcd(request.uri().path()) || grpc::is_grpc(&request) {
+            etcd::fuzzing::exchange(session, request.map(Body::from)).await
+        } else {
+            exchange(session, request).await
+        };
     }
     reached
 }
@@ -70,25 +77,16 @@ async fn send(session: &Session, request: Request<Vec<u8>>) -> Answer {
         let first = body.into_data_stream().next().await;
         first.expect("a stream begins at once").expect("the first event is not an error").to_vec()
     } else {
-        axum::body::to_bytes(body, 64 * KIB).await.expect("a short response").to_vec()
+        axum::body::to_bytes(body, MIB).await.expect("a short response").to_vec()
     };
     Answer { status: parts.status, headers: parts.headers, body }
 }
 
 /// Sends one request and checks the response.
-async fn exchange(
-    session: &Session,
-    script: &Script,
-    request: Request<Vec<u8>>,
-    limits: &Limits,
-) -> &'static str {
+async fn exchange(session: &Session, request: Request<Vec<u8>>) -> &'static str {
     let (method, uri, body) = (request.method().clone(), request.uri().clone(), request.body().clone());
     let authorization = request.headers().get(AUTHORIZATION).cloned();
-    let asked_before = script.seen().len();
     let answer = send(session, request).await;
-    for (asked, _) in &script.seen()[asked_before..] {
-        keeps_to(asked, limits);
-    }
     let declares_more = answer.headers.contains_key(CONTENT_LENGTH);
     assert!(
         !declares_more
@@ -120,6 +118,7 @@ async fn exchange(
         405 => "405",
         412 => "412",
         413 => "413",
+        415 if grpc::is_method(uri.path()) => "415",
         // The scripted node has no snapshot.
         503 if ["/v1/snapshot", "/v1/backup"].contains(&uri.path()) => "503",
         other => panic!("unexpected status {other} for {method} {uri}"),
@@ -141,9 +140,7 @@ async fn was_put(session: &Session, uri: &Uri, authorization: Option<HeaderValue
 
 #[test]
 fn the_corpus_reaches_every_status() {
-    lograft_fuzzing::play(
-        "http",
-        http,
-        &["2xx", "304", "400", "404", "405", "412", "413", "503", "no request"],
-    );
+    let native = ["2xx", "304", "400", "404", "405", "412", "413", "415", "503", "no request"];
+    let others = ["ok", "error", "stream", "waiting", "grpc", "grpc error"];
+    lograft_fuzzing::play("http", http, &[&native[..], &others].concat());
 }
