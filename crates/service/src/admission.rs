@@ -18,7 +18,8 @@
 //! of watches can share one stream.
 //!
 //! Each operation of a pipeline has its own reservation in the pools of unary calls. Where a call would be rejected,
-//! the pipeline waits.
+//! the operation waits. The buffers of pipelines and their waiting operations have a separate pool, so that they take
+//! no memory from watches and keep-alives.
 //!
 //! Caveats: a response's size is estimated from its keys, its values and a fixed amount per pair, but JSON can be six
 //! times as large if every character is escaped. The HTTP library buffers up to 64 KiB of small messages per stream.
@@ -45,9 +46,6 @@ const SMALL_BYTES: usize = 4 * KIB;
 /// The maximum size of a request's head: its request line and headers.
 pub const MAX_HEAD_BYTES: usize = 64 * KIB;
 
-/// The HTTP/2 flow-control window of a stream. It fits a whole request, so that a Set never waits for a window update.
-pub const STREAM_WINDOW_BYTES: usize = 2 * MIB;
-
 /// How many requests of one connection the node executes concurrently. Further requests wait.
 ///
 /// 256 is a sixteenth of the default `--max-pending-requests`, so that one connection cannot exhaust that limit.
@@ -63,6 +61,10 @@ const HEADROOM_BYTES: usize = 4 * MIB;
 /// and as many keep-alive streams.
 const STREAM_POOL_BYTES: usize = 192 * MIB;
 
+/// The memory that the pipelines of one user or client address may hold for what they have not started. 96 MiB is
+/// enough for 192 pipelines, or for 1,024 waiting operations of 64 KiB.
+const PIPELINE_POOL_BYTES: usize = 96 * MIB;
+
 /// The memory that one client address may hold in each pool for unauthenticated requests. 16 MiB is enough for 2,000
 /// health checks, or 80 reflection streams.
 const ANONYMOUS_POOL_BYTES: usize = 16 * MIB;
@@ -76,6 +78,7 @@ const WORK_POOL_KEYS: usize = 2 * MAX_TOUCHED_KEYS;
 pub struct Admission {
     calls: Pools,
     streams: Pools,
+    pipelines: Arc<Pool>,
     work: Arc<Pool>,
     /// The request memory that one user or client address may hold.
     request_pool_bytes: usize,
@@ -188,6 +191,7 @@ impl Admission {
         Arc::new(Self {
             calls: pools(request_pool_bytes),
             streams: pools(STREAM_POOL_BYTES),
+            pipelines: Pool::new(PIPELINE_POOL_BYTES),
             work: Pool::new(WORK_POOL_KEYS),
             request_pool_bytes,
             connection_response_bytes: (response_pool_bytes / 4).max(largest_response_bytes),
@@ -212,7 +216,7 @@ impl Admission {
     /// The total memory that is currently reserved for requests and responses, in bytes.
     pub fn reserved_bytes(&self) -> usize {
         let used = |pools: &Pools| pools.requests.used() + pools.responses.used() + pools.anonymous.used();
-        used(&self.calls) + used(&self.streams)
+        used(&self.calls) + used(&self.streams) + self.pipelines.used()
     }
 
     /// How many operations pipelines have started.
@@ -327,17 +331,20 @@ impl Reservation {
     /// Returns `None` once the user holds half of the stream memory limit, because the other half is kept for opening
     /// new streams. The stream then executes its requests one at a time.
     pub(crate) fn reserve_in_flight(&self) -> Option<PoolPermit> {
-        self.reserve_buffer(REQUEST_OVERHEAD_BYTES).ok()
+        let pool = &self.0.connection.admission.streams.requests;
+        pool.take_leaving(self.tenant(), REQUEST_OVERHEAD_BYTES, STREAM_POOL_BYTES / 2)
     }
 
-    /// Reserves memory that a stream can do without, or whose client can use unary calls instead.
+    /// Reserves memory for the buffers of a pipeline, or for input that it has received and not started yet.
     ///
     /// # Errors
-    /// Fails with [`crate::Reason::Overloaded`] once the user holds half of the stream memory limit.
-    pub fn reserve_buffer(&self, bytes: usize) -> Result<PoolPermit, Error> {
-        let (pool, half) = (&self.0.connection.admission.streams.requests, STREAM_POOL_BYTES / 2);
-        let exhausted = || Error::overloaded("the memory limit for the buffers of streams", half);
-        pool.take_leaving(self.tenant(), bytes, half).ok_or_else(exhausted)
+    /// Fails with [`crate::Reason::Overloaded`] if the user or client address has reached its memory limit.
+    pub fn reserve_for_pipeline(&self, bytes: usize) -> Result<PoolPermit, Error> {
+        if self.0.account.is_anonymous {
+            return self.reserve_queued(bytes);
+        }
+        let exhausted = || Error::overloaded("the pipeline memory limit", PIPELINE_POOL_BYTES);
+        self.0.connection.admission.pipelines.take(self.tenant(), bytes).ok_or_else(exhausted)
     }
 
     pub(crate) fn connection(&self) -> &Arc<Connection> {

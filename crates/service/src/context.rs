@@ -145,7 +145,7 @@ impl Service {
         Some(RequestContext {
             reservation: connection.reserve_pipelined(account, size_bytes)?,
             principal: stream.principal.clone(),
-            deadline: received + timeout.map_or(request_timeout, |timeout| timeout.min(request_timeout)),
+            deadline: received + stream.capped_timeout(timeout),
             client_deadline: timeout.and_then(|timeout| received.checked_add(timeout)),
             request_timeout,
             trace: None,
@@ -196,6 +196,11 @@ impl RequestContext {
     /// The time by which the request must be answered.
     pub const fn deadline(&self) -> Instant {
         self.deadline
+    }
+
+    /// How long a request with the client's `timeout` may take: at most `--request-timeout`.
+    pub fn capped_timeout(&self, timeout: Option<Duration>) -> Duration {
+        timeout.map_or(self.request_timeout, |timeout| timeout.min(self.request_timeout))
     }
 
     /// Sets the span to which the stages of the request are added.

@@ -4,9 +4,14 @@
 //! body cannot do this itself: it is not polled while the client is not reading, and its operations would then keep
 //! their work permits and delay their audit records.
 //!
-//! An operation holds its reservation until its result is written to the connection. While the next operation gets no
-//! reservation, the task reads no further, so flow control stops the client. That also bounds the queued results.
+//! An operation holds its reservation until its result is written to the connection, which bounds the queued results.
+//! One that gets no reservation waits, at most until its deadline. Backpressure thus reaches a client as late results,
+//! and the stream fails if the waiting operations exceed their memory limit.
+//!
+//! HTTP/2 flow control cannot be used instead. The HTTP library opens the window for every frame that is read, and a
+//! frame that is left unread keeps the library's whole read buffer alive, however small the frame is.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,7 +20,7 @@ use std::time::Duration;
 use std::{mem, vec};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use lograft_actor::tasks::spawn;
@@ -24,12 +29,11 @@ use lograft_node::limits::KIB;
 use lograft_proto::pipeline::{MAX_REQUEST_BYTES, Operation, Payload, Request};
 use lograft_proto::v1;
 use lograft_proto::v1::pipeline_result::Response;
-use lograft_service::admission::STREAM_WINDOW_BYTES;
 use lograft_service::{Error, Reason, RequestContext, Reservation};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::transport::{Messages, PREFIX_BYTES};
@@ -41,6 +45,9 @@ use crate::error::{code, code_name, pipeline_error, unreadable};
 /// The memory reserved for reading a stream: the message whose operations are being started, its decompressed copy, the
 /// list of those operations, and the next message.
 const BUFFER_BYTES: usize = 4 * MAX_REQUEST_BYTES;
+
+/// The memory reserved for a waiting operation in addition to its request. It also covers the result if it expires.
+const WAITING_BYTES: usize = KIB;
 
 /// Results are batched up to this size. A larger result is sent in its own message.
 const BATCH_BYTES: usize = 32 * KIB;
@@ -66,7 +73,7 @@ pub(super) async fn open(
     nesting: Option<&'static Nesting>,
 ) -> Result<Messages<Bytes>, Error> {
     call.service().authorize_stream(&call.context).await?;
-    let buffers = call.context.reservation().reserve_buffer(BUFFER_BYTES)?;
+    let buffers = call.context.reservation().reserve_for_pipeline(BUFFER_BYTES)?;
     let ((small, batches), (large, singles)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     let (ended, end) = oneshot::channel();
     // The two queues take turns, so that a small result waits for at most one large one.
@@ -79,14 +86,15 @@ pub(super) async fn open(
         call,
         nesting,
         requests: Some(requests),
-        waiting: vec::IntoIter::default(),
+        decoded: vec::IntoIter::default(),
         received: None,
+        waiting: BTreeMap::new(),
+        waited: 0,
         running: FuturesUnordered::new(),
         small,
         large,
         error: None,
         retry: None,
-        window: None,
         _buffers: buffers,
     };
     spawn(pipeline.run(ended));
@@ -98,12 +106,16 @@ struct Pipeline {
     call: Call,
     nesting: Option<&'static Nesting>,
     closing: BoxFuture<'static, Error>,
-    /// The incoming messages; `None` once no more operations are started.
+    /// The incoming messages; `None` once no more are read.
     requests: Option<Messages<Bytes>>,
-    /// The operations of the last message that have not been started.
-    waiting: vec::IntoIter<Operation>,
+    /// The operations of the last message that are neither running nor waiting yet.
+    decoded: vec::IntoIter<Operation>,
     /// When the last message was read; `None` before the first.
     received: Option<Instant>,
+    /// The operations without a reservation, by deadline and then in order of arrival.
+    waiting: BTreeMap<(Instant, u64), Waiting>,
+    /// How many operations have had to wait.
+    waited: u64,
     running: FuturesUnordered<BoxFuture<'static, Finished>>,
     /// The queues of response messages.
     small: mpsc::UnboundedSender<Bytes>,
@@ -111,13 +123,19 @@ struct Pipeline {
     /// The error that follows the last result. Its outcome is always "not applied".
     error: Option<Error>,
     retry: Option<Pin<Box<Sleep>>>,
-    /// Covers the bytes that the HTTP library receives while the stream is not read.
-    window: Option<PoolPermit>,
     _buffers: PoolPermit,
 }
 
-/// A result, and the reservation that covers it.
-type Finished = (v1::PipelineResult, Reservation);
+struct Waiting {
+    operation: Operation,
+    received: Instant,
+    memory: PoolPermit,
+}
+
+/// What covers a result: the reservation of its operation, or the memory in which that has waited until it expired.
+type Memory = Either<Reservation, PoolPermit>;
+
+type Finished = (v1::PipelineResult, Memory);
 
 impl Pipeline {
     /// Runs until the last result is queued or the response is dropped. Then sends the stream's error to `ended`.
@@ -129,11 +147,12 @@ impl Pipeline {
                 return Poll::Ready(());
             }
             if let Err(error) = self.start_operations(context) {
-                (self.requests, self.waiting, self.window) = (None, vec::IntoIter::default(), None);
+                (self.requests, self.decoded, self.waiting) =
+                    (None, vec::IntoIter::default(), BTreeMap::new());
                 self.error = Some(error);
             }
             self.queue_results(context);
-            if self.requests.is_none() && self.running.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+            if !self.has_input() && self.running.is_empty() { Poll::Ready(()) } else { Poll::Pending }
         }))
         .await;
         if let Some(error) = self.error {
@@ -142,48 +161,61 @@ impl Pipeline {
         }
     }
 
-    /// Reads and starts operations until none has arrived, one has to wait, or the turn ends.
+    /// Whether more operations may be started.
+    fn has_input(&self) -> bool {
+        self.requests.is_some() || !self.waiting.is_empty()
+    }
+
+    /// Starts waiting operations, and then reads new ones until none has arrived or the turn ends.
     fn start_operations(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
-        if self.requests.is_some()
+        if self.has_input()
             && let Poll::Ready(error) = self.closing.poll_unpin(context)
         {
             return Err(error);
         }
-        let mut turn_bytes = 0;
-        while let Some(requests) = &mut self.requests {
-            if turn_bytes >= TURN_BYTES {
-                context.waker().wake_by_ref();
-                break;
-            }
+        let mut turn_bytes = self.start_waiting();
+        while let Some(requests) = &mut self.requests
+            && turn_bytes < TURN_BYTES
+        {
             turn_bytes += OVERHEAD_BYTES;
-            let (Some(operation), Some(received)) = (self.waiting.as_slice().first(), self.received) else {
-                match requests.poll_next_unpin(context) {
-                    Poll::Ready(Some(message)) => {
-                        let message = message?;
-                        turn_bytes += message.len();
-                        self.receive(message, context.waker())?;
-                    }
-                    Poll::Ready(None) => self.requests = None,
-                    Poll::Pending => {
-                        self.window = None;
-                        break;
-                    }
-                }
+            if let (Some(operation), Some(received)) = (self.decoded.next(), self.received) {
+                self.accept(operation, received)?;
                 continue;
-            };
-            let size_bytes = operation.request.as_ref().map_or(0, |request| request.bytes().len());
-            let timeout =
-                Some(Duration::from_millis(operation.timeout_ms)).filter(|timeout| !timeout.is_zero());
-            let timeout = timeout.map(deadline::without_margin);
-            match self.call.service().admit_pipelined(&self.call.context, size_bytes, received, timeout) {
-                Some(admitted) => {
-                    let operation = self.waiting.next().expect("the operation should still be waiting");
-                    self.start(operation, admitted);
+            }
+            match requests.poll_next_unpin(context) {
+                Poll::Ready(Some(message)) => {
+                    let message = message?;
+                    turn_bytes += message.len();
+                    self.receive(message, context.waker())?;
                 }
-                None => return self.pause(context),
+                Poll::Ready(None) => self.requests = None,
+                Poll::Pending => break,
             }
         }
+        if turn_bytes >= TURN_BYTES || self.poll_retry(context).is_ready() {
+            context.waker().wake_by_ref();
+        }
         Ok(())
+    }
+
+    /// Expires or starts waiting operations until one must wait on, or the turn ends. Returns the bytes that this
+    /// counts towards [`TURN_BYTES`].
+    fn start_waiting(&mut self) -> usize {
+        let (now, mut turn_bytes) = (Instant::now(), 0);
+        while turn_bytes < TURN_BYTES
+            && let Some((key @ (deadline, _), waiting)) = self.waiting.pop_first()
+        {
+            turn_bytes += OVERHEAD_BYTES + request_bytes(&waiting.operation);
+            if deadline <= now {
+                self.expire(waiting, now);
+            } else if let Some(admitted) = self.admit(&waiting.operation, waiting.received) {
+                self.start(&waiting.operation, admitted);
+            } else {
+                self.waiting.insert(key, waiting);
+                break;
+            }
+        }
+        turn_bytes
     }
 
     fn receive(&mut self, message: Bytes, waker: &Waker) -> Result<(), Error> {
@@ -193,38 +225,77 @@ impl Pipeline {
         if self.received.replace(Instant::now()).is_none() && operations.is_empty() {
             Batch::default().send(&self.small, waker);
         }
-        self.waiting = operations.into_iter();
+        self.decoded = operations.into_iter();
         Ok(())
     }
 
-    /// Stops reading until a result is written, or at most for [`RETRY_INTERVAL`].
-    fn pause(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
-        if self.window.is_none() {
-            self.window = Some(self.call.context.reservation().reserve_buffer(STREAM_WINDOW_BYTES)?);
-        }
-        while self.retry.get_or_insert_with(|| Box::pin(sleep(RETRY_INTERVAL))).poll_unpin(context).is_ready()
+    /// Starts a new operation, or makes it wait.
+    fn accept(&mut self, mut operation: Operation, received: Instant) -> Result<(), Error> {
+        if self.waiting.is_empty()
+            && let Some(admitted) = self.admit(&operation, received)
         {
-            self.retry = None;
+            self.start(&operation, admitted);
+            return Ok(());
         }
+        let stream = &self.call.context;
+        let memory = stream.reservation().reserve_for_pipeline(WAITING_BYTES + request_bytes(&operation))?;
+        if let Some(
+            Payload::Get(bytes) | Payload::Set(bytes) | Payload::Delete(bytes) | Payload::Txn(bytes),
+        ) = &mut operation.request
+        {
+            // A slice would keep the whole message in memory.
+            *bytes = Bytes::copy_from_slice(bytes);
+        }
+        let deadline = received + stream.capped_timeout(timeout(&operation));
+        self.waited += 1;
+        self.waiting.insert((deadline, self.waited), Waiting { operation, received, memory });
         Ok(())
     }
 
-    fn start(&self, operation: Operation, context: RequestContext) {
-        let (id, call) = (operation.id, Call { front_end: Arc::clone(&self.call.front_end), context });
+    fn admit(&self, operation: &Operation, received: Instant) -> Option<RequestContext> {
+        let (service, stream) = (self.call.service(), &self.call.context);
+        service.admit_pipelined(stream, request_bytes(operation), received, timeout(operation))
+    }
+
+    /// If an operation is waiting, completes at its deadline or after [`RETRY_INTERVAL`], whichever is earlier.
+    fn poll_retry(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some((&(deadline, _), _)) = self.waiting.first_key_value() else { return Poll::Pending };
+        let until = deadline.min(Instant::now() + RETRY_INTERVAL);
+        let retry = self.retry.get_or_insert_with(|| Box::pin(sleep_until(until)));
+        retry.as_mut().reset(until);
+        retry.poll_unpin(context)
+    }
+
+    /// Fails an operation with the reason of a unary call that reached no leader in time, so that clients retry it.
+    fn expire(&self, Waiting { operation, received, memory }: Waiting, now: Instant) {
+        let waited = now.saturating_duration_since(received);
+        let message = format!(
+            "not applied: no leader accepted the request within {} ms: it waited behind earlier requests",
+            waited.as_millis()
+        );
+        let error = Error::rejected(Reason::NoLeader, message);
+        let metrics = self.call.service().handle().metrics();
+        metrics.record_request(label(&operation), code_name(code(&error)), waited);
+        let response = Some(Response::Error(pipeline_error(&error)));
+        let result = v1::PipelineResult { id: operation.id, response };
+        self.running.push(std::future::ready((result, Either::Right(memory))).boxed());
+    }
+
+    fn start(&self, operation: &Operation, context: RequestContext) {
+        let (id, label) = (operation.id, label(operation));
+        let call = Call { front_end: Arc::clone(&self.call.front_end), context };
         self.running.push(match &operation.request {
-            Some(Payload::Get(get)) => execute(call, id, "Kv/Get", get, None, Call::get, Response::Get),
-            Some(Payload::Set(set)) => execute(call, id, "Kv/Set", set, None, Call::set, Response::Set),
+            Some(Payload::Get(get)) => execute(call, id, label, get, None, Call::get, Response::Get),
+            Some(Payload::Set(set)) => execute(call, id, label, set, None, Call::set, Response::Set),
             Some(Payload::Delete(delete)) => {
-                execute(call, id, "Kv/Delete", delete, None, Call::delete, Response::Delete)
+                execute(call, id, label, delete, None, Call::delete, Response::Delete)
             }
-            Some(Payload::Txn(txn)) => {
-                execute(call, id, "Kv/Txn", txn, self.nesting, Call::txn, Response::Txn)
-            }
+            Some(Payload::Txn(txn)) => execute(call, id, label, txn, self.nesting, Call::txn, Response::Txn),
             None => {
                 let error = Error::invalid("the operation is empty, or unknown to this server version");
                 let result =
                     v1::PipelineResult { id, response: Some(Response::Error(pipeline_error(&error))) };
-                std::future::ready((result, call.context.reservation().clone())).boxed()
+                std::future::ready((result, Either::Left(call.context.reservation().clone()))).boxed()
             }
         });
     }
@@ -232,14 +303,14 @@ impl Pipeline {
     /// Polls the running operations, and queues the results that are ready.
     fn queue_results(&mut self, context: &mut Context<'_>) {
         let (mut batch, mut turn_bytes) = (Batch::default(), 0);
-        while let Poll::Ready(Some((result, reservation))) = self.running.poll_next_unpin(context) {
+        while let Poll::Ready(Some((result, memory))) = self.running.poll_next_unpin(context) {
             let size_bytes = result.encoded_len();
             if size_bytes > BATCH_BYTES {
                 let mut single = Batch::default();
-                single.push(&result, size_bytes, reservation);
+                single.push(&result, size_bytes, memory);
                 single.send(&self.large, context.waker());
             } else {
-                batch.push(&result, size_bytes, reservation);
+                batch.push(&result, size_bytes, memory);
                 if batch.message.len() >= BATCH_BYTES {
                     mem::take(&mut batch).send(&self.small, context.waker());
                 }
@@ -250,10 +321,30 @@ impl Pipeline {
                 break;
             }
         }
-        if !batch.reservations.is_empty() {
+        if !batch.memory.is_empty() {
             batch.send(&self.small, context.waker());
         }
     }
+}
+
+/// The metric label of the operation's unary method.
+const fn label(operation: &Operation) -> &'static str {
+    match operation.request {
+        Some(Payload::Get(_)) => "Kv/Get",
+        Some(Payload::Set(_)) => "Kv/Set",
+        Some(Payload::Delete(_)) => "Kv/Delete",
+        Some(Payload::Txn(_)) => "Kv/Txn",
+        None => "Kv/Pipeline",
+    }
+}
+
+fn request_bytes(operation: &Operation) -> usize {
+    operation.request.as_ref().map_or(0, |request| request.bytes().len())
+}
+
+/// How long the node may work on the operation; `None` if the client has set no timeout.
+fn timeout(operation: &Operation) -> Option<Duration> {
+    (operation.timeout_ms > 0).then(|| deadline::without_margin(Duration::from_millis(operation.timeout_ms)))
 }
 
 /// Decodes an admitted operation and runs its unary `handler`. It is counted and traced as a request of that method,
@@ -275,9 +366,9 @@ where
     let (started, metrics) = (Instant::now(), Arc::clone(call.service().handle().metrics()));
     let trace = metrics.traces().and_then(|traces| traces.begin(label, None));
     call.context.set_trace(trace.clone());
-    let request = decode(&call, started, encoded, nesting);
+    let request = decode(&call, encoded, nesting);
     Box::pin(async move {
-        let reservation = call.context.reservation().clone();
+        let memory = Either::Left(call.context.reservation().clone());
         let result = match request {
             Ok(request) => handler(call, request).await,
             Err(error) => Err(error),
@@ -288,45 +379,40 @@ where
             trace.end(outcome);
         }
         let response = result.map_or_else(|error| Response::Error(pipeline_error(&error)), response);
-        (v1::PipelineResult { id, response: Some(response) }, reservation)
+        (v1::PipelineResult { id, response: Some(response) }, memory)
     })
 }
 
-/// Decodes a request, unless it exceeds a limit or its deadline has passed. Keys and values are copied, because a slice
-/// would keep the whole message in memory.
+/// Decodes a request, unless it exceeds a limit. Keys and values are copied, because a slice would keep the whole
+/// message in memory.
 fn decode<Req: Message + Default>(
     call: &Call,
-    now: Instant,
     encoded: &[u8],
     nesting: Option<&'static Nesting>,
 ) -> Result<Req, Error> {
-    if call.context.deadline() <= now {
-        let message = "not applied: the operation timed out behind earlier ones: send fewer at a time";
-        return Err(Error::rejected(Reason::Overloaded, message));
-    }
     SizeLimit::Request.check(encoded.len(), call.limits())?;
     nesting.map_or(Ok(()), |nesting| nesting.check(encoded))?;
     Req::decode(encoded).map_err(|error| unreadable(&error))
 }
 
-/// An encoded `PipelineResponse`, and the reservations of its results.
+/// An encoded `PipelineResponse`, and the memory that covers its results.
 #[derive(Default)]
 struct Batch {
     message: Vec<u8>,
-    reservations: Vec<Reservation>,
-    /// The task to wake once the reservations are released.
+    memory: Vec<Memory>,
+    /// The task to wake once the memory is released.
     task: Option<Waker>,
 }
 
 impl Batch {
     /// Appends a result whose encoding has `size_bytes`.
-    fn push(&mut self, result: &v1::PipelineResult, size_bytes: usize, reservation: Reservation) {
+    fn push(&mut self, result: &v1::PipelineResult, size_bytes: usize, memory: Memory) {
         self.message.reserve(PREFIX_BYTES + 1 + prost::length_delimiter_len(size_bytes) + size_bytes);
         self.make_prefix();
         self.message.push(RESULTS_KEY);
         prost::encode_length_delimiter(size_bytes, &mut self.message).expect("a vector should grow");
         result.encode_raw(&mut self.message);
-        self.reservations.push(reservation);
+        self.memory.push(memory);
     }
 
     fn make_prefix(&mut self) {
@@ -356,7 +442,7 @@ impl AsRef<[u8]> for Batch {
 
 impl Drop for Batch {
     fn drop(&mut self) {
-        self.reservations.clear();
+        self.memory.clear();
         if let Some(task) = self.task.take() {
             task.wake();
         }

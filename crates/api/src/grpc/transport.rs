@@ -21,6 +21,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use lograft_actor::tasks::spawn;
+use lograft_actor::tenants::PoolPermit;
 use lograft_node::limits::KIB;
 use lograft_service::{Error, Reason, Reservation};
 use prost::Message;
@@ -125,6 +126,8 @@ impl Incoming {
     pub(super) fn pipeline(self) -> impl Future<Output = Served> + Send {
         let method = self.method;
         self.exchange(0, move |call, parts, body| async move {
+            let reservation = call.context.reservation().clone();
+            let body = read_ahead_with(body, move |bytes| reservation.reserve_for_pipeline(bytes));
             let requests =
                 split_messages(Request::from_parts(parts, body), method.limit.bytes(call.limits()))?;
             Ok(framed_response(pipeline::open(call, requests, method.nesting).await?))
@@ -328,6 +331,14 @@ fn split_prefix(bytes: &[u8]) -> Option<(bool, usize, &[u8])> {
 /// HTTP library, outside any memory limit. So this function moves them to its own queue, and reserves memory for every
 /// queued frame except the first. It fails the stream if no memory is available.
 pub(crate) fn read_ahead(body: Body, reservation: Reservation) -> Body {
+    read_ahead_with(body, move |bytes| reservation.reserve_queued(bytes))
+}
+
+/// Like [`read_ahead`], with the memory that `reserve` grants.
+fn read_ahead_with(
+    body: Body,
+    reserve: impl Fn(usize) -> Result<PoolPermit, Error> + Send + 'static,
+) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
     spawn(async move {
         // Each queued frame holds a clone of `queued`, so its reference count shows whether the queue is empty.
@@ -339,7 +350,7 @@ pub(crate) fn read_ahead(body: Body, reservation: Reservation) -> Body {
             };
             let Some(frame) = frame else { return };
             let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
-                let reserve = || reservation.reserve_queued(FRAME_OVERHEAD_BYTES + bytes.len());
+                let reserve = || reserve(FRAME_OVERHEAD_BYTES + bytes.len());
                 let memory = (Arc::strong_count(&queued) > 1).then(reserve).transpose();
                 // Copy the frame: a slice would keep the HTTP library's whole buffer alive.
                 Ok((

@@ -29,7 +29,7 @@ use hyper_util::server::conn::auto;
 use lograft_actor::Activity;
 use lograft_api::Session;
 use lograft_net::{Duplex, Stream};
-use lograft_service::admission::{MAX_HEAD_BYTES, STREAM_WINDOW_BYTES};
+use lograft_service::admission::MAX_HEAD_BYTES;
 use lograft_service::{Error, Reason};
 use tokio::sync::watch;
 use tokio::time::{Instant, interval_at, sleep, timeout};
@@ -44,9 +44,10 @@ use super::usage::ConnectionUsage;
 use super::{Audience, Port, Routes};
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 
+/// The HTTP/2 flow-control window of a stream. It fits a whole request, so that a Set never waits for a window update.
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// The HTTP/2 flow-control window of a connection. It bounds only the bytes that the server has not read yet. The
-/// server reads bytes as soon as they arrive, and then counts them against the request's memory reservation. Only a
-/// pipeline may pause, and it reserves its stream's window first.
+/// server reads bytes as soon as they arrive, and then counts them against the request's memory reservation.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The timeout for receiving the headers of an HTTP/1.1 request, measured from the end of the previous request.
 const HEAD: Duration = Duration::from_secs(90);
@@ -120,7 +121,7 @@ fn http(max_streams: u32) -> Http {
         .max_concurrent_streams(max_streams)
         .max_local_error_reset_streams(MAX_LATE_FRAMES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES as u32)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size(MAX_HEAD_BYTES as u32);
     http

@@ -10,12 +10,13 @@ use lograft_proto::v1::pipeline_operation::Request as Operation;
 use lograft_proto::v1::pipeline_result::Response;
 use lograft_service::audit::AuditLog;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 
 use super::endings::{long_timeout_limits, long_timeouts, released};
-use super::wire::{store, until};
+use super::wire::{Http2Connection, RawRequest, TIMEOUT, framed, store, until};
 use super::*;
 use crate::port::connection::Timeouts;
 
@@ -58,7 +59,8 @@ fn sets(first_id: u64, count: usize) -> v1::PipelineRequest {
 async fn read(results: &mut Results, count: usize) -> BTreeMap<u64, Response> {
     let mut by_id = BTreeMap::new();
     while by_id.len() < count {
-        for result in results.message().await.unwrap().expect("more results").results {
+        let message = timeout(TIMEOUT, results.message()).await.expect("a result arrives");
+        for result in message.unwrap().expect("more results").results {
             assert_eq!(by_id.insert(result.id, result.response.unwrap()), None, "a second result");
         }
     }
@@ -73,7 +75,7 @@ fn error(response: &Response) -> &v1::PipelineError {
 
 /// The reason and the outcome of the error that ends a stream.
 async fn end(results: &mut Results) -> (Reason, String) {
-    let status = results.message().await.unwrap_err();
+    let status = timeout(TIMEOUT, results.message()).await.expect("the stream ends").unwrap_err();
     (reason(&status), status.metadata().get(OUTCOME).unwrap().to_str().unwrap().to_owned())
 }
 
@@ -194,21 +196,22 @@ async fn operations_over_the_limit_of_a_connection_wait_until_their_deadline() {
     let port = open(long_timeout_limits()).await;
     port.script.hold();
     let (requests, mut results) = pipeline(&port, None).await;
-    let mut late = sets(5000, 2);
-    late.operations[1].timeout_ms = 1;
-    requests.send(sets(0, MAX_OPERATIONS)).unwrap();
-    requests.send(late).unwrap();
-    until("the stream pauses", || port.reserved_bytes() > MAX_OPERATIONS * 8 * KIB + 2 * MIB).await;
-    let paused = tokio::time::Instant::now();
-    until("the timeout passes", || writes(&port) >= MAX_OPERATIONS && paused.elapsed().as_millis() > 1).await;
-    assert_eq!(writes(&port), MAX_OPERATIONS);
-    port.script.release();
-    let by_id = read(&mut results, MAX_OPERATIONS + 2).await;
-    assert!(matches!(by_id[&5000], Response::Set(_)));
+    let mut late = sets(5001, 1);
+    late.operations[0].timeout_ms = 1;
+    for message in [sets(0, MAX_OPERATIONS), sets(5000, 1), late] {
+        requests.send(message).unwrap();
+    }
+    drop(requests);
+    let by_id = read(&mut results, 1).await;
+    let expired = error(&by_id[&5001]);
     assert_eq!(
-        (&*error(&by_id[&5001]).reason, &*error(&by_id[&5001]).outcome),
-        ("OVERLOADED", "not-applied")
+        (Code::from(expired.code), &*expired.reason, &*expired.outcome),
+        (Code::Unavailable, "NO_LEADER", "not-applied")
     );
+    assert_eq!(port.pipelined_operations(), MAX_OPERATIONS as u64);
+    port.script.release();
+    assert!(matches!(read(&mut results, MAX_OPERATIONS + 1).await[&5000], Response::Set(_)));
+    assert_eq!(results.message().await.unwrap(), None);
     assert_eq!(writes(&port), MAX_OPERATIONS + 1);
 }
 
@@ -220,7 +223,7 @@ async fn operations_wait_for_memory_instead_of_failing() {
     port.script.hold();
     let write = |id| batch(id, [Operation::Set(set("k", "v".repeat(60 * KIB)))]);
     let mut results = stream(&port, None, tokio_stream::iter((0..200).map(write))).await.unwrap();
-    until("the stream pauses", || port.reserved_bytes() > 6 * MIB).await;
+    until("the operations wait", || port.reserved_bytes() > 12 * MIB).await;
     assert!(port.pipelined_operations() < 64);
     port.script.release();
     assert!(read(&mut results, 200).await.values().all(|response| matches!(response, Response::Set(_))));
@@ -228,28 +231,83 @@ async fn operations_wait_for_memory_instead_of_failing() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_is_stopped_by_flow_control() {
+async fn unread_results_make_further_operations_wait() {
     const MESSAGES: u64 = 100;
     const GETS: u64 = 100;
     let port = open(long_timeout_limits()).await;
     let key = "k".repeat(KIB);
     KvClient::new(port.channel().await).set(set(&key, "v")).await.unwrap();
-    let taken = Arc::new(AtomicU64::new(0));
-    let counted = Arc::clone(&taken);
-    let messages = (0..MESSAGES).map(move |number| {
-        counted.fetch_add(1, Ordering::Relaxed);
-        batch(number * GETS, vec![Operation::Get(get(&key)); GETS as usize])
-    });
+    let messages =
+        (0..MESSAGES).map(move |number| batch(number * GETS, vec![Operation::Get(get(&key)); GETS as usize]));
     let mut results = stream(&port, None, tokio_stream::iter(messages)).await.unwrap();
-    until("the stream pauses", || port.reserved_bytes() > MAX_OPERATIONS * 8 * KIB + 2 * MIB).await;
+    until("the operations wait", || port.reserved_bytes() > 20 * MIB).await;
     for _ in 0..20 {
         KvClient::new(port.channel().await).set(set("other", "connection")).await.unwrap();
     }
     assert!(port.pipelined_operations() < 2 * MAX_OPERATIONS as u64);
-    assert!(taken.load(Ordering::Relaxed) < MESSAGES && port.reserved_bytes() < 12 * MIB);
     let by_id = read(&mut results, (MESSAGES * GETS) as usize).await;
     assert!(by_id.values().all(|response| matches!(response, Response::Get(_))));
     released(&port).await;
+}
+
+#[tokio::test]
+async fn a_pipeline_ends_if_its_waiting_operations_exceed_their_memory_limit() {
+    let port = open(long_timeout_limits()).await;
+    port.script.hold();
+    let taken = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&taken);
+    let large = (0..2000).map(move |_| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        batch(5000, [Operation::Set(set("k", "v".repeat(100 * KIB)))])
+    });
+    let messages = std::iter::once(sets(0, MAX_OPERATIONS)).chain(large);
+    let mut results = stream(&port, None, tokio_stream::iter(messages)).await.unwrap();
+    let are_dropped = || taken.load(Ordering::Relaxed) > 900 && port.reserved_bytes() < 12 * MIB;
+    until("the waiting operations are dropped", are_dropped).await;
+    port.script.release();
+    read(&mut results, MAX_OPERATIONS).await;
+    assert_eq!(end(&mut results).await, (Reason::Overloaded, "not-applied".to_owned()));
+    assert_eq!(writes(&port), MAX_OPERATIONS);
+    released(&port).await;
+}
+
+/// The HTTP library closes a connection that has 16,384 tiny frames unread.
+#[tokio::test]
+async fn no_frame_stays_in_the_http_library_while_operations_wait() {
+    let port = open(long_timeout_limits()).await;
+    port.script.hold();
+    let mut connection = Http2Connection::open(port.address).await;
+    connection.open_window();
+    let (response, mut request) = connection.begin(&RawRequest::grpc("Kv/Pipeline", Vec::new())).await;
+    for message in [sets(0, MAX_OPERATIONS), sets(5000, 1)] {
+        request.send_data(framed(false, &message.encode_to_vec()).into(), false).unwrap();
+    }
+    let mut last = batch(5001, [Operation::Set(set("k", "v".repeat(40 * KIB)))]);
+    last.operations[0].timeout_ms = 1;
+    for byte in framed(false, &last.encode_to_vec()) {
+        request.send_data(vec![byte].into(), false).unwrap();
+    }
+    let first = async { response.await.unwrap().into_body().data().await.unwrap().unwrap() };
+    let first = timeout(TIMEOUT, first).await.expect("the last operation is read, and expires");
+    assert_eq!(v1::PipelineResponse::decode(&first[5..]).unwrap().results[0].id, 5001);
+}
+
+#[tokio::test]
+async fn keep_alives_stay_concurrent_at_the_limit_of_pipelines() {
+    let port = open(long_timeout_limits()).await;
+    let (channel, mut pipelines) = (port.channel().await, Vec::new());
+    let refusal = loop {
+        match KvClient::new(channel.clone()).pipeline(tokio_stream::pending::<v1::PipelineRequest>()).await {
+            Ok(pipeline) => pipelines.push(pipeline),
+            Err(refusal) => break refusal,
+        }
+    };
+    assert_eq!(reason(&refusal), Reason::Overloaded);
+    port.script.hold();
+    let renewals = tokio_stream::iter((1..=64).map(|id| v1::KeepAliveRequest { id }));
+    let _renewed = LeaseClient::new(channel).keep_alive(renewals).await.unwrap();
+    until("all renewals are in flight", || port.script.seen().len() == 64).await;
+    assert_eq!(pipelines.len(), 192);
 }
 
 #[tokio::test]
@@ -285,11 +343,23 @@ async fn an_idle_pipeline_does_not_keep_its_connection_from_closing() {
     port.begin_shutdown();
     assert_eq!(end(&mut results).await, (Reason::ShuttingDown, "not-applied".to_owned()));
     port.ended().await;
+}
 
-    let timeouts = Timeouts { age: Duration::from_secs(2), ..long_timeouts() };
-    let port = Port::open_with(long_timeout_limits(), 9, timeouts).await;
-    let (_requests, mut results) = pipeline(&port, None).await;
-    assert_eq!(end(&mut results).await.0, Reason::ShuttingDown);
+#[tokio::test]
+async fn a_pipeline_ends_at_the_maximum_age_of_its_connection() {
+    let mut age = Duration::from_millis(100);
+    // On a slow machine, the connection may reach its maximum age before the pipeline is open.
+    while age < TIMEOUT {
+        let port = Port::open_with(long_timeout_limits(), 9, Timeouts { age, ..long_timeouts() }).await;
+        let begun = Instant::now();
+        if let Ok(mut results) = stream(&port, None, tokio_stream::pending()).await
+            && begun.elapsed() < age / 2
+        {
+            return assert_eq!(end(&mut results).await.0, Reason::ShuttingDown);
+        }
+        age *= 2;
+    }
+    panic!("no pipeline was opened");
 }
 
 #[tokio::test]

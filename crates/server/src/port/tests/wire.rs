@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use super::*;
 
 /// Only a test that fails waits this long.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
