@@ -1,12 +1,25 @@
 //! The leader is lost while a client has many pipelined writes in flight.
 
-use futures_util::future::join_all;
-use lograft::client::Client;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::try_join_all;
+use lograft::client::Client;
+use tokio::time::Instant;
+
+use super::http::ask;
 use super::nodes::{Node, Nodes, TIMEOUT, pause};
 
 const WRITERS: usize = 200;
-const WRITES_EACH: usize = 15;
+
+/// How many writes each writer begins after the leader is lost.
+const LATER_WRITES: usize = 5;
+
+async fn pipelined_operations(node: &Node) -> f64 {
+    let (_, metrics) = ask(node, "GET", "/metrics", "").await;
+    let count = metrics.lines().find_map(|line| line.strip_prefix("lograft_pipelined_operations_total "));
+    count.expect("the metric is exported").parse().expect("a number")
+}
 
 async fn assert_each_write_is_applied_once(lose: fn(&mut Node)) {
     let mut cluster = Nodes::three().await;
@@ -15,22 +28,33 @@ async fn assert_each_write_is_applied_once(lose: fn(&mut Node)) {
         [0, 1, 2].map(|step| format!("127.0.0.1:{}", cluster.nodes[(leader + step) % 3].client_port));
     let client =
         Client::builder().endpoints(&endpoints.join(",")).timeout(TIMEOUT).build().expect("a client");
+    let is_lost = Arc::new(AtomicBool::new(false));
     let writers = (0..WRITERS).map(|writer| {
-        let client = client.clone();
+        let (client, is_lost) = (client.clone(), Arc::clone(&is_lost));
         tokio::spawn(async move {
-            for index in 0..WRITES_EACH {
-                client.set(format!("{writer}/{index}"), "v").await.expect("the write succeeds");
+            let (mut written, mut later) = (0, 0);
+            while later < LATER_WRITES {
+                later += usize::from(is_lost.load(Ordering::Relaxed));
+                client.set(format!("{writer}/{written}"), "v").await.expect("the write succeeds");
+                written += 1;
             }
+            written
         })
     });
-    let writers: Vec<_> = writers.collect();
-    while cluster.nodes[leader].status().await.applied_index < 4 * WRITERS as u64 {
+    let (writers, begun): (Vec<_>, _) = (writers.collect(), Instant::now());
+    // After a slow response, the client has failed over to a follower.
+    for node in cluster.nodes.iter().cycle() {
+        if pipelined_operations(node).await >= 4.0 * WRITERS as f64 {
+            break;
+        }
+        assert!(begun.elapsed() < TIMEOUT, "the client does not use a pipeline");
         pause().await;
     }
     lose(&mut cluster.nodes[leader]);
-    join_all(writers).await.into_iter().for_each(|writer| writer.expect("no panic"));
+    is_lost.store(true, Ordering::Relaxed);
+    let written: usize = try_join_all(writers).await.expect("no panic").into_iter().sum();
     let entries = client.list("").await.expect("the keys are listed");
-    assert_eq!(entries.len(), WRITERS * WRITES_EACH);
+    assert_eq!(entries.len(), written);
     assert!(entries.iter().all(|entry| entry.version() == 1));
 }
 

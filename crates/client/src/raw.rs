@@ -439,7 +439,7 @@ impl RawClient {
             called.await
         };
         let called = timeout_at(deadline, sending).await;
-        let is_unsent = pipelined.is_some_and(|(attempt, _)| attempt.withdraw());
+        let was_queued = pipelined.is_some_and(|(attempt, _)| attempt.withdraw());
         let failure = match called {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(status)) if !failure::is_local(&status) => {
@@ -451,7 +451,7 @@ impl RawClient {
                 return Err(Failure::Status(status));
             }
             Ok(Err(status)) => Failure::from_status(status, attempt_timeout),
-            Err(_) if is_unsent => Failure::unreachable("timed out waiting behind earlier requests"),
+            Err(_) if was_queued => return Err(Failure::Queued(attempt_timeout)),
             Err(_) => Failure::Silent(attempt_timeout),
         };
         // The next call must not wait for this connection again.

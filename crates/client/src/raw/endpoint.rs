@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
@@ -212,7 +213,11 @@ impl Endpoint {
             let channel = net::channel(self.transport.clone(), Box::new(once)).await;
             let channel = channel.map_err(|error| io::Error::other(root_cause(&error)))?;
             first_bytes.await.map_err(|_| io::Error::other(self.why_closed()))?;
-            Ok(Connection { channel, pipeline: Pipeline::default(), open: Arc::downgrade(&open) })
+            Ok(Connection {
+                channel,
+                pipeline: Pipeline::new(Handle::current()),
+                open: Arc::downgrade(&open),
+            })
         };
         let limit = self.stage_timeout(deadline);
         timeout_at(deadline.min(Instant::now() + limit), handshake).await.unwrap_or_else(|_| {

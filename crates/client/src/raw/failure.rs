@@ -30,6 +30,9 @@ pub(super) enum Failure {
     Status(Status),
     /// No response arrived within this time.
     Silent(Duration),
+    /// The request was not sent within this time, because it was queued behind others of this client. That says nothing
+    /// about the node: if it hangs, those others time out.
+    Queued(Duration),
 }
 
 impl Failure {
@@ -45,7 +48,7 @@ impl Failure {
             Self::Status(status) => {
                 is_local(status) || status.code() == Code::Unavailable && reason(status).is_none()
             }
-            Self::Silent(_) => false,
+            Self::Silent(_) | Self::Queued(_) => false,
         }
     }
 
@@ -63,6 +66,7 @@ impl Failure {
     pub(super) fn another_may_serve(&self) -> bool {
         match self {
             Self::NotConnected { .. } | Self::Silent(_) => true,
+            Self::Queued(_) => false,
             // If one node is overloaded or at its watch limit, another node may still have capacity.
             Self::Status(status) => {
                 is_local(status) || matches!(status.code(), Code::Unavailable | Code::ResourceExhausted)
@@ -96,6 +100,13 @@ impl fmt::Display for Failure {
         match self {
             Self::NotConnected { why, .. } => f.write_str(why),
             Self::Silent(waited) => write!(f, "no response within {}", format_rounded(*waited)),
+            Self::Queued(waited) => {
+                write!(
+                    f,
+                    "timed out after {} behind earlier requests of this client",
+                    format_rounded(*waited)
+                )
+            }
             Self::Status(status) => f.write_str(&wording::status_message(status)),
         }
     }
@@ -142,11 +153,13 @@ impl Error {
         Self::BadConnection(describe_failures(failures))
     }
 
-    /// The error of a write that was sent to this endpoint. Unless something proves that it was not applied, the
+    /// The error of a write that was attempted at this endpoint. Unless something proves that it was not applied, the
     /// outcome is unknown.
     pub(super) fn from_write(address: &str, failure: &Failure) -> Self {
-        let Failure::Status(status) = failure else {
-            return Self::unknown(address, failure);
+        let status = match failure {
+            Failure::Status(status) => status,
+            Failure::Queued(_) => return Self::Failed(format!("not applied: {address}: {failure}").into()),
+            Failure::NotConnected { .. } | Failure::Silent(_) => return Self::unknown(address, failure),
         };
         // Any gRPC server returns these codes before processing a request: unknown method, or invalid message.
         let is_refused =

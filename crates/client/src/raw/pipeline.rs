@@ -17,6 +17,7 @@ use futures_util::stream;
 use lograft_net::wording::status_message;
 use lograft_proto::pipeline::{self, MAX_OPERATIONS, MAX_REQUEST_BYTES, Operation, OperationResult, Payload};
 use prost::Message;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
@@ -56,8 +57,12 @@ pub(super) fn payload_for(method: &str) -> Option<fn(Bytes) -> Payload> {
 }
 
 /// The pipeline of one connection. Dropping it ends its stream.
-#[derive(Debug, Default)]
-pub(super) struct Pipeline(Arc<Shared>);
+#[derive(Debug)]
+pub(super) struct Pipeline {
+    shared: Arc<Shared>,
+    /// The runtime of the connection. That of a caller may stop while others still use the stream.
+    runtime: Handle,
+}
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -113,6 +118,11 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Pipeline {
+    /// Creates the pipeline of a connection that runs on `runtime`.
+    pub(super) fn new(runtime: Handle) -> Self {
+        Self { shared: Arc::default(), runtime }
+    }
+
     /// Begins a call to `cluster`. If other calls are in flight, queues it on the stream, or opens the stream for later
     /// calls. `connect` returns the channel and the metadata for that.
     pub(super) fn begin(
@@ -122,8 +132,8 @@ impl Pipeline {
         cluster: Option<u64>,
         connect: impl FnOnce() -> (Channel, Request<()>),
     ) -> Attempt<'_> {
-        let mut attempt = Attempt { shared: &self.0, operation: None };
-        let mut state = self.0.state();
+        let mut attempt = Attempt { shared: &self.shared, operation: None };
+        let mut state = self.shared.state();
         state.attempts += 1;
         let is_suitable = state.attempts > 1 && request.bytes().len() <= MAX_PIPELINED_BYTES;
         // The node checks the cluster id only when the stream opens, so the id must be known by then.
@@ -137,7 +147,7 @@ impl Pipeline {
                 attempt.operation = Some((id, replied));
                 drop(state);
                 if is_first {
-                    self.0.sendable.notify_one();
+                    self.shared.sendable.notify_one();
                 }
             }
             Phase::Open { .. } | Phase::Opening => {}
@@ -146,8 +156,8 @@ impl Pipeline {
                 state.phase = Phase::Opening;
                 drop(state);
                 let (channel, metadata) = connect();
-                let driver = Driver { shared: Arc::clone(&self.0), end: None };
-                tokio::spawn(driver.run(channel, metadata, cluster));
+                let driver = Driver { shared: Arc::clone(&self.shared), end: None };
+                self.runtime.spawn(driver.run(channel, metadata, cluster));
             }
         }
         attempt
@@ -156,7 +166,7 @@ impl Pipeline {
 
 impl Drop for Pipeline {
     fn drop(&mut self) {
-        self.0.dropped.notify_one();
+        self.shared.dropped.notify_one();
     }
 }
 
@@ -362,3 +372,6 @@ fn broken(end: Option<&Status>) -> Status {
     let why = end.map_or_else(|| "the node closed the stream".to_owned(), status_message);
     Status::from_error(Box::new(io::Error::other(why)))
 }
+
+#[cfg(test)]
+mod tests;

@@ -220,6 +220,7 @@ impl RawClient {
                     return Ok(answer);
                 }
                 Err(failure @ Failure::NotConnected { .. }) => unsent.push((address, failure)),
+                Err(failure @ Failure::Queued(_)) => attempts.record(address, &failure)?,
                 Err(failure) => {
                     let retry = attempts.record(address, &failure);
                     // Even if this write ends here, the next request must not wait for the same node again.
@@ -294,12 +295,17 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Records an attempt that was sent and failed. Returns the error of the write if no other attempt may follow.
+    /// Records a failed attempt on a connection. Returns the error of the write if no other attempt may follow.
     fn record(&mut self, address: &str, failure: &Failure) -> Result<(), Error> {
         let has_time = self.backoff.has_time();
         match Error::from_write(address, failure) {
             // The attempt was not applied, and never will be.
             error if failure.is_transient_rejection() && has_time => self.refusal = Some(error),
+            // The retry joins the end of the queue, so it needs more time.
+            error if matches!(failure, Failure::Queued(_)) && has_time => {
+                self.refusal = Some(error);
+                self.attempt_timeout *= 2;
+            }
             // If the attempt was applied, the cluster deduplicates the retry.
             Error::UnknownOutcome(why) if self.is_repeatable && !failure.is_final() && has_time => {
                 // Set `issued_revision` only on retries: an idle client's revision may be old enough to be rejected.

@@ -1,6 +1,7 @@
 //! Tests that concurrent calls share a pipeline, and that callers see no difference.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join, try_join_all};
@@ -13,9 +14,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::codegen::http::Response;
 
 use super::balancer::Balancer;
-use super::setup::{TIMEOUT, Users, connect, node, soon};
+use super::setup::{TIMEOUT, Users, connect, soon};
 
-/// Sends concurrent reads until some are pipelined.
+/// A node on which no request times out.
+async fn node() -> (Port, Client) {
+    let port = Port::open(Limits { request_timeout_ms: 600_000, ..Limits::default() }).await;
+    let client = connect(port.address);
+    (port, client)
+}
+
+/// Sends concurrent reads until some are pipelined. An idle pipeline closes, so call this right before the calls that
+/// must use it.
 async fn open_pipeline(port: &Port, client: &RawClient) {
     let before = port.pipelined_operations();
     soon(async {
@@ -38,9 +47,18 @@ async fn until_seen(port: &Port, requests: usize) {
 
 /// A client whose writes have no request id, and so get a single attempt with the whole timeout.
 fn without_retries(endpoint: impl ToString) -> RawClient {
+    RawClient::new(&options(endpoint)).unwrap()
+}
+
+fn options(endpoint: impl ToString) -> Options {
     let endpoints = vec![endpoint.to_string()];
-    RawClient::new(&Options { endpoints, request_ids: false, command_timeout: TIMEOUT, ..Options::default() })
-        .unwrap()
+    Options {
+        endpoints,
+        request_ids: false,
+        dial_timeout: TIMEOUT,
+        command_timeout: TIMEOUT,
+        ..Options::default()
+    }
 }
 
 async fn set_many(client: &RawClient, count: usize) -> Vec<Result<v1::SetResponse, Error>> {
@@ -65,8 +83,17 @@ async fn concurrent_calls_are_pipelined_and_a_lone_call_is_not() {
     }
     assert_eq!(port.pipelined_operations(), before);
     let count = 3 * MAX_OPERATIONS;
-    assert!(set_many(&raw, count).await.iter().all(Result::is_ok));
-    assert!(port.pipelined_operations() - before > count as u64 / 2);
+    open_pipeline(&port, &raw).await;
+    let before = port.pipelined_operations();
+    port.script.hold();
+    let release = async {
+        until_seen(&port, MAX_OPERATIONS).await;
+        // The first call finds no other in flight, so it is unary.
+        assert!(port.pipelined_operations() - before >= MAX_OPERATIONS as u64 - 1);
+        port.script.release();
+    };
+    let (results, ()) = tokio::join!(set_many(&raw, count), release);
+    assert!(results.iter().all(Result::is_ok));
     assert_each_is_written_once(&client, count).await;
 }
 
@@ -75,7 +102,8 @@ async fn a_pipelined_call_returns_what_a_unary_call_does() {
     let (port, _) = node().await;
     let users = Users::enable(&port).await;
     users.restrict("k").await;
-    let client = users.ann.raw();
+    let client =
+        &RawClient::new(&Options { token: Some(users.anns_token), ..options(port.address) }).unwrap();
     client.set(super::set()).await.unwrap();
     open_pipeline(&port, client).await;
     let calls = async |number| match number {
@@ -96,9 +124,12 @@ async fn a_pipelined_call_returns_what_a_unary_call_does() {
     for (number, pipelined) in pipelined[1..].iter().enumerate() {
         assert_eq!(*pipelined, calls(number).await);
     }
+    open_pipeline(&port, client).await;
+    let before = port.pipelined_operations();
     port.script.fail_with(RequestError::DiskFull { node: "n1".to_owned() });
     let (unary, pipelined) = tokio::join!(client.set(super::set()), client.set(super::set()));
     assert!(unary.is_err() && unary == pipelined, "{unary:?} {pipelined:?}");
+    assert_eq!(port.pipelined_operations() - before, 1);
 }
 
 #[tokio::test]
@@ -111,9 +142,28 @@ async fn large_requests_stay_unary_and_large_responses_are_pipelined() {
     try_join_all([60 << 10; 10].map(set)).await.unwrap();
     try_join_all([MIB; 3].map(set)).await.unwrap();
     assert_eq!(port.pipelined_operations() - before, 9);
+    open_pipeline(&port, &client).await;
+    let before = port.pipelined_operations();
     let values = try_join_all((0..20).map(|_| client.get(super::get()))).await.unwrap();
     assert!(values.into_iter().all(|response| response.kv.unwrap().value.len() == MIB));
-    assert!(port.pipelined_operations() - before >= 9 + 19);
+    assert!(port.pipelined_operations() - before >= 19);
+}
+
+#[tokio::test]
+async fn a_pipeline_runs_on_the_runtime_of_its_connection() {
+    let port = Arc::new(node().await.0);
+    let client = without_retries(port.address);
+    client.set(super::set()).await.unwrap();
+    let call_from_another_runtime = {
+        let (port, client) = (Arc::clone(&port), client.clone());
+        move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(open_pipeline(&port, &client));
+            runtime.metrics().num_alive_tasks()
+        }
+    };
+    assert_eq!(tokio::task::spawn_blocking(call_from_another_runtime).await.unwrap(), 0);
+    assert!(set_many(&client, 10).await.iter().all(Result::is_ok));
 }
 
 #[tokio::test]
@@ -136,7 +186,7 @@ async fn writes_on_a_broken_pipeline_are_retried_and_applied_once() {
 
 #[tokio::test]
 async fn only_the_writes_that_were_sent_on_a_broken_pipeline_have_an_unknown_outcome() {
-    let port = Port::open(Limits { request_timeout_ms: 600_000, ..Limits::default() }).await;
+    let (port, _) = node().await;
     let balancer = Balancer::start(&[port.address; 2]).await;
     let client = without_retries(&balancer.address);
     open_pipeline(&port, &client).await;

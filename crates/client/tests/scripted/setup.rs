@@ -41,7 +41,7 @@ pub(super) async fn lease_count(client: &Client) -> usize {
 pub(super) struct Users {
     pub(super) root: Client,
     pub(super) ann: Client,
-    anns_token: String,
+    pub(super) anns_token: String,
 }
 
 impl Users {
