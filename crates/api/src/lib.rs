@@ -129,6 +129,11 @@ impl Session {
         self.connection.is_saturated()
     }
 
+    /// Reports input from the client: see [`Connection::record_input`].
+    pub fn record_input(&self, bytes: usize, frames: usize) {
+        self.connection.record_input(bytes, frames);
+    }
+
     /// Reports that the connection is closing gracefully: see [`Connection::begin_close`].
     pub fn begin_close(&self) {
         self.connection.begin_close();

@@ -32,7 +32,7 @@ use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::MAX_TOUCHED_KEYS;
 use lograft_node::RequestError;
 use lograft_node::limits::{KIB, Limits, MIB};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{Error, Remote};
@@ -64,6 +64,14 @@ const STREAM_POOL_BYTES: usize = 192 * MIB;
 /// The memory that the pipelines of one user or client address may hold for what they have not started. 96 MiB is
 /// enough for 192 pipelines, or for 1,024 waiting operations of 64 KiB.
 const PIPELINE_POOL_BYTES: usize = 96 * MIB;
+
+/// How much a connection may receive while the HTTP library holds frames of a paused pipeline. It is more than a
+/// stream's flow-control window, so a client that sends large frames is stopped before it reaches this limit.
+const MAX_UNREAD_INPUT_BYTES: usize = 4 * MIB;
+
+/// What each HTTP/2 frame counts towards [`MAX_UNREAD_INPUT_BYTES`], in addition to its size. More than 4,096 unread
+/// frames would get the connection throttled as a flood.
+const FRAME_BYTES: usize = KIB;
 
 /// The memory that one client address may hold in each pool for unauthenticated requests. 16 MiB is enough for 2,000
 /// health checks, or 80 reflection streams.
@@ -112,6 +120,9 @@ pub struct Connection {
     calls: AtomicUsize,
     /// Whether the connection closes once its open requests have finished.
     is_closing: watch::Sender<bool>,
+    /// The bytes received so far, plus [`FRAME_BYTES`] for each frame. It wraps around.
+    input_bytes: AtomicUsize,
+    input: Notify,
 }
 
 /// The memory reserved for one request and its response. It is released when the last clone is dropped.
@@ -210,6 +221,8 @@ impl Admission {
             executing: Arc::new(Semaphore::new(MAX_EXECUTING)),
             calls: AtomicUsize::new(0),
             is_closing: watch::Sender::default(),
+            input_bytes: AtomicUsize::new(0),
+            input: Notify::new(),
         })
     }
 
@@ -246,6 +259,12 @@ impl Connection {
     /// Whether a further request would have to wait for earlier ones of this connection.
     pub fn is_saturated(&self) -> bool {
         self.calls.load(Ordering::Relaxed) >= MAX_EXECUTING
+    }
+
+    /// Records that `bytes` have arrived, with this many HTTP/2 `frames`.
+    pub fn record_input(&self, bytes: usize, frames: usize) {
+        self.input_bytes.fetch_add(bytes + frames * FRAME_BYTES, Ordering::Relaxed);
+        self.input.notify_waiters();
     }
 
     /// Ends the connection's pipelines gracefully. Without this, a busy pipeline would keep it open indefinitely.
@@ -345,6 +364,32 @@ impl Reservation {
         }
         let exhausted = || Error::overloaded("the pipeline memory limit", PIPELINE_POOL_BYTES);
         self.0.connection.admission.pipelines.take(self.tenant(), bytes).ok_or_else(exhausted)
+    }
+
+    /// Reserves memory for the frames that a pipeline leaves in the HTTP library from now on, and completes when that
+    /// memory may no longer suffice. The frames must then be read.
+    ///
+    /// An unread frame keeps the library's whole read buffer alive, however small the frame is. So all input of the
+    /// connection counts, and flow control does not stop a client that sends many small frames.
+    pub fn cover_unread_input(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (connection, account) = (Arc::clone(&self.0.connection), self.0.account);
+        let pool = &connection.admission.pipelines;
+        // Leave memory for the frames that have to be read.
+        let memory = (!account.is_anonymous)
+            .then(|| pool.take_leaving(account.tenant, MAX_UNREAD_INPUT_BYTES, PIPELINE_POOL_BYTES / 2));
+        let before = connection.input_bytes.load(Ordering::Relaxed);
+        async move {
+            let Some(_memory) = memory.flatten() else { return };
+            loop {
+                let input = connection.input.notified();
+                if connection.input_bytes.load(Ordering::Relaxed).wrapping_sub(before)
+                    >= MAX_UNREAD_INPUT_BYTES
+                {
+                    return;
+                }
+                input.await;
+            }
+        }
     }
 
     pub(crate) fn connection(&self) -> &Arc<Connection> {

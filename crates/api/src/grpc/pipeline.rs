@@ -5,11 +5,8 @@
 //! their work permits and delay their audit records.
 //!
 //! An operation holds its reservation until its result is written to the connection, which bounds the queued results.
-//! One that gets no reservation waits, at most until its deadline. Backpressure thus reaches a client as late results,
-//! and the stream fails if the waiting operations exceed their memory limit.
-//!
-//! HTTP/2 flow control cannot be used instead. The HTTP library opens the window for every frame that is read, and a
-//! frame that is left unread keeps the library's whole read buffer alive, however small the frame is.
+//! One that gets no reservation waits, at most until its deadline. While many wait, the task reads no further message,
+//! so flow control stops the client: see [`Reservation::cover_unread_input`].
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -25,7 +22,7 @@ use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
-use lograft_node::limits::KIB;
+use lograft_node::limits::{KIB, MIB};
 use lograft_proto::pipeline::{MAX_REQUEST_BYTES, Operation, Payload, Request};
 use lograft_proto::v1;
 use lograft_proto::v1::pipeline_result::Response;
@@ -48,6 +45,9 @@ const BUFFER_BYTES: usize = 4 * MAX_REQUEST_BYTES;
 
 /// The memory reserved for a waiting operation in addition to its request. It also covers the result if it expires.
 const WAITING_BYTES: usize = KIB;
+
+/// No message is read while the waiting operations hold this much memory.
+const PAUSE_BYTES: usize = MIB;
 
 /// Results are batched up to this size. A larger result is sent in its own message.
 const BATCH_BYTES: usize = 32 * KIB;
@@ -89,6 +89,7 @@ pub(super) async fn open(
         decoded: vec::IntoIter::default(),
         received: None,
         waiting: BTreeMap::new(),
+        waiting_bytes: 0,
         waited: 0,
         running: FuturesUnordered::new(),
         small,
@@ -114,6 +115,8 @@ struct Pipeline {
     received: Option<Instant>,
     /// The operations without a reservation, by deadline and then in order of arrival.
     waiting: BTreeMap<(Instant, u64), Waiting>,
+    /// The memory that they hold.
+    waiting_bytes: usize,
     /// How many operations have had to wait.
     waited: u64,
     running: FuturesUnordered<BoxFuture<'static, Finished>>,
@@ -182,6 +185,9 @@ impl Pipeline {
                 self.accept(operation, received)?;
                 continue;
             }
+            if self.waiting_bytes >= PAUSE_BYTES {
+                break;
+            }
             match requests.poll_next_unpin(context) {
                 Poll::Ready(Some(message)) => {
                     let message = message?;
@@ -206,6 +212,7 @@ impl Pipeline {
             && let Some((key @ (deadline, _), waiting)) = self.waiting.pop_first()
         {
             turn_bytes += OVERHEAD_BYTES + request_bytes(&waiting.operation);
+            let memory_bytes = waiting.memory.amount();
             if deadline <= now {
                 self.expire(waiting, now);
             } else if let Some(admitted) = self.admit(&waiting.operation, waiting.received) {
@@ -214,6 +221,7 @@ impl Pipeline {
                 self.waiting.insert(key, waiting);
                 break;
             }
+            self.waiting_bytes -= memory_bytes;
         }
         turn_bytes
     }
@@ -248,6 +256,7 @@ impl Pipeline {
         }
         let deadline = received + stream.capped_timeout(timeout(&operation));
         self.waited += 1;
+        self.waiting_bytes += memory.amount();
         self.waiting.insert((deadline, self.waited), Waiting { operation, received, memory });
         Ok(())
     }

@@ -25,7 +25,7 @@ use lograft_actor::tenants::PoolPermit;
 use lograft_node::limits::KIB;
 use lograft_service::{Error, Reason, Reservation};
 use prost::Message;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, EncodeBuf};
 use tonic::codegen::Service;
@@ -126,8 +126,13 @@ impl Incoming {
     pub(super) fn pipeline(self) -> impl Future<Output = Served> + Send {
         let method = self.method;
         self.exchange(0, move |call, parts, body| async move {
-            let reservation = call.context.reservation().clone();
-            let body = read_ahead_with(body, move |bytes| reservation.reserve_for_pipeline(bytes));
+            let (reservation, paused) =
+                (call.context.reservation().clone(), call.context.reservation().clone());
+            let body = read_ahead_with(
+                body,
+                move |bytes| reservation.reserve_for_pipeline(bytes),
+                move || paused.cover_unread_input(),
+            );
             let requests =
                 split_messages(Request::from_parts(parts, body), method.limit.bytes(call.limits()))?;
             Ok(framed_response(pipeline::open(call, requests, method.nesting).await?))
@@ -331,32 +336,46 @@ fn split_prefix(bytes: &[u8]) -> Option<(bool, usize, &[u8])> {
 /// HTTP library, outside any memory limit. So this function moves them to its own queue, and reserves memory for every
 /// queued frame except the first. It fails the stream if no memory is available.
 pub(crate) fn read_ahead(body: Body, reservation: Reservation) -> Body {
-    read_ahead_with(body, move |bytes| reservation.reserve_queued(bytes))
+    read_ahead_with(body, move |bytes| reservation.reserve_queued(bytes), || std::future::ready(()))
 }
 
 /// Like [`read_ahead`], with the memory that `reserve` grants.
-fn read_ahead_with(
+///
+/// Whenever the HTTP library has no more frames, reading stops until the queue is empty or `pause` completes. Flow
+/// control holds the client back meanwhile.
+fn read_ahead_with<P: Future<Output = ()> + Send>(
     body: Body,
     reserve: impl Fn(usize) -> Result<PoolPermit, Error> + Send + 'static,
+    pause: impl Fn() -> P + Send + 'static,
 ) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
     spawn(async move {
-        // Each queued frame holds a clone of `queued`, so its reference count shows whether the queue is empty.
-        let (mut body, queued) = (body.into_data_stream(), Arc::new(()));
+        // Each queued frame holds a receiver of `queued`, so the channel is closed while the queue is empty.
+        let (mut body, queued) = (body.into_data_stream(), watch::Sender::new(()));
         loop {
-            let frame = tokio::select! {
-                frame = body.next() => frame,
-                () = queue.closed() => None,
+            let frame = match body.next().now_or_never() {
+                Some(frame) => frame,
+                None => {
+                    tokio::select! {
+                        biased;
+                        () = pause() => {}
+                        () = queued.closed() => {}
+                    }
+                    tokio::select! {
+                        frame = body.next() => frame,
+                        () = queue.closed() => None,
+                    }
+                }
             };
             let Some(frame) = frame else { return };
             let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
                 let reserve = || reserve(FRAME_OVERHEAD_BYTES + bytes.len());
-                let memory = (Arc::strong_count(&queued) > 1).then(reserve).transpose();
+                let memory = (!queued.is_closed()).then(reserve).transpose();
                 // Copy the frame: a slice would keep the HTTP library's whole buffer alive.
                 Ok((
                     Bytes::copy_from_slice(&bytes),
                     memory.map_err(|error| status(&error))?,
-                    Arc::clone(&queued),
+                    queued.subscribe(),
                 ))
             });
             let has_failed = frame.is_err();

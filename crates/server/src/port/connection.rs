@@ -191,13 +191,6 @@ async fn serve_stream(
     let (spoken, leaving) = (Arc::clone(&preface.spoken), Arc::new(AtomicBool::new(false)));
     let activity = (port.audience == Audience::Peers).then(Activity::default);
     let recorded = activity.clone();
-    let stream = InspectReader::new(stream, move |bytes: &[u8]| {
-        if let Some(activity) = recorded.as_ref().filter(|_| !bytes.is_empty()) {
-            activity.record();
-        }
-        preface.observe(bytes);
-    });
-    let stream = PacedStream::new(stream, Arc::clone(&usage));
     let is_client = port.audience == Audience::Clients;
     let target = match port.routes.clone() {
         Routes::Api(front_end) => {
@@ -218,6 +211,17 @@ async fn serve_stream(
         }
     };
     let session = if let Target::Api(_, session) = &target { Some(session.clone()) } else { None };
+    let receiver = session.clone();
+    let stream = InspectReader::new(stream, move |bytes: &[u8]| {
+        if let Some(activity) = recorded.as_ref().filter(|_| !bytes.is_empty()) {
+            activity.record();
+        }
+        let frames = preface.observe(bytes);
+        if let Some(session) = &receiver {
+            session.record_input(bytes.len(), frames);
+        }
+    });
+    let stream = PacedStream::new(stream, Arc::clone(&usage));
     let end_pipelines = || session.iter().for_each(Session::begin_close);
     let routes = Handler { target, usage: Arc::clone(&usage), is_closing: Arc::clone(&leaving) };
     let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
@@ -345,7 +349,8 @@ impl Preface {
         Self { matched: 0, spoken: Arc::default(), without_tls, frames: None, usage }
     }
 
-    fn observe(&mut self, bytes: &[u8]) {
+    /// Returns the number of HTTP/2 frames in `bytes`.
+    fn observe(&mut self, bytes: &[u8]) -> usize {
         if let Some(handshakes) = self.without_tls.take()
             && bytes.first() == Some(&HANDSHAKE)
         {
@@ -363,9 +368,9 @@ impl Preface {
                 self.frames = matches.then(Frames::default);
             }
         }
-        if let Some(frames) = &mut self.frames {
-            self.usage.count_frames(frames.count(rest));
-        }
+        let frames = self.frames.as_mut().map_or(0, |frames| frames.count(rest));
+        self.usage.count_frames(frames);
+        frames
     }
 }
 

@@ -16,7 +16,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 
 use super::endings::{long_timeout_limits, long_timeouts, released};
-use super::wire::{Http2Connection, RawRequest, TIMEOUT, framed, store, until};
+use super::wire::{Http2Connection, Protocol, RawRequest, TIMEOUT, framed, store, until};
 use super::*;
 use crate::port::connection::Timeouts;
 
@@ -223,7 +223,7 @@ async fn operations_wait_for_memory_instead_of_failing() {
     port.script.hold();
     let write = |id| batch(id, [Operation::Set(set("k", "v".repeat(60 * KIB)))]);
     let mut results = stream(&port, None, tokio_stream::iter((0..200).map(write))).await.unwrap();
-    until("the operations wait", || port.reserved_bytes() > 12 * MIB).await;
+    until("the operations wait", || port.reserved_bytes() > 9 * MIB).await;
     assert!(port.pipelined_operations() < 64);
     port.script.release();
     assert!(read(&mut results, 200).await.values().all(|response| matches!(response, Response::Set(_))));
@@ -240,7 +240,7 @@ async fn unread_results_make_further_operations_wait() {
     let messages =
         (0..MESSAGES).map(move |number| batch(number * GETS, vec![Operation::Get(get(&key)); GETS as usize]));
     let mut results = stream(&port, None, tokio_stream::iter(messages)).await.unwrap();
-    until("the operations wait", || port.reserved_bytes() > 20 * MIB).await;
+    until("the operations wait", || port.reserved_bytes() > 13 * MIB).await;
     for _ in 0..20 {
         KvClient::new(port.channel().await).set(set("other", "connection")).await.unwrap();
     }
@@ -251,45 +251,76 @@ async fn unread_results_make_further_operations_wait() {
 }
 
 #[tokio::test]
-async fn a_pipeline_ends_if_its_waiting_operations_exceed_their_memory_limit() {
+async fn flow_control_stops_a_client_that_is_faster_than_the_node() {
+    const MESSAGES: u64 = 2000;
     let port = open(long_timeout_limits()).await;
     port.script.hold();
     let taken = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&taken);
-    let large = (0..2000).map(move |_| {
+    // More than the memory limit of pipelines.
+    let large = (0..MESSAGES).map(move |number| {
         counted.fetch_add(1, Ordering::Relaxed);
-        batch(5000, [Operation::Set(set("k", "v".repeat(100 * KIB)))])
+        batch(5000 + number, [Operation::Set(set("k", "v".repeat(100 * KIB)))])
     });
     let messages = std::iter::once(sets(0, MAX_OPERATIONS)).chain(large);
     let mut results = stream(&port, None, tokio_stream::iter(messages)).await.unwrap();
-    let are_dropped = || taken.load(Ordering::Relaxed) > 900 && port.reserved_bytes() < 12 * MIB;
-    until("the waiting operations are dropped", are_dropped).await;
+    until("the client has filled its window", || taken.load(Ordering::Relaxed) > 20).await;
+    // Each round trip on another connection lets the node read whatever it is willing to.
+    for _ in 0..200 {
+        RawRequest::http(Protocol::Http1, "GET", "/version", Vec::new())
+            .send(&port)
+            .await
+            .read()
+            .await
+            .unwrap();
+    }
+    assert!(taken.load(Ordering::Relaxed) < 100, "{taken:?} messages were sent");
     port.script.release();
-    read(&mut results, MAX_OPERATIONS).await;
+    let by_id = read(&mut results, MAX_OPERATIONS + MESSAGES as usize).await;
+    assert!(by_id.values().all(|response| matches!(response, Response::Set(_))));
+    released(&port).await;
+}
+
+#[tokio::test]
+async fn a_pipeline_ends_if_its_backlog_exceeds_the_memory_limit() {
+    let port = open(long_timeout_limits()).await;
+    port.script.hold();
+    let (mut client, mut others) = (KvClient::new(port.channel().await), Vec::new());
+    let endless = |messages: Vec<_>| {
+        tokio_stream::StreamExt::chain(tokio_stream::iter(messages), tokio_stream::pending())
+    };
+    others.push(client.pipeline(endless(vec![sets(0, MAX_OPERATIONS)])).await.unwrap());
+    until("the connection is at its limit", || writes(&port) == MAX_OPERATIONS).await;
+    // Leave 512 KiB for the backlog of the last pipeline.
+    while others.len() < 190 {
+        others.push(client.pipeline(endless(Vec::new())).await.unwrap());
+    }
+    let mut results = client.pipeline(endless(vec![sets(0, MAX_OPERATIONS)])).await.unwrap().into_inner();
     assert_eq!(end(&mut results).await, (Reason::Overloaded, "not-applied".to_owned()));
     assert_eq!(writes(&port), MAX_OPERATIONS);
+    drop((others, results));
     released(&port).await;
 }
 
 /// The HTTP library closes a connection that has 16,384 tiny frames unread.
 #[tokio::test]
-async fn no_frame_stays_in_the_http_library_while_operations_wait() {
+async fn tiny_frames_do_not_stay_in_the_http_library() {
     let port = open(long_timeout_limits()).await;
     port.script.hold();
     let mut connection = Http2Connection::open(port.address).await;
     connection.open_window();
     let (response, mut request) = connection.begin(&RawRequest::grpc("Kv/Pipeline", Vec::new())).await;
-    for message in [sets(0, MAX_OPERATIONS), sets(5000, 1)] {
+    for message in [sets(0, MAX_OPERATIONS), sets(2000, MAX_OPERATIONS), sets(4000, 1)] {
         request.send_data(framed(false, &message.encode_to_vec()).into(), false).unwrap();
     }
-    let mut last = batch(5001, [Operation::Set(set("k", "v".repeat(40 * KIB)))]);
-    last.operations[0].timeout_ms = 1;
+    let last = batch(5000, [Operation::Set(set("k", "v".repeat(40 * KIB)))]);
     for byte in framed(false, &last.encode_to_vec()) {
         request.send_data(vec![byte].into(), false).unwrap();
     }
-    let first = async { response.await.unwrap().into_body().data().await.unwrap().unwrap() };
-    let first = timeout(TIMEOUT, first).await.expect("the last operation is read, and expires");
-    assert_eq!(v1::PipelineResponse::decode(&first[5..]).unwrap().results[0].id, 5001);
+    until("the frames are queued", || port.reserved_bytes() > 13 * MIB + 512 * KIB + 35_000 * 128).await;
+    port.script.release();
+    until("the last operation is executed", || writes(&port) == 2 * MAX_OPERATIONS + 2).await;
+    drop(response);
 }
 
 #[tokio::test]
