@@ -304,6 +304,7 @@ impl Actor {
         }
         let mut turn = Turn { events: take(&mut self.own_events), ..Turn::default() };
         if turn.events.is_empty() && !self.unfinished {
+            let ticks = self.node.idle_ticks().filter(|_| !self.peer_queues.awaits_tick()).unwrap_or(1);
             tokio::select! {
                 biased;
                 changed = self.reports.changed() => match changed {
@@ -312,7 +313,7 @@ impl Actor {
                 },
                 Some(input) = self.peers.recv() => self.on_peer(input, &mut turn),
                 Some(event) = self.job_results.recv() => turn.events.push(event),
-                () = clock.tick() => {}
+                () = clock.wait(ticks) => {}
                 Some(message) = self.clients.recv() => self.on_client(message, &mut turn),
             }
         }

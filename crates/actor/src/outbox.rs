@@ -150,6 +150,11 @@ impl Outbox {
         self.release_notice(&mut queue);
     }
 
+    /// Whether a commit index notification is deferred until the next tick.
+    pub(crate) fn awaits_tick(&self) -> bool {
+        self.lock().held_notice.is_some()
+    }
+
     /// Records whether the peer has clients waiting for commits. If so, it is notified of each commit without delay.
     pub fn peer_has_clients(&self, has_clients: bool) {
         let mut queue = self.lock();

@@ -104,6 +104,11 @@ impl PeerQueues {
         self.peers.values().for_each(|queue| queue.outbox.tick());
     }
 
+    /// Whether any outbox holds a message back until the next tick.
+    pub(super) fn awaits_tick(&self) -> bool {
+        self.peers.values().any(|queue| queue.outbox.awaits_tick())
+    }
+
     /// Stores the term and log entry that `peer` is known to have persisted. The next handshake sends them to that
     /// peer, so that it can detect whether its disk has lost data.
     pub(super) fn set_watermark(&self, peer: NodeId, watermark: DiskWatermark) {

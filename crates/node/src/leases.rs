@@ -230,6 +230,12 @@ impl LeaseClock {
         }
     }
 
+    /// The time until the next lease expires; `None` if no lease has a timer.
+    pub(crate) fn next_expiry_in_ms(&self) -> Option<u64> {
+        let tenure = self.tenure.as_ref()?;
+        tenure.deadlines.first().map(|(deadline_ms, _)| deadline_ms.saturating_sub(tenure.now_ms))
+    }
+
     /// Returns up to [`MAX_PER_TICK`] expired leases. Skips leases with a keep-alive awaiting leadership confirmation:
     /// if this node was busy, the keep-alive may have arrived in time.
     pub(crate) fn expired(&self, pending: &Pending) -> Vec<LeaseId> {

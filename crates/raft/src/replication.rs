@@ -124,6 +124,11 @@ impl Raft {
         self.send_entries(out);
     }
 
+    /// On a leader: the number of ticks until the next heartbeat; at least 1.
+    pub fn ticks_until_heartbeat(&self) -> Option<u32> {
+        Some(self.config.heartbeat_ticks - self.as_leader()?.since_heartbeat_ticks)
+    }
+
     /// Advances the leader's timers: steps down if no quorum is responsive, and otherwise sends heartbeats when due.
     pub(super) fn tick_leader(&mut self, out: &mut Effects) {
         let header = self.header();

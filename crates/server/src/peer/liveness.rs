@@ -20,7 +20,7 @@ use lograft_os::host::is_simulated;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use tokio_stream::wrappers::IntervalStream;
 use tonic::Status;
 use tracing::debug;
@@ -40,8 +40,12 @@ const RETRY: Duration = Duration::from_millis(250);
 
 /// The single-thread runtime that sends all liveness heartbeats. `None` if it failed to start, in which case the
 /// heartbeats are sent from the runtime of each peer link.
-static THREAD: LazyLock<Option<Runtime>> = LazyLock::new(|| {
-    Builder::new_multi_thread().worker_threads(1).thread_name("lograft-liveness").enable_all().build().ok()
+///
+/// All intervals count from the same instant, so that the thread wakes up once for all peers.
+static THREAD: LazyLock<Option<(Runtime, Instant)>> = LazyLock::new(|| {
+    let runtime =
+        Builder::new_multi_thread().worker_threads(1).thread_name("lograft-liveness").enable_all().build();
+    Some((runtime.ok()?, Instant::now()))
 });
 
 /// Sends liveness heartbeats to one peer.
@@ -62,10 +66,13 @@ impl LivenessSender {
     pub(super) async fn while_leading(self, mut leads: watch::Receiver<bool>) -> Infallible {
         while leads.wait_for(|leads| *leads).await.is_ok() {
             let thread = (!is_simulated()).then(|| THREAD.as_ref()).flatten();
-            let thread = thread.map_or_else(Handle::current, |thread| thread.handle().clone());
+            let (thread, epoch) = match thread {
+                Some((thread, epoch)) => (thread.handle().clone(), *epoch),
+                None => (Handle::current(), Instant::now()),
+            };
             // Dropping the set aborts the task.
             let mut sending = JoinSet::new();
-            sending.spawn_on(self.clone().run().boxed(), &thread);
+            sending.spawn_on(self.clone().run(epoch).boxed(), &thread);
             if leads.wait_for(|leads| !*leads).await.is_err() {
                 break;
             }
@@ -73,9 +80,9 @@ impl LivenessSender {
         pending().await
     }
 
-    async fn run(self) {
+    async fn run(self, epoch: Instant) {
         loop {
-            if let Err(status) = self.send().await {
+            if let Err(status) = self.send(epoch).await {
                 debug!(peer = self.peer, status = wording::status_message(&status), "liveness stream failed");
             }
             sleep(RETRY).await;
@@ -83,14 +90,14 @@ impl LivenessSender {
     }
 
     /// Sends liveness heartbeats until the connection fails.
-    async fn send(&self) -> Result<(), Status> {
+    async fn send(&self, epoch: Instant) -> Result<(), Status> {
         let channel = self.dialer.connect_once(&self.peer, &self.url, keep_alive(self.silence)).await;
         let channel = channel.map_err(|error| Status::unavailable(wording::root_cause(&error)))?;
         let Envelope { cluster, from, to, incarnation } = self.envelope;
         let request =
             v1::LivenessRequest { cluster_id: cluster.get(), from: from.get(), to: to.get(), incarnation };
-        let mut ticks = interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval_at(epoch, INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         // End the request stream when this future is dropped. The connection's background task polls the stream, and
         // would otherwise keep sending heartbeats.
         let (_open, closed) = oneshot::channel::<()>();

@@ -449,3 +449,30 @@ fn on_a_full_disk_lease_revocations_wait_for_space() {
     pass(&mut bench, 1);
     assert!(!exists(&bench));
 }
+
+#[test]
+fn a_leader_that_skips_its_idle_ticks_expires_a_lease_at_the_same_time() {
+    let expiry = |step: fn(&Bench) -> u32| {
+        let (mut bench, mut ticks, mut turns) = (granted(2030), 0, 0);
+        while exists(&bench) {
+            let count = step(&bench);
+            bench.ticks(count);
+            bench.persist();
+            (ticks, turns) = (ticks + count, turns + 1);
+        }
+        (ticks, turns)
+    };
+    let ((exact_ticks, _), (ticks, turns)) =
+        (expiry(|_| 1), expiry(|bench| bench.node.idle_ticks().unwrap()));
+    assert_eq!(ticks, exact_ticks);
+    assert!(turns < ticks / 4, "{turns} turns for {ticks} ticks");
+}
+
+#[test]
+fn only_a_leader_without_requests_skips_ticks() {
+    assert_eq!(three_nodes().node.idle_ticks(), None);
+    let mut bench = leader_of_three(60_000);
+    assert!(bench.node.idle_ticks().is_some());
+    bench.ask(keep_alive());
+    assert_eq!(bench.node.idle_ticks(), None);
+}
