@@ -184,7 +184,7 @@ impl State {
             ClientRequest::Barrier => ResponseBody::Reached,
             ClientRequest::WasDone(request) => ResponseBody::WasDone(self.store.may_have_applied(request)),
             ClientRequest::Get { key, .. } => {
-                ResponseBody::Got(self.store.get(key).map(|stored| stored.clone().with_key(key)))
+                ResponseBody::Got(self.store.get(key).map(|stored| stored.to_versioned().with_key(key)))
             }
             ClientRequest::List { selection, .. } => ResponseBody::Listed(self.store.page(selection)),
             ClientRequest::View { .. } => ResponseBody::Viewed(Box::new(self.store.clone())),

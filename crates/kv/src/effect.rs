@@ -1,12 +1,11 @@
 //! The results of commands: returned to clients, and stored to deduplicate requests that have an id.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::base64_bytes;
+use crate::stored_value::{INLINE_BYTES, StoredValue};
 
 /// The maximum JSON size of an effect that is stored for request deduplication, in bytes. Must never change.
 ///
@@ -29,7 +28,7 @@ pub enum Effect {
     /// A value was stored.
     Set {
         /// The key's previous value. Shared rather than copied, because it is rarely read.
-        prev: Option<Arc<VersionedValue>>,
+        prev: Option<StoredValue>,
     },
     /// The key was deleted, or did not exist.
     Deleted {
@@ -213,7 +212,7 @@ pub enum OpEffect {
     Txn(TxnEffect),
 }
 
-/// A value with its revisions, version and lease, as in etcd.
+/// A value with its revisions, version and lease, as in etcd. The store holds it as a [`StoredValue`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub struct VersionedValue {
@@ -252,6 +251,11 @@ impl KeyValue {
     /// The bytes of the key and the value.
     pub fn size_bytes(&self) -> usize {
         self.key.len() + self.stored.value.len()
+    }
+
+    /// The bytes that a read has copied from the store: the key, and the value unless it is large and therefore shared.
+    pub fn copied_bytes(&self) -> usize {
+        if self.stored.value.len() <= INLINE_BYTES { self.size_bytes() } else { self.key.len() }
     }
 }
 

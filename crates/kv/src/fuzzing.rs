@@ -9,7 +9,7 @@ use super::store::lines::{BlockCheck, StoreCheck};
 use super::store::model::Model;
 use super::{
     ApplyError, ChangeBatch, Command, CommandError, EventFilter, HistoryRead, KeyRange, LineError, Position,
-    Selection, Store, StoreBlock, VersionedValue, Watcher,
+    Selection, Store, StoreBlock, StoredValue, Watcher,
 };
 
 /// Applies payloads, one per line. A line that does not begin with a brace is a command in shorthand: `key=value`
@@ -84,7 +84,7 @@ fn check_past(store: &Store, model: &Model, key: &[u8]) {
 /// A client that mirrors a store by watching it.
 struct Watch {
     watcher: Watcher,
-    copy: BTreeMap<Vec<u8>, VersionedValue>,
+    copy: BTreeMap<Vec<u8>, StoredValue>,
 }
 
 impl Watch {
@@ -109,7 +109,7 @@ impl Watch {
             self.copy.clear();
         }
         for change in changes {
-            match change.stored.as_deref() {
+            match change.stored.as_ref() {
                 Some(stored) => drop(self.copy.insert(change.key.to_vec(), stored.clone())),
                 None => drop(self.copy.remove(&*change.key)),
             }

@@ -31,7 +31,7 @@ use twox_hash::XxHash3_64;
 use crate::line::change::{ChangeLine, HistoryLine};
 use crate::ordered_map::OrderedMap;
 use archive::Archive;
-use changeset::{Author, Before, Changeset, Metadata, Record};
+use changeset::{Author, Before, Changeset, Record};
 use deque::Deque;
 
 /// The default limit of the history is at least this many bytes.
@@ -527,8 +527,8 @@ impl History {
 }
 
 fn drop_value(record: &mut Record) {
-    if let Some(versioned) = record.value() {
-        record.before = Before::Dropped(Metadata::new(versioned));
+    if let Some(stored) = record.value() {
+        record.before = Before::Dropped(stored.metadata());
     }
 }
 

@@ -267,6 +267,9 @@ enum Form {
 
 impl Form {
     fn detect(bytes: &[u8]) -> Self {
+        if is_plain_ascii(bytes) {
+            return Self::Plain;
+        }
         // The branchless fold is vectorized; the table lookup below is not.
         let (has_escapes, all_bits) = bytes
             .iter()
@@ -280,6 +283,15 @@ impl Form {
             if len > base64_len(bytes.len()) { Self::Base64 } else { Self::Escaped { len } }
         }
     }
+}
+
+/// Whether there are at least 16 bytes, and all are ASCII without escapes. The last chunk overlaps the previous one,
+/// because checking a remainder byte by byte would cost more than all the rest of a short key or value.
+fn is_plain_ascii(bytes: &[u8]) -> bool {
+    let is_plain = |chunk: &[u8; 16]| {
+        !chunk.iter().fold(false, |found, byte| found | needs_escape(*byte) | !byte.is_ascii())
+    };
+    bytes.last_chunk().is_some_and(is_plain) && bytes.as_chunks().0.iter().all(is_plain)
 }
 
 impl<'a> Field<'a> {

@@ -20,11 +20,33 @@ pub struct Key(Storage);
 
 #[derive(Clone)]
 enum Storage {
-    Inline { len: u8, bytes: [u8; INLINE_BYTES] },
+    /// The bytes after `len` are zeros.
+    Inline {
+        len: u8,
+        bytes: [u8; INLINE_BYTES],
+    },
     Shared(Arc<[u8]>),
 }
 
 impl Key {
+    /// Compares the bytes of this key with those of `other`.
+    #[inline]
+    pub(crate) fn compare(&self, other: &SearchKey<'_>) -> Ordering {
+        match &self.0 {
+            Storage::Inline { len, bytes } => {
+                let words = words(bytes);
+                for (word, other) in words.iter().zip(&other.start) {
+                    if word != other {
+                        return word.cmp(other);
+                    }
+                }
+                // The padded bytes are equal, so the shorter key is a prefix of the longer one.
+                usize::from(*len).cmp(&other.bytes.len())
+            }
+            Storage::Shared(bytes) => (**bytes).cmp(other.bytes),
+        }
+    }
+
     /// Returns the length of the key if it has its own allocation, and 0 if it is stored inline.
     pub(crate) fn heap_bytes(&self) -> usize {
         match &self.0 {
@@ -32,6 +54,32 @@ impl Key {
             Storage::Shared(bytes) => bytes.len(),
         }
     }
+}
+
+/// A key to search for, prepared for many comparisons. Comparing it with an inline key takes a few instructions,
+/// without a call to `memcmp`.
+#[derive(Clone, Copy)]
+pub(crate) struct SearchKey<'a> {
+    pub(crate) bytes: &'a [u8],
+    /// The first [`INLINE_BYTES`] of the key, padded with zeros, as [`words`].
+    start: [u64; 4],
+}
+
+impl<'a> SearchKey<'a> {
+    #[inline]
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+        let (mut start, len) = ([0; INLINE_BYTES], bytes.len().min(INLINE_BYTES));
+        start[..len].copy_from_slice(&bytes[..len]);
+        Self { bytes, start: words(&start) }
+    }
+}
+
+/// Returns four numbers that have the same order as the bytes. The last two overlap.
+#[inline]
+fn words(bytes: &[u8; INLINE_BYTES]) -> [u64; 4] {
+    let word =
+        |at: usize| u64::from_be_bytes(*bytes[at..].first_chunk().expect("a word should end within the key"));
+    [word(0), word(8), word(16), word(INLINE_BYTES - 8)]
 }
 
 impl From<&[u8]> for Key {
@@ -88,12 +136,15 @@ mod tests {
     #[test]
     fn a_key_has_its_bytes_and_their_order_wherever_it_is_held() {
         let lengths = [0, 1, INLINE_BYTES - 1, INLINE_BYTES, INLINE_BYTES + 1, 256];
-        let all: Vec<Vec<u8>> =
+        let mut all: Vec<Vec<u8>> =
             [0, 7, 255].iter().flat_map(|byte| lengths.map(|len| vec![*byte; len])).collect();
+        // Keys that first differ at each position.
+        all.extend((0..=INLINE_BYTES).map(|at| [vec![7; at], vec![8]].concat()));
         for one in &all {
             assert_eq!(*Key::from(&one[..]), one[..]);
             for other in &all {
                 assert_eq!(Key::from(&one[..]).cmp(&Key::from(&other[..])), one.cmp(other));
+                assert_eq!(Key::from(&one[..]).compare(&SearchKey::new(other)), one.cmp(other));
             }
         }
         assert_eq!(size_of::<Key>(), 32);

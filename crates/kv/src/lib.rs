@@ -30,6 +30,7 @@ mod requests;
 mod selection;
 mod state_hash;
 mod store;
+mod stored_value;
 #[cfg(test)]
 mod testing;
 mod tombstones;
@@ -57,6 +58,7 @@ pub use store::apply::{ApplyError, DecodedEntry};
 pub use store::browse::{LockCandidate, TreeEntry};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
 pub use store::past::{ChangePosition, KeyDiff, PastChange};
+pub use stored_value::{StoredValue, ValueHeader};
 pub use tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES};
 pub use txn::{
     ChangedTwice, Compare, CompareTarget, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,

@@ -8,10 +8,12 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
-use crate::effect::{Effect, VersionedValue};
+use crate::effect::Effect;
+use crate::history::changeset::Metadata;
 use crate::json::Field;
 use crate::key::Key;
 use crate::lease::Lease;
+use crate::stored_value::StoredValue;
 use change::{ChangeLine, HistoryLine};
 
 /// A snapshot line, either borrowed from a store for writing or owned after parsing.
@@ -40,10 +42,10 @@ pub(crate) enum Line<'a, K, V, R, A> {
 }
 
 /// A parsed snapshot line.
-pub(crate) type OwnedLine = Line<'static, Key, VersionedValue, RequestRecord, Access>;
+pub(crate) type OwnedLine = Line<'static, Key, StoredValue, RequestRecord, Access>;
 
 /// A snapshot line that borrows from a store.
-pub(crate) type BorrowedLine<'a> = Line<'a, &'a [u8], &'a VersionedValue, &'a RequestRecord, &'a Access>;
+pub(crate) type BorrowedLine<'a> = Line<'a, &'a [u8], &'a StoredValue, &'a RequestRecord, &'a Access>;
 
 /// The `expired_through` revision while no request record has expired.
 pub(crate) const NEVER: Revision = Revision::new(0);
@@ -130,7 +132,7 @@ impl OwnedLine {
             Self::Request(record) => Line::Request(record),
             Self::History(settings) => Line::History(*settings),
             Self::Change(change) => Line::Change(change.borrowed()),
-            Self::Pair(key, versioned) => Line::Pair(key, versioned),
+            Self::Pair(key, stored) => Line::Pair(key, stored),
         }
     }
 }
@@ -162,7 +164,7 @@ impl<'a> BorrowedLine<'a> {
             Self::Change(change) => change.revision,
             Self::Lease(_, lease) => lease.granted_revision,
             Self::LeaseClock(_) | Self::Access(_) => Revision::new(0),
-            Self::Pair(_, versioned) => versioned.mod_revision,
+            Self::Pair(_, stored) => stored.mod_revision,
         }
     }
 
@@ -213,42 +215,46 @@ impl<'a> BorrowedLine<'a> {
                 out.pop();
             }
             Self::Change(change) => change.append_to(out),
-            Self::Pair(key, versioned) => {
+            Self::Pair(key, stored) => {
                 out.push(b'{');
-                append_pair(key, versioned, out);
+                append_pair(key, stored, out);
             }
         }
         out.extend_from_slice(b"}\n");
     }
 }
 
-fn append_pair(key: &[u8], versioned: &VersionedValue, out: &mut Vec<u8>) {
+fn append_pair(key: &[u8], stored: &StoredValue, out: &mut Vec<u8>) {
     Field::new("key", key).append_to(out);
     out.push(b',');
-    Field::new("value", &versioned.value).append_to(out);
-    append_metadata(versioned, out);
+    Field::new("value", stored.value()).append_to(out);
+    append_metadata(stored.metadata(), out);
 }
 
-fn append_metadata(versioned: &VersionedValue, out: &mut Vec<u8>) {
-    append_number(",\"create_revision\":", versioned.create_revision.get(), out);
-    append_number(",\"mod_revision\":", versioned.mod_revision.get(), out);
-    append_number(",\"version\":", versioned.version, out);
-    if versioned.lease != LeaseId::NONE {
-        append_number(",\"lease\":", versioned.lease.get(), out);
+fn append_metadata(metadata: Metadata, out: &mut Vec<u8>) {
+    append_number(",\"create_revision\":", metadata.create_revision.get(), out);
+    append_number(",\"mod_revision\":", metadata.mod_revision.get(), out);
+    append_number(",\"version\":", metadata.version, out);
+    if metadata.lease != LeaseId::NONE {
+        append_number(",\"lease\":", metadata.lease.get(), out);
     }
 }
 
-/// Returns the length of a key's snapshot line in bytes, including the newline.
-pub(crate) fn line_bytes(key: &[u8], versioned: &VersionedValue) -> u64 {
-    let fields = Field::new("key", key).encoded_len() + Field::new("value", &versioned.value).encoded_len();
-    ("{,}\n".len() + fields) as u64 + metadata_bytes(versioned)
+/// Returns the length of a key's snapshot line in bytes, including the newline but not the value's field.
+pub(crate) fn line_bytes_without_value(key: &[u8], metadata: Metadata) -> u64 {
+    ("{,}\n".len() + Field::new("key", key).encoded_len()) as u64 + metadata_bytes(metadata)
+}
+
+/// Returns the length of a value's field in a snapshot line, in bytes.
+pub(crate) fn value_field_bytes(value: &[u8]) -> u64 {
+    Field::new("value", value).encoded_len() as u64
 }
 
 /// Returns the number of bytes that [`append_metadata`] writes.
-fn metadata_bytes(versioned: &VersionedValue) -> u64 {
+fn metadata_bytes(metadata: Metadata) -> u64 {
     let names = r#","create_revision":,"mod_revision":,"version":"#.len();
-    let numbers = [versioned.create_revision.get(), versioned.mod_revision.get(), versioned.version];
-    let lease = match versioned.lease {
+    let numbers = [metadata.create_revision.get(), metadata.mod_revision.get(), metadata.version];
+    let lease = match metadata.lease {
         LeaseId::NONE => 0,
         lease => r#","lease":"#.len() as u64 + digits(lease.get()),
     };

@@ -29,11 +29,11 @@ use std::sync::Arc;
 
 use lograft_types::Revision;
 
-use crate::key::Key;
+use crate::key::{Key, SearchKey};
 
-/// The maximum number of slots of a node. Larger nodes make the tree shallower, and the first change after a clone more
-/// expensive.
-const MAX_SLOTS: usize = 16;
+/// The maximum number of slots of a node. Larger nodes make the tree shallower and smaller, but searches and the first
+/// change after a clone more expensive.
+const MAX_SLOTS: usize = 24;
 
 /// The minimum number of slots of a node other than the root. Well below half of [`MAX_SLOTS`], so that a node that was
 /// just split is not soon joined again.
@@ -154,7 +154,7 @@ impl<V> OrderedMap<V> {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Option<&V> {
-        self.root.get(key)
+        self.root.get(&SearchKey::new(key))
     }
 
     /// The pairs from a key on, in bytewise order of the keys. Finds the first pair in O(log n).
@@ -165,12 +165,13 @@ impl<V> OrderedMap<V> {
     /// Like [`Self::range_from`], but skips most pairs last changed before `since`. The caller must filter out the
     /// rest.
     pub fn range_since<'a>(&'a self, start: Bound<&[u8]>, since: Revision) -> Range<'a, V> {
+        let start = start.map(SearchKey::new);
         let mut inner = Vec::new();
         let mut node = &*self.root;
         loop {
             match node {
                 Node::Inner(children) => {
-                    let at = match start {
+                    let at = match &start {
                         Bound::Unbounded => 0,
                         Bound::Included(key) | Bound::Excluded(key) => child_index(children, key),
                     };
@@ -178,7 +179,7 @@ impl<V> OrderedMap<V> {
                     node = &children[at].1.node;
                 }
                 Node::Leaf(pairs) => {
-                    let at = match start {
+                    let at = match &start {
                         Bound::Unbounded => 0,
                         Bound::Included(key) => find(pairs, key).unwrap_or_else(|at| at),
                         Bound::Excluded(key) => find(pairs, key).map_or_else(|at| at, |at| at + 1),
@@ -191,17 +192,18 @@ impl<V> OrderedMap<V> {
 
     /// The pairs before a key, or all pairs, in reverse order. Finds the first one in O(log n).
     pub fn reversed_before<'a>(&'a self, end: Option<&[u8]>) -> Range<'a, V> {
+        let end = end.map(SearchKey::new);
         let mut inner = Vec::new();
         let mut node = &*self.root;
         loop {
             match node {
                 Node::Inner(children) => {
-                    let at = end.map_or(children.len() - 1, |key| child_index(children, key));
+                    let at = end.map_or(children.len() - 1, |key| child_index(children, &key));
                     inner.push(children[..at].iter());
                     node = &children[at].1.node;
                 }
                 Node::Leaf(pairs) => {
-                    let at = end.map_or(pairs.len(), |key| find(pairs, key).unwrap_or_else(|at| at));
+                    let at = end.map_or(pairs.len(), |key| find(pairs, &key).unwrap_or_else(|at| at));
                     let since = Revision::new(0);
                     return Range { inner, leaf: pairs[..at].iter(), is_reversed: true, since };
                 }
@@ -216,7 +218,7 @@ impl<V: MapValue> OrderedMap<V> {
     /// In a large map, one lookup incurs about ten sequential cache misses. Here all lookups descend together, level by
     /// level. The reads within a level are independent, so the CPU overlaps their misses.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        let mut searches: Vec<_> = keys.map(|key| (key, &*self.root)).collect();
+        let mut searches: Vec<_> = keys.map(|key| (SearchKey::new(key), &*self.root)).collect();
         while let Some((_, Node::Inner(_))) = searches.first() {
             for (key, node) in &mut searches {
                 let Node::Inner(children) = node else {
@@ -227,7 +229,7 @@ impl<V: MapValue> OrderedMap<V> {
             black_box(searches.iter().map(|(_, node)| node.slots()).sum::<usize>());
             black_box(searches.iter().map(|(_, node)| node.key_bytes()).sum::<usize>());
         }
-        let values: Vec<_> = searches.into_iter().filter_map(|(key, leaf)| leaf.get(key)).collect();
+        let values: Vec<_> = searches.into_iter().filter_map(|(key, leaf)| leaf.get(&key)).collect();
         black_box(values.into_iter().map(|value| value.size_bytes()).sum::<usize>());
     }
 
@@ -240,16 +242,17 @@ impl<V: MapValue> OrderedMap<V> {
     }
 
     fn usage_before(&self, end: Option<&[u8]>) -> Usage {
+        let end = end.map(SearchKey::new);
         let (mut node, mut usage) = (&*self.root, Usage::default());
         loop {
             match node {
                 Node::Inner(children) => {
-                    let at = end.map_or(children.len() - 1, |key| child_index(children, key));
+                    let at = end.map_or(children.len() - 1, |key| child_index(children, &key));
                     usage = usage + node.usage_of_first(at);
                     node = &children[at].1.node;
                 }
                 Node::Leaf(pairs) => {
-                    let at = end.map_or(pairs.len(), |key| find(pairs, key).unwrap_or_else(|at| at));
+                    let at = end.map_or(pairs.len(), |key| find(pairs, &key).unwrap_or_else(|at| at));
                     return usage + node.usage_of_first(at);
                 }
             }
@@ -334,7 +337,7 @@ impl<V: Clone + MapValue> OrderedMap<V> {
 
     /// Stores a value computed from the previous one, with a single lookup. Returns the previous value.
     pub fn update(&mut self, key: &[u8], make: impl FnOnce(Option<&V>) -> V) -> Option<V> {
-        let Insertion { old, sibling, .. } = insert(&mut self.root, key, make);
+        let Insertion { old, sibling, .. } = insert(&mut self.root, &SearchKey::new(key), make);
         if let Some(sibling) = sibling {
             let left = std::mem::replace(&mut self.root, Arc::new(Node::Inner(Vec::new())));
             // The empty key is a lower bound of every key.
@@ -348,8 +351,9 @@ impl<V: Clone + MapValue> OrderedMap<V> {
 
     /// Removes a key and returns its value. Copies nothing if there is no such key.
     pub fn remove(&mut self, key: &[u8]) -> Option<V> {
-        self.get(key)?;
-        let removed = remove(&mut self.root, key);
+        let key = SearchKey::new(key);
+        self.root.get(&key)?;
+        let removed = remove(&mut self.root, &key);
         self.len -= 1;
         if let Node::Inner(children) = &*self.root
             && let [(_, only)] = &children[..]
@@ -361,7 +365,7 @@ impl<V: Clone + MapValue> OrderedMap<V> {
 }
 
 impl<V> Node<V> {
-    fn get(&self, key: &[u8]) -> Option<&V> {
+    fn get(&self, key: &SearchKey<'_>) -> Option<&V> {
         let mut node = self;
         loop {
             match node {
@@ -428,9 +432,9 @@ impl<V: MapValue> Branch<V> {
 ///
 /// Here and in [`child_index`] the search is linear: in a large map, each comparison of a long key reads cold memory. A
 /// binary search must finish one comparison before starting the next, but a linear scan lets the CPU read ahead.
-fn find<V>(pairs: &[(Key, V)], key: &[u8]) -> Result<usize, usize> {
+fn find<V>(pairs: &[(Key, V)], key: &SearchKey<'_>) -> Result<usize, usize> {
     for (at, (other, _)) in pairs.iter().enumerate() {
-        match (**other).cmp(key) {
+        match other.compare(key) {
             Ordering::Less => {}
             Ordering::Equal => return Ok(at),
             Ordering::Greater => return Err(at),
@@ -440,8 +444,8 @@ fn find<V>(pairs: &[(Key, V)], key: &[u8]) -> Result<usize, usize> {
 }
 
 /// The position of the child whose range of keys includes `key`.
-fn child_index<V>(children: &[Child<V>], key: &[u8]) -> usize {
-    children[1..].iter().take_while(|(bound, _)| **bound <= *key).count()
+fn child_index<V>(children: &[Child<V>], key: &SearchKey<'_>) -> usize {
+    children[1..].iter().take_while(|(bound, _)| bound.compare(key).is_le()).count()
 }
 
 /// The result of an insertion into a subtree, which the parent uses to update its slot.
@@ -458,17 +462,17 @@ struct Insertion<V> {
 /// Inserts into a subtree.
 fn insert<V: Clone + MapValue>(
     node: &mut Arc<Node<V>>,
-    key: &[u8],
+    key: &SearchKey<'_>,
     make: impl FnOnce(Option<&V>) -> V,
 ) -> Insertion<V> {
     match Arc::make_mut(node) {
         Node::Leaf(pairs) => {
             let found = find(pairs, key);
             let value = make(found.ok().map(|at| &pairs[at].1));
-            let (revised_at, usage) = (value.revised_at(), Usage::for_pair(key, value.size_bytes()));
+            let (revised_at, usage) = (value.revised_at(), Usage::for_pair(key.bytes, value.size_bytes()));
             let (old, sibling) = match found {
                 Ok(at) => (Some(std::mem::replace(&mut pairs[at].1, value)), None),
-                Err(at) => (None, add_slot(pairs, at, (Key::from(key), value), Node::Leaf)),
+                Err(at) => (None, add_slot(pairs, at, (Key::from(key.bytes), value), Node::Leaf)),
             };
             Insertion { old, revised_at, usage, sibling }
         }
@@ -479,7 +483,7 @@ fn insert<V: Clone + MapValue>(
             branch.newest = branch.newest.max(insertion.revised_at);
             branch.usage = branch.usage + insertion.usage;
             if let Some(old) = &insertion.old {
-                branch.usage = branch.usage - Usage::for_pair(key, old.size_bytes());
+                branch.usage = branch.usage - Usage::for_pair(key.bytes, old.size_bytes());
             }
             if let Some(sibling) = insertion.sibling.take() {
                 branch.measure();
@@ -497,16 +501,14 @@ fn add_slot<V: MapValue, T>(
     slot: (Key, T),
     node: fn(Vec<(Key, T)>) -> Node<V>,
 ) -> Option<Child<V>> {
-    // Grow in small steps: doubling would leave a third of the nodes' capacity unused.
-    if slots.len() == slots.capacity() {
-        slots.reserve_exact(MIN_SLOTS);
-    }
+    // No spare capacity: the allocator rounds sizes up, so most of these calls do not move the node.
+    slots.reserve_exact(1);
     slots.insert(at, slot);
     split(slots, node)
 }
 
 /// Removes a key from a subtree, which must contain it.
-fn remove<V: Clone + MapValue>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
+fn remove<V: Clone + MapValue>(node: &mut Arc<Node<V>>, key: &SearchKey<'_>) -> V {
     match Arc::make_mut(node) {
         Node::Leaf(pairs) => {
             let at = find(pairs, key).expect("the subtree must contain the key to remove");
@@ -516,7 +518,7 @@ fn remove<V: Clone + MapValue>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
             let at = child_index(children, key);
             let branch = &mut children[at].1;
             let removed = remove(&mut branch.node, key);
-            branch.usage = branch.usage - Usage::for_pair(key, removed.size_bytes());
+            branch.usage = branch.usage - Usage::for_pair(key.bytes, removed.size_bytes());
             if branch.node.slots() < MIN_SLOTS && children.len() > 1 {
                 join(children, at.saturating_sub(1));
             }
@@ -543,6 +545,7 @@ fn join<V: Clone + MapValue>(children: &mut Vec<Child<V>>, left: usize) {
     let branch = &mut children[left].1;
     let sibling = match (Arc::make_mut(&mut branch.node), Arc::unwrap_or_clone(right.node)) {
         (Node::Leaf(pairs), Node::Leaf(more)) => {
+            pairs.reserve_exact(more.len());
             pairs.extend(more);
             split(pairs, Node::Leaf)
         }

@@ -3,10 +3,11 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use lograft_types::Revision;
 
-use crate::effect::{KeyValue, Page, VersionedValue};
+use crate::effect::{KeyValue, Page};
+use crate::stored_value::StoredValue;
 
 /// The keys from `start` on, up to but not including `end`. The default has all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -158,7 +159,7 @@ impl Selection {
         [self.created, self.modified].iter().any(|revisions| *revisions != Revisions::default())
     }
 
-    pub(crate) fn has(&self, stored: &VersionedValue) -> bool {
+    pub(crate) fn has(&self, stored: &StoredValue) -> bool {
         self.created.contains(stored.create_revision) && self.modified.contains(stored.mod_revision)
     }
 
@@ -168,7 +169,7 @@ impl Selection {
     }
 
     /// Filters and sorts the pairs of the range, and returns their first page or their count.
-    pub(crate) fn select<'a, V: Borrow<VersionedValue>>(
+    pub(crate) fn select<'a, V: Borrow<StoredValue>>(
         &self,
         pairs: impl Iterator<Item = (&'a [u8], V)>,
     ) -> Page {
@@ -176,12 +177,12 @@ impl Selection {
         if self.count_only {
             return Page { count: Some(found.count() as u64), ..Page::default() };
         }
-        let order: fn(&VersionedValue, &VersionedValue) -> Ordering = match self.sort {
+        let order: fn(&StoredValue, &StoredValue) -> Ordering = match self.sort {
             Sort::Key => return self.page(found),
             Sort::Version => |one, other| one.version.cmp(&other.version),
             Sort::CreateRevision => |one, other| one.create_revision.cmp(&other.create_revision),
             Sort::ModRevision => |one, other| one.mod_revision.cmp(&other.mod_revision),
-            Sort::Value => |one, other| one.value.cmp(&other.value),
+            Sort::Value => |one, other| one.value().cmp(other.value()),
         };
         let mut found: Vec<_> = found.collect();
         // The sort is stable, so ties stay in key order.
@@ -193,26 +194,37 @@ impl Selection {
     }
 
     /// Builds a page from as many leading pairs of `found` as fit.
-    pub(crate) fn page<'a, V: Borrow<VersionedValue>>(
+    pub(crate) fn page<'a, V: Borrow<StoredValue>>(
         &self,
         found: impl Iterator<Item = (&'a [u8], V)>,
     ) -> Page {
-        let mut page = Page::default();
-        let mut page_bytes = 0_usize;
+        let (mut taken, mut more) = (Vec::new(), false);
+        let (mut page_bytes, mut copied_bytes) = (0_usize, 0);
         for (key, stored) in found {
-            let mut stored = stored.borrow().clone();
-            if self.keys_only {
-                stored.value = Bytes::new();
-            }
-            page_bytes = page_bytes.saturating_add(key.len() + stored.value.len());
-            let is_full = page.items.len() as u64 >= u64::from(self.limit);
-            if is_full || (page_bytes > self.max_bytes && !page.items.is_empty()) {
-                page.more = true;
+            let value_bytes = if self.keys_only { 0 } else { stored.borrow().value().len() };
+            page_bytes = page_bytes.saturating_add(key.len() + value_bytes);
+            more = taken.len() as u64 >= u64::from(self.limit)
+                || (page_bytes > self.max_bytes && !taken.is_empty());
+            if more {
                 break;
             }
-            page.items.push(KeyValue { key: Bytes::copy_from_slice(key), stored });
+            copied_bytes += key.len() + if self.keys_only { 0 } else { stored.borrow().copied_bytes() };
+            taken.push((key, stored));
         }
-        page
+        // One allocation for all keys and small values.
+        let mut buffer = BytesMut::with_capacity(copied_bytes);
+        let mut copy = |bytes: &[u8]| {
+            buffer.extend_from_slice(bytes);
+            buffer.split().freeze()
+        };
+        let items = taken.iter().map(|(key, stored)| {
+            let stored = match self.keys_only {
+                true => stored.borrow().metadata().without_value(),
+                false => stored.borrow().to_versioned_with(&mut copy),
+            };
+            KeyValue { key: copy(key), stored }
+        });
+        Page { items: items.collect(), more, count: None }
     }
 }
 

@@ -30,21 +30,21 @@
 use lograft_types::{LeaseId, Revision};
 use twox_hash::XxHash3_128;
 
-use crate::effect::VersionedValue;
 use crate::lease::Lease;
+use crate::stored_value::StoredValue;
 
 /// The hash of one pair.
-pub(crate) fn pair_hash(key: &[u8], stored: &VersionedValue) -> u128 {
+pub(crate) fn pair_hash(key: &[u8], stored: &StoredValue) -> u128 {
     let mut bytes = [0; 64];
     bytes[..16].copy_from_slice(&XxHash3_128::oneshot(key).to_le_bytes());
-    bytes[16..32].copy_from_slice(&XxHash3_128::oneshot(&stored.value).to_le_bytes());
+    bytes[16..32].copy_from_slice(&stored.value_hash().to_le_bytes());
     bytes[32..40].copy_from_slice(&stored.create_revision.get().to_le_bytes());
     bytes[40..48].copy_from_slice(&stored.mod_revision.get().to_le_bytes());
     bytes[48..56].copy_from_slice(&stored.version.to_le_bytes());
-    if stored.lease == LeaseId::NONE {
+    if stored.lease() == LeaseId::NONE {
         return XxHash3_128::oneshot(&bytes[..56]);
     }
-    bytes[56..].copy_from_slice(&stored.lease.get().to_le_bytes());
+    bytes[56..].copy_from_slice(&stored.lease().get().to_le_bytes());
     XxHash3_128::oneshot(&bytes)
 }
 

@@ -18,25 +18,22 @@ mod quota;
 mod reads;
 mod work;
 
-use std::sync::Arc;
-
-use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 use crate::access::owner_id;
 use crate::auth_state::AuthState;
 use crate::effect::VersionedValue;
 use crate::history::History;
-use crate::history::changeset::{Before, Record};
+use crate::history::changeset::Record;
 use crate::key::Key;
 use crate::lease::Lease;
 use crate::leases::Leases;
 use crate::line::change::HistoryLine;
-use crate::line::line_bytes;
 use crate::ordered_map::{MapValue, OrderedMap};
 use crate::requests::{RequestMark, Requests};
 use crate::selection::KeyRange;
-use crate::state_hash::{pair_hash, state_hash};
+use crate::state_hash::state_hash;
+use crate::stored_value::StoredValue;
 use crate::tombstones::Tombstones;
 
 /// The key-value store: the state that the log's entries produce. Cloning is O(1), and a clone never changes with the
@@ -46,8 +43,7 @@ use crate::tombstones::Tombstones;
 /// - Entries are applied in order, each once: `applied` rises by one.
 /// - `hash_sum` is the sum of the hashes of the pairs in the map, `size_bytes` that of the lengths of their lines.
 /// - For each key, `create_revision <= mod_revision <= revision` of the store, and `version >= 1`.
-/// - Stored keys and values have their own allocations of exactly their size: they keep no network or log buffer in
-///   memory.
+/// - Stored keys and values are not slices of larger allocations: they keep no network or log buffer in memory.
 /// - No key is both in the map and among the tombstones.
 /// - Tombstones are never compacted beyond the floor of the history, because reads find deleted keys through them.
 /// - A key is attached to a lease that exists, or to none.
@@ -72,67 +68,9 @@ pub struct Store {
 /// A key of the map and its value.
 pub(crate) type Pair = (Key, StoredValue);
 
-/// A value of the map. Caches the pair's hash and snapshot line length, so that replacing a value need not read the old
-/// one again.
-#[derive(Clone, Debug)]
-pub(crate) struct StoredValue {
-    /// Shared with clones of the map, and with the responses of reads and watches.
-    versioned: Arc<VersionedValue>,
-    line_bytes: u64,
-    hash: u128,
-}
-
 impl MapValue for VersionedValue {
     fn revised_at(&self) -> Revision {
         self.mod_revision
-    }
-}
-
-impl MapValue for StoredValue {
-    fn revised_at(&self) -> Revision {
-        self.versioned.mod_revision
-    }
-
-    fn size_bytes(&self) -> usize {
-        self.versioned.value.len()
-    }
-}
-
-impl StoredValue {
-    pub(crate) fn new(key: &[u8], versioned: VersionedValue) -> Self {
-        let line_bytes = line_bytes(key, &versioned);
-        Self::with_line(key, versioned, line_bytes)
-    }
-
-    /// Like [`Self::new`] for a pair whose value is unchanged, which avoids measuring a large value again.
-    fn keeping_value(&self, key: &[u8], versioned: VersionedValue) -> Self {
-        let without_value = |versioned: &VersionedValue| {
-            line_bytes(key, &VersionedValue { value: Bytes::new(), ..versioned.clone() })
-        };
-        let value_line_bytes = self.line_bytes - without_value(&self.versioned);
-        let line_bytes = value_line_bytes + without_value(&versioned);
-        Self::with_line(key, versioned, line_bytes)
-    }
-
-    /// Like [`Self::new`], for a caller that knows the length of the pair's line.
-    pub(crate) fn with_line(key: &[u8], versioned: VersionedValue, line_bytes: u64) -> Self {
-        Self { hash: pair_hash(key, &versioned), line_bytes, versioned: Arc::new(versioned) }
-    }
-
-    pub(crate) fn versioned(&self) -> &VersionedValue {
-        &self.versioned
-    }
-
-    /// The hash of the pair.
-    pub(crate) const fn hash(&self) -> u128 {
-        self.hash
-    }
-}
-
-impl From<StoredValue> for Before {
-    fn from(StoredValue { versioned, line_bytes, hash }: StoredValue) -> Self {
-        let line_bytes = u32::try_from(line_bytes).expect("a pair must fit into a log entry");
-        Self::Retained { versioned, hash: hash.to_le_bytes(), line_bytes }
     }
 }
 
@@ -228,8 +166,8 @@ impl Store {
     }
 
     /// Returns the value of a key, with its metadata.
-    pub fn get(&self, key: &[u8]) -> Option<&VersionedValue> {
-        self.map.get(key).map(StoredValue::versioned)
+    pub fn get(&self, key: &[u8]) -> Option<&StoredValue> {
+        self.map.get(key)
     }
 
     /// A lease, if it exists.

@@ -8,9 +8,10 @@
 use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 
-use crate::effect::{KeyValue, OpEffect, TxnEffect, VersionedValue};
+use crate::effect::{KeyValue, OpEffect, TxnEffect};
 use crate::lease::Attachment;
 use crate::selection::{KeyRange, Selection};
+use crate::stored_value::StoredValue;
 
 /// The maximum number of keys that a transaction may touch in range deletes, range comparisons and scans. Must never
 /// change: nodes with different limits would diverge.
@@ -306,12 +307,12 @@ impl Compare {
         keys + value
     }
 
-    pub(crate) fn holds_for(&self, stored: Option<&VersionedValue>) -> bool {
+    pub(crate) fn holds_for(&self, stored: Option<&StoredValue>) -> bool {
         let zero = Revision::new(0);
         let found = match &self.operand {
             Operand::Value(value) => {
                 let Some(stored) = stored else { return false };
-                stored.value.cmp(value)
+                stored.value().cmp(value)
             }
             Operand::Version(version) => stored.map_or(0, |stored| stored.version).cmp(version),
             Operand::CreateRevision(revision) => {
@@ -319,7 +320,7 @@ impl Compare {
             }
             Operand::ModRevision(revision) => stored.map_or(zero, |stored| stored.mod_revision).cmp(revision),
             Operand::Lease(lease) => {
-                let attached = stored.map_or(LeaseId::NONE, |stored| stored.lease);
+                let attached = stored.map_or(LeaseId::NONE, |stored| stored.lease());
                 attached.get().cast_signed().cmp(&lease.get().cast_signed())
             }
         };

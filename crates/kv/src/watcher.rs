@@ -12,18 +12,17 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::{Revision, mark};
 
-use crate::effect::VersionedValue;
 use crate::history::Compacted;
 use crate::history::changeset::{Changeset, Record, Version};
 use crate::key::Key;
 use crate::position::Position;
 use crate::selection::KeyRange;
 use crate::store::Store;
+use crate::stored_value::StoredValue;
 
 /// The events of a revision are split across batches only if they exceed this many bytes.
 ///
@@ -38,16 +37,16 @@ pub struct Change {
     /// The key.
     pub key: Key,
     /// The key's new value; `None`: the key was deleted.
-    pub stored: Option<Arc<VersionedValue>>,
+    pub stored: Option<StoredValue>,
     /// The key's previous value, if it had one and the watch asked for it. Always `None` in a diff.
-    pub prev: Option<Arc<VersionedValue>>,
+    pub prev: Option<StoredValue>,
 }
 
 impl Change {
     /// Returns an upper bound on the encoded size of the change, in bytes.
     pub fn encoded_bytes(&self) -> usize {
         const NUMBERS: usize = 64;
-        let pair = |stored: &Arc<VersionedValue>| NUMBERS + self.key.len() + stored.value.len();
+        let pair = |stored: &StoredValue| NUMBERS + self.key.len() + stored.value().len();
         self.stored.as_ref().map_or(NUMBERS + self.key.len(), pair) + self.prev.as_ref().map_or(0, pair)
     }
 }
@@ -242,7 +241,7 @@ impl Watcher {
 
     fn event(&self, store: &Store, revision: Revision, record: &Record) -> Result<Change, Compacted> {
         let value = |version: Option<Version>| match version {
-            Some(Version::Retained(versioned)) => Ok(Some(versioned)),
+            Some(Version::Retained(stored)) => Ok(Some(stored)),
             Some(Version::Dropped(_)) => Err(Compacted),
             None => Ok(None),
         };

@@ -348,7 +348,7 @@ impl Observer {
         }
         let Some(stored) = &change.stored else { return self.changes = None };
         let is_first = self.leader.is_none();
-        let leader = (**stored).clone().with_key(&Bytes::copy_from_slice(&change.key));
+        let leader = stored.to_versioned().with_key(&Bytes::copy_from_slice(&change.key));
         self.report(Header { revision: change.revision, ..header }, leader);
         if is_first {
             self.watch(change.revision);

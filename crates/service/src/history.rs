@@ -237,7 +237,7 @@ impl Service {
         let revision = view.revision(Some(revision))?;
         let found =
             view.read(context, revision, 0, move |store, range| store.get_at(&range.start, revision)).await?;
-        let (header, value) = (view.header, found.map(|stored| (*stored).clone().with_key(&key)));
+        let (header, value) = (view.header, found.map(|stored| stored.to_versioned().with_key(&key)));
         drop(view);
         context.reserve_response(value.as_ref().map_or(0, KeyValue::size_bytes)).await?;
         Ok(Reply { header, value })

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lograft_kv::{
     Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, MAX_RETURNED_BYTES, Op,
-    OpEffect, Operand, Ordering, Page, RequestId, Selection, Txn, TxnEffect, VersionedValue,
+    OpEffect, Operand, Ordering, Page, RequestId, Selection, StoredValue, Txn, TxnEffect,
 };
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::{LeaseId, Reason, Revision};
@@ -294,8 +294,8 @@ impl Service {
         let (cost_bytes, range) = (scan_cost_bytes(&store, range), range.clone());
         search(context, cost_bytes, move || {
             let mut size_bytes = 0;
-            let is_beyond = |(position, (key, stored)): &(usize, (&[u8], &VersionedValue))| {
-                size_bytes += if returns_values { key.len() + stored.value.len() } else { 0 };
+            let is_beyond = |(position, (key, stored)): &(usize, (&[u8], &StoredValue))| {
+                size_bytes += if returns_values { key.len() + stored.value().len() } else { 0 };
                 *position >= limit as usize || *position > 0 && size_bytes > MAX_RETURNED_BYTES
             };
             store.range(&range).enumerate().find(is_beyond).map(|(_, (key, _))| Bytes::copy_from_slice(key))

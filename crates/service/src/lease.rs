@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lograft_actor::tenants::{Pool, PoolPermit, is_fair};
-use lograft_kv::{Command, Effect, KeyValue, Label, Lease, Store, VersionedValue, owner_id};
+use lograft_kv::{Command, Effect, KeyValue, Label, Lease, Store, owner_id};
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES};
 
@@ -342,9 +342,7 @@ fn attached_keys(store: &Store, lease: LeaseId, after: &[u8], max_bytes: usize) 
             return Listed { items, more: true };
         }
         let stored = store.get(key).expect("a key attached to a lease should exist");
-        items.push(
-            VersionedValue { value: Bytes::new(), ..stored.clone() }.with_key(&Bytes::copy_from_slice(key)),
-        );
+        items.push(stored.metadata().without_value().with_key(&Bytes::copy_from_slice(key)));
     }
     Listed { items, more: false }
 }

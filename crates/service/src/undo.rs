@@ -11,7 +11,7 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use lograft_actor::tenants::PoolPermit;
 use lograft_kv::{
     Attachment, Command, Compacted, Compare, CompareTarget, Effect, KeyDiff, KeyRange, Op, OpEffect, Operand,
-    Ordering, Privilege, Store, Txn, Version, VersionedValue,
+    Ordering, Privilege, Store, StoredValue, Txn, Version, VersionedValue,
 };
 use lograft_node::limits::MIB;
 use lograft_node::{Consistency, Header};
@@ -101,7 +101,7 @@ struct Plan {
 struct Step {
     report: UndoKey,
     /// The value to restore; `None` if the key is deleted or left alone.
-    value: Option<Arc<VersionedValue>>,
+    value: Option<StoredValue>,
     /// The key's mod_revision in the view; 0 if it does not exist there.
     expected: Revision,
 }
@@ -218,7 +218,7 @@ impl TxnSize {
     fn add(&mut self, step: &Step) -> bool {
         self.writes += 1;
         // The key appears in the comparison and in the operation.
-        self.bytes += 2 * step.report.key.len() + step.value.as_ref().map_or(0, |old| old.value.len());
+        self.bytes += 2 * step.report.key.len() + step.value.as_ref().map_or(0, |old| old.value().len());
         self.writes == 1 || self.writes <= MAX_TXN_KEYS && self.bytes <= MAX_TXN_BYTES
     }
 }
@@ -230,10 +230,10 @@ impl Step {
         let operand = Operand::ModRevision(self.expected);
         let compare =
             vec![Compare { keys: CompareTarget::Key(key.clone()), result: Ordering::Equal, operand }];
-        let write = match self.value.as_deref() {
+        let write = match self.value.as_ref().map(StoredValue::to_versioned) {
             Some(VersionedValue { value, lease, .. }) => {
-                let lease = if *lease == LeaseId::NONE { Attachment::None } else { Attachment::To(*lease) };
-                Op::Set { key, value: Some(value.clone()), lease, prev_kv: false }
+                let lease = if lease == LeaseId::NONE { Attachment::None } else { Attachment::To(lease) };
+                Op::Set { key, value: Some(value), lease, prev_kv: false }
             }
             None => Op::Delete { key, prev_kv: false },
         };
@@ -383,10 +383,10 @@ impl Run {
                 Err(error) if error.reason == Reason::LeaseExpired => {
                     let (_, store) = self.service.0.node.view(&context, Consistency::Linearizable).await?;
                     let is_expired =
-                        |old: &VersionedValue| self.plan.is_expired(&store, old.lease, old.mod_revision);
+                        |old: &StoredValue| self.plan.is_expired(&store, old.lease(), old.mod_revision);
                     let expired: Vec<_> = writes
                         .into_iter()
-                        .filter(|step| step.value.as_deref().is_some_and(is_expired))
+                        .filter(|step| step.value.as_ref().is_some_and(is_expired))
                         .collect();
                     if expired.is_empty() {
                         return Err(error);

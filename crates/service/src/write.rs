@@ -211,7 +211,7 @@ fn returned_bytes(store: &Store, txn: &Txn) -> usize {
         &Op::Get { ref key }
         | &Op::Set { ref key, prev_kv: true, .. }
         | &Op::Delete { ref key, prev_kv: true } => {
-            store.get(key).map_or(0, |stored| key.len() + stored.value.len())
+            store.get(key).map_or(0, |stored| key.len() + stored.value().len())
         }
         Op::DeleteRange { range, prev_kv: true } => range_bytes(range).min(MAX_RETURNED_BYTES),
         Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => 0,

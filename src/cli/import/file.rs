@@ -176,8 +176,8 @@ impl Contents {
             .and_then(|file| lograft_node::load(&file, load_threads()))
             .map_err(|error| Failure::new(Code::InvalidInput, format!("nothing was imported: {error}")))?;
         for (key, stored) in store.range(&KeyRange::prefix(&self.prefix.clone().into())) {
-            if stored.lease == LeaseId::NONE {
-                let record = Record { value: stored.value.clone(), line: None };
+            if stored.lease() == LeaseId::NONE {
+                let record = Record { value: stored.to_versioned().value, line: None };
                 self.records.insert(Bytes::copy_from_slice(key), record);
             } else {
                 self.leased.insert(Bytes::copy_from_slice(key));

@@ -154,7 +154,8 @@ impl Checks {
     pub(super) fn map(&self, whose: impl Display, store: &Store) -> Result<(), Violation> {
         let revision = store.revision();
         let all: Vec<_> = store.range(&KeyRange::default()).collect();
-        let differs = all.iter().find(|(key, stored)| self.model.get(key, revision) != Some(stored));
+        let differs =
+            all.iter().find(|(key, stored)| self.model.get(key, revision) != Some(&stored.to_versioned()));
         ensure!(differs.is_none(), "{whose} holds the wrong item at {revision}: {differs:?}");
         let keys = self.model.keys_at(revision);
         ensure!(all.len() as u64 == keys, "{whose} has {} keys at {revision}, not {keys}", all.len());

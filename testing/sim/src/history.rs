@@ -47,7 +47,7 @@ pub(super) fn actions(command: &Command, effect: &Effect) -> Vec<(Bytes, Action)
             actions(command, effect)
         }
         (Command::Set { key, value, .. }, Effect::Set { prev }) => {
-            swap(key, prev.as_deref(), Some(value.clone()))
+            swap(key, prev.clone().map(VersionedValue::from).as_ref(), Some(value.clone()))
         }
         (Command::Delete { key, .. }, Effect::Deleted { prev }) => swap(key, prev.as_ref(), None),
         (Command::Txn(txn), Effect::Txn(effect)) => txn_actions(txn, effect),

@@ -123,7 +123,7 @@ impl Reader<'_> {
     }
 
     fn check_get(&self, key: &Bytes, at: Revision) -> Result<(), Violation> {
-        let found = self.store.get_at(key, at).map(|found| found.as_deref().cloned());
+        let found = self.store.get_at(key, at).map(|found| found.map(Into::into));
         self.check_read(&KeyRange::only(key), at, found, self.model.get(key, at).cloned())
     }
 

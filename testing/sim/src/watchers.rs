@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use lograft_kv::{ChangeBatch, EventFilter, HistoryRead, KeyRange, Position, Store, VersionedValue, Watcher};
+use lograft_kv::{
+    ChangeBatch, EventFilter, HistoryRead, KeyRange, Position, Store, StoredValue, VersionedValue, Watcher,
+};
 use lograft_types::Revision;
 
 use super::model::Model;
@@ -154,8 +156,8 @@ impl Client {
             let seen = self.seen.insert(key.clone(), change.revision).unwrap_or_default();
             let is_new = seen < change.revision || batch.is_diff && seen == change.revision;
             ensure!(is_new, "{change:?} was sent to a watcher that had already seen revision {seen}");
-            match change.stored.as_deref() {
-                Some(stored) => drop(self.copy.insert(key, stored.clone())),
+            match &change.stored {
+                Some(stored) => drop(self.copy.insert(key, stored.to_versioned())),
                 None => drop(self.copy.remove(&key)),
             }
         }
@@ -213,18 +215,18 @@ impl Served {
         );
         let goes_on = newest >= before.newest && (batch.starts_over || complete >= before.complete);
         ensure!(goes_on, "watch position regressed from {before}: {batch:?}");
+        let versioned = |stored: &Option<StoredValue>| stored.as_ref().map(StoredValue::to_versioned);
         if batch.is_diff {
             let wrong = batch
                 .changes
                 .iter()
-                .find(|change| change.stored.as_deref() != model.get(&change.key, present));
+                .find(|change| versioned(&change.stored).as_ref() != model.get(&change.key, present));
             ensure!(wrong.is_none(), "a diff does not match the store at {present}: {wrong:?}");
             return Ok(());
         }
-        let reported = batch
-            .changes
-            .iter()
-            .map(|change| (change.revision, &*change.key, change.stored.as_deref(), change.prev.as_deref()));
+        let reported = batch.changes.iter().map(|change| {
+            (change.revision, &*change.key, versioned(&change.stored), versioned(&change.prev))
+        });
         let compacted = store.history_status().compacted;
         let changes = model.changes(self.watcher.range(), before.complete, complete);
         let expected = changes.into_iter().map(|(revision, key)| {
@@ -232,8 +234,8 @@ impl Served {
             (
                 revision,
                 &key[..],
-                model.get(key, revision),
-                prev.filter(|_| self.prev_kv && revision > compacted),
+                model.get(key, revision).cloned(),
+                prev.filter(|_| self.prev_kv && revision > compacted).cloned(),
             )
         });
         let (reported, expected): (Vec<_>, Vec<_>) = (reported.collect(), expected.collect());

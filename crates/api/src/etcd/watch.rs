@@ -124,9 +124,9 @@ fn cancel_reason(error: &Error) -> String {
 
 fn event(change: &Change) -> mvccpb::Event {
     let key = Bytes::copy_from_slice(&change.key);
-    let prev_kv = change.prev.as_ref().map(|prev| key_value(key.clone(), prev));
+    let prev_kv = change.prev.as_ref().map(|prev| key_value(key.clone(), &prev.to_versioned()));
     let (r#type, kv) = match &change.stored {
-        Some(stored) => (EventType::Put, key_value(key, stored)),
+        Some(stored) => (EventType::Put, key_value(key, &stored.to_versioned())),
         None => (
             EventType::Delete,
             key_value(key, &VersionedValue { mod_revision: change.revision, ..Default::default() }),

@@ -172,7 +172,8 @@ fn key_diff(diff: &KeyDiff, with_values: bool) -> v1::KeyDiff {
 fn key_version(version: &Version, with_value: bool) -> v1::KeyVersion {
     let Metadata { size_bytes, create_revision, mod_revision, version: count, lease } = version.metadata();
     let stored = version.retained().filter(|_| with_value);
-    let (value, value_bytes) = stored.map(|stored| text_or_bytes(&stored.value)).unwrap_or_default();
+    let (value, value_bytes) =
+        stored.map(|stored| text_or_bytes(&stored.to_versioned().value)).unwrap_or_default();
     v1::KeyVersion {
         value,
         value_bytes,

@@ -66,9 +66,9 @@ pub(crate) fn watch_response(batch: &WatchBatch) -> v1::WatchResponse {
 }
 
 fn event(change: &Change) -> v1::Event {
-    let prev_kv = change.prev.as_ref().map(|prev| stored_value(&change.key, prev));
+    let prev_kv = change.prev.as_ref().map(|prev| stored_value(&change.key, &prev.to_versioned()));
     let (r#type, kv) = match &change.stored {
-        Some(stored) => (v1::event::Type::Set, stored_value(&change.key, stored)),
+        Some(stored) => (v1::event::Type::Set, stored_value(&change.key, &stored.to_versioned())),
         None => {
             let tombstone = VersionedValue { mod_revision: change.revision, ..VersionedValue::default() };
             (v1::event::Type::Delete, stored_value(&change.key, &tombstone))

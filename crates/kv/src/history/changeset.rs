@@ -9,12 +9,13 @@ use lograft_types::{LeaseId, Revision};
 use crate::effect::VersionedValue;
 use crate::key::Key;
 use crate::selection::KeyRange;
+use crate::stored_value::StoredValue;
 
 /// The memory charged for a record, excluding a long key and the value. Like all sizes here, it decides what is
 /// evicted, so nodes that disagreed about it would diverge.
 const RECORD_BYTES: u64 = 112;
 
-/// The memory charged for a retained value, in addition to its length.
+/// The memory charged for a retained value, in addition to its length. Most small values take about half of this.
 const VALUE_BYTES: u64 = 112;
 
 /// The memory charged for a separate allocation, in addition to its length.
@@ -33,7 +34,7 @@ pub struct Author {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Version {
     /// The value and its metadata.
-    Retained(Arc<VersionedValue>),
+    Retained(StoredValue),
     /// Only the metadata.
     Dropped(Metadata),
 }
@@ -61,7 +62,7 @@ impl Metadata {
     }
 
     /// Returns the version with an empty value.
-    pub(crate) const fn without_value(self) -> VersionedValue {
+    pub const fn without_value(self) -> VersionedValue {
         let Self { create_revision, mod_revision, version, lease, .. } = self;
         VersionedValue { value: Bytes::new(), create_revision, mod_revision, version, lease }
     }
@@ -71,15 +72,15 @@ impl Version {
     /// Returns the metadata, which is known even if the value was dropped.
     pub fn metadata(&self) -> Metadata {
         match self {
-            Self::Retained(versioned) => Metadata::new(versioned),
+            Self::Retained(stored) => stored.metadata(),
             Self::Dropped(metadata) => *metadata,
         }
     }
 
     /// Returns the value, unless it was dropped.
-    pub const fn retained(&self) -> Option<&Arc<VersionedValue>> {
+    pub const fn retained(&self) -> Option<&StoredValue> {
         match self {
-            Self::Retained(versioned) => Some(versioned),
+            Self::Retained(stored) => Some(stored),
             Self::Dropped(_) => None,
         }
     }
@@ -99,9 +100,9 @@ pub(crate) enum Before {
     /// The key did not exist at any revision from `since` on. `since` is the revision that deleted it, or a later one
     /// if that deletion was already compacted.
     Absent { since: Revision },
-    /// A value, with the hash and snapshot line length that the map had cached for it. The hash is held as bytes
+    /// A value, with the hash and snapshot line length of its pair. The hash is held as bytes
     /// because the alignment of `u128` would enlarge every record.
-    Retained { versioned: Arc<VersionedValue>, hash: [u8; 16], line_bytes: u32 },
+    Retained { stored: StoredValue, hash: [u8; 16], line_bytes: u32 },
     /// A value that was dropped to save memory.
     Dropped(Metadata),
 }
@@ -111,7 +112,7 @@ impl Before {
     pub(crate) fn since(&self) -> Revision {
         match self {
             Self::Absent { since } => *since,
-            Self::Retained { versioned, .. } => versioned.mod_revision,
+            Self::Retained { stored, .. } => stored.mod_revision,
             Self::Dropped(metadata) => metadata.mod_revision,
         }
     }
@@ -119,7 +120,7 @@ impl Before {
     pub(crate) fn metadata(&self) -> Option<Metadata> {
         match self {
             Self::Absent { .. } => None,
-            Self::Retained { versioned, .. } => Some(Metadata::new(versioned)),
+            Self::Retained { stored, .. } => Some(stored.metadata()),
             Self::Dropped(metadata) => Some(*metadata),
         }
     }
@@ -127,7 +128,7 @@ impl Before {
     pub(crate) fn version(&self) -> Option<Version> {
         match self {
             Self::Absent { .. } => None,
-            Self::Retained { versioned, .. } => Some(Version::Retained(Arc::clone(versioned))),
+            Self::Retained { stored, .. } => Some(Version::Retained(stored.clone())),
             Self::Dropped(metadata) => Some(Version::Dropped(*metadata)),
         }
     }
@@ -135,9 +136,9 @@ impl Before {
 
 impl Record {
     /// Returns the replaced value, if the record retains one.
-    pub(crate) fn value(&self) -> Option<&VersionedValue> {
+    pub(crate) fn value(&self) -> Option<&StoredValue> {
         match &self.before {
-            Before::Retained { versioned, .. } => Some(versioned),
+            Before::Retained { stored, .. } => Some(stored),
             Before::Absent { .. } | Before::Dropped(_) => None,
         }
     }
@@ -249,6 +250,6 @@ impl Changeset {
     /// Returns the memory charged for the retained values, in bytes.
     pub(super) fn value_bytes(&self) -> u64 {
         let values = self.records().iter().filter_map(Record::value);
-        values.map(|versioned| VALUE_BYTES + versioned.value.len() as u64).sum()
+        values.map(|stored| VALUE_BYTES + stored.value().len() as u64).sum()
     }
 }

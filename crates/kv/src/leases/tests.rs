@@ -49,7 +49,7 @@ fn plain_set(key: &str) -> Command {
 
 fn stored(store: &Store, key: &str) -> (String, LeaseId) {
     let stored = store.get(key.as_bytes()).expect("the key exists");
-    (String::from_utf8_lossy(&stored.value).into_owned(), stored.lease)
+    (String::from_utf8_lossy(stored.value()).into_owned(), stored.lease())
 }
 
 /// A store with a lease and two keys that are attached to it.

@@ -170,7 +170,7 @@ impl<'a> ChangeLine<'a> {
         }
         out.push(b',');
         match before {
-            Before::Retained { versioned, .. } => append_pair(key, versioned, out),
+            Before::Retained { stored, .. } => append_pair(key, stored, out),
             Before::Absent { since } => {
                 Field::new("key", key).append_to(out);
                 append_number(",\"absent_since\":", since.get(), out);
@@ -178,7 +178,7 @@ impl<'a> ChangeLine<'a> {
             Before::Dropped(metadata) => {
                 Field::new("key", key).append_to(out);
                 append_number(",\"size\":", metadata.size_bytes.into(), out);
-                append_metadata(&metadata.without_value(), out);
+                append_metadata(*metadata, out);
             }
         }
     }
@@ -202,9 +202,7 @@ fn state_bytes(Record { key, before, .. }: &Record) -> u64 {
         Before::Retained { line_bytes, .. } => (*line_bytes).into(),
         Before::Absent { since } => with_key(",\"absent_since\":") + digits(since.get()),
         Before::Dropped(metadata) => {
-            with_key(",\"size\":")
-                + digits(metadata.size_bytes.into())
-                + metadata_bytes(&metadata.without_value())
+            with_key(",\"size\":") + digits(metadata.size_bytes.into()) + metadata_bytes(*metadata)
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::effect::VersionedValue;
 use crate::json::{Text, skip, take_text};
 use crate::key::Key;
 use crate::lease::{Label, Lease};
+use crate::stored_value::StoredValue;
 
 /// An error in the lines of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -116,7 +117,8 @@ fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
     let metadata = take_metadata(&mut rest).filter(|_| !key.is_empty())?;
     skip(&mut rest, b"}\n")?;
     let versioned = VersionedValue { value: Bytes::copy_from_slice(value), ..metadata };
-    Some((Line::Pair(Key::from(key), versioned), lines.len() - rest.len()))
+    let length = lines.len() - rest.len();
+    Some((Line::Pair(Key::from(key), StoredValue::with_line(key, versioned, length as u64)), length))
 }
 
 /// Consumes the revisions, version and lease of a key, and returns them with an empty value.
@@ -348,7 +350,8 @@ fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {
     if !is_possible(&versioned) {
         return Err("invalid create_revision, mod_revision or version".to_owned());
     }
-    Ok(Line::Pair(key, versioned))
+    let stored = StoredValue::with_line(&key, versioned, line.len() as u64);
+    Ok(Line::Pair(key, stored))
 }
 
 /// Decodes a field from its text or base64 form.

@@ -15,7 +15,8 @@ use crate::effect::VersionedValue;
 use crate::history::changeset::{Author, Before, Metadata, Record};
 use crate::json::{Field, skip, take_text};
 use crate::key::Key;
-use crate::store::StoredValue;
+use crate::state_hash::pair_hash;
+use crate::stored_value::StoredValue;
 
 /// Consumes a change line in its canonical encoding; `None` if the input starts with anything else.
 pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
@@ -37,7 +38,8 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
         let value = Bytes::copy_from_slice(&take_field(rest, "value")?);
         let versioned = VersionedValue { value, ..take_metadata(rest)? };
         let line_bytes = u32::try_from(state_start - rest.len() + "}\n".len()).ok()?;
-        StoredValue::with_line(&key, versioned, line_bytes.into()).into()
+        let stored = StoredValue::with_line(&key, versioned, line_bytes.into());
+        Before::Retained { hash: pair_hash(&key, &stored).to_le_bytes(), line_bytes, stored }
     };
     skip(rest, b"}\n")?;
     // Reads follow `since` from record to record, which ends only if it always decreases.

@@ -107,7 +107,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 #[test]
 fn a_map_is_built_from_sorted_pairs_of_any_number() {
-    for count in (0..=100_u64).chain([255, 256, 257, 258, 4095, 4096, 4097, 5000]) {
+    for count in (0..=100_u64).chain([575, 576, 577, 578, 5000, 13823, 13824, 13825]) {
         let mut model: BTreeMap<Vec<u8>, u64> = (0..count).map(|n| (n.to_be_bytes().to_vec(), n)).collect();
         let pairs = model.iter().map(|(key, value)| (Key::from(&key[..]), *value));
         let mut map = OrderedMap::from_sorted(pairs).unwrap();
@@ -131,11 +131,39 @@ fn a_map_is_not_built_from_pairs_that_do_not_rise() {
     assert_eq!(build(&["a", "a"]), Err(OrderError));
     assert_eq!(build(&["b", "a"]), Err(OrderError));
     // The last pair of one leaf and the first of the next.
-    let keys: Vec<String> = (0..17).map(|n| format!("{n:02}")).collect();
+    let keys: Vec<String> = (0..=MAX_SLOTS).map(|n| format!("{n:02}")).collect();
     let mut keys: Vec<&str> = keys.iter().map(|key| &**key).collect();
     assert_eq!(build(&keys), Ok(()));
-    keys[16] = "15";
+    keys[MAX_SLOTS] = keys[MAX_SLOTS - 1];
     assert_eq!(build(&keys), Err(OrderError));
+}
+
+/// Returns the bytes that a subtree has requested from the allocator.
+fn allocated_bytes(node: &Node<u64>) -> usize {
+    let slots = match node {
+        Node::Leaf(pairs) => pairs.capacity() * size_of::<(Key, u64)>(),
+        Node::Inner(children) => {
+            let below = children.iter().map(|(_, branch)| allocated_bytes(&branch.node));
+            children.capacity() * size_of::<Child<u64>>() + below.sum::<usize>()
+        }
+    };
+    2 * size_of::<usize>() + size_of::<Node<u64>>() + slots
+}
+
+#[test]
+fn a_pair_of_40_bytes_takes_at_most_51_in_any_order() {
+    let orders: [fn(u64) -> u64; 3] = [|n| n, |n| !n, |n| twox_hash::XxHash3_64::oneshot(&n.to_le_bytes())];
+    for order in orders {
+        let mut map = OrderedMap::default();
+        for number in 0..20_000 {
+            map.insert(&order(number).to_be_bytes(), number);
+        }
+        let pairs = map.range_from(Bound::Unbounded).map(|(key, value)| (Key::from(key), *value));
+        for map in [&map, &OrderedMap::from_sorted(pairs).unwrap()] {
+            let bytes = allocated_bytes(&map.root);
+            assert!(bytes <= 51 * map.len(), "{bytes} bytes for {} pairs", map.len());
+        }
+    }
 }
 
 #[test]

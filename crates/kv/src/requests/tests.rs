@@ -34,7 +34,7 @@ fn pitfall_52_a_retried_request_gets_the_first_response() {
     assert_eq!(first, Outcome { revision: Revision::new(2), effect: Effect::Set { prev: None } });
     run(&mut store, &set("k", "2"));
     assert_eq!(run(&mut store, &with_request_id("a", set("k", "1"))), first);
-    assert_eq!(store.get(b"k").map(|stored| &stored.value[..]), Some(&b"2"[..]), "the retry was not applied");
+    assert_eq!(store.get(b"k").map(|stored| stored.value()), Some(&b"2"[..]), "the retry was not applied");
     let gone = run(&mut store, &with_request_id("b", delete("k")));
     let again = run(&mut store, &with_request_id("b", delete("k")));
     assert_eq!((again.revision, again.effect.is_change()), (gone.revision, true), "one key was deleted");

@@ -11,20 +11,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision, mark};
 
+use super::Store;
 use super::plan::Plan;
 use super::quota::Growth;
 use super::work::HASHED_BYTES;
-use super::{Store, StoredValue};
 use crate::access::owner_id;
 use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
-use crate::history::changeset::{Before, Changeset, Record};
+use crate::history::changeset::{Before, Changeset, Metadata, Record};
 use crate::json::plain_key_of_set;
 use crate::json::time::split_time;
 use crate::lease::{Attachment, Lease};
 use crate::line::change::HistoryLine;
 use crate::requests::OtherRequest;
 use crate::selection::KeyRange;
+use crate::state_hash::pair_hash;
+use crate::stored_value::StoredValue;
 use crate::txn::{MAX_RETURNED_BYTES, Op, Txn};
 
 /// How many surplus tombstones a command evicts, in addition to one per key that it changes. The limit keeps a small
@@ -71,27 +73,22 @@ impl<'a> DecodedEntry<'a> {
 
 impl StoredValue {
     /// Returns a key's value after a Set at revision `next`. If `value` is `None`, the key keeps its current value.
-    fn after(
-        before: Option<&Self>,
-        key: &[u8],
-        value: Option<Bytes>,
-        lease: Attachment,
-        next: Revision,
-    ) -> Self {
-        let prev = before.map(Self::versioned);
+    fn after(prev: Option<&Self>, value: Option<Bytes>, lease: Attachment, next: Revision) -> Self {
         let (create_revision, version) =
             prev.map_or((next, 1), |prev| (prev.create_revision, prev.version + 1));
         let lease = match lease {
             Attachment::None => LeaseId::NONE,
-            Attachment::Kept => prev.map_or(LeaseId::NONE, |prev| prev.lease),
+            Attachment::Kept => prev.map_or(LeaseId::NONE, |prev| prev.lease()),
             Attachment::To(lease) => lease,
         };
         let versioned = |value| VersionedValue { value, create_revision, mod_revision: next, version, lease };
-        match (value, before) {
+        match (value, prev) {
             // The command was just decoded, so its value is no slice of a larger buffer.
-            (Some(value), _) => Self::new(key, versioned(value)),
-            (None, Some(before)) => before.keeping_value(key, versioned(before.versioned.value.clone())),
-            (None, None) => Self::new(key, versioned(Bytes::new())),
+            (Some(value), _) => versioned(value).into(),
+            (None, Some(prev)) => {
+                prev.with_metadata(Metadata { mod_revision: next, version, lease, ..prev.metadata() })
+            }
+            (None, None) => versioned(Bytes::new()).into(),
         }
     }
 }
@@ -170,7 +167,7 @@ impl Store {
             }
             Command::Delete { key, if_mod_revision } => match self.other_revision(&key, if_mod_revision) {
                 Some(found) => Effect::ConditionFailed { found },
-                None => Effect::Deleted { prev: self.delete(&key, next).map(Arc::unwrap_or_clone) },
+                None => Effect::Deleted { prev: self.delete(&key, next).map(Into::into) },
             },
             Command::Txn(txn) => self.run_txn(user, &txn, next),
             Command::CompactTombstones { through } => {
@@ -365,7 +362,7 @@ impl Store {
                 Op::Set { key, value, lease, prev_kv } => {
                     let prev = self.set(key, value.clone(), *lease, next);
                     OpEffect::Set {
-                        prev: prev.filter(|_| *prev_kv).map(|prev| Arc::unwrap_or_clone(prev).with_key(key)),
+                        prev: prev.filter(|_| *prev_kv).map(|prev| prev.to_versioned().with_key(key)),
                     }
                 }
                 Op::Delete { key, prev_kv } => {
@@ -373,11 +370,13 @@ impl Store {
                     let existed = prev.is_some();
                     OpEffect::Deleted {
                         existed,
-                        prev: prev.filter(|_| *prev_kv).map(|prev| Arc::unwrap_or_clone(prev).with_key(key)),
+                        prev: prev.filter(|_| *prev_kv).map(|prev| prev.to_versioned().with_key(key)),
                     }
                 }
                 Op::DeleteRange { range, prev_kv } => self.delete_range(range, *prev_kv, next),
-                Op::Get { key } => OpEffect::Got(self.get(key).cloned().map(|stored| stored.with_key(key))),
+                Op::Get { key } => {
+                    OpEffect::Got(self.get(key).map(|stored| stored.to_versioned().with_key(key)))
+                }
                 Op::List(selection) => {
                     let page = if selection.revision.is_some() {
                         past_pages.next()
@@ -431,35 +430,33 @@ impl Store {
         value: Option<Bytes>,
         lease: Attachment,
         next: Revision,
-    ) -> Option<Arc<VersionedValue>> {
+    ) -> Option<StoredValue> {
         self.revision = next;
         let mut attached = LeaseId::NONE;
-        let replaced = self.map.update(key, |before| {
-            let stored = StoredValue::after(before, key, value, lease, next);
-            self.hash_sum = self.hash_sum.wrapping_add(stored.hash);
-            self.size_bytes += stored.line_bytes;
+        let prev = self.map.update(key, |before| {
+            let stored = StoredValue::after(before, value, lease, next);
+            self.hash_sum = self.hash_sum.wrapping_add(pair_hash(key, &stored));
+            self.size_bytes += stored.line_bytes(key);
             // Hashing a large value costs as much as many small keys.
-            self.touched_keys += stored.versioned.value.len() / HASHED_BYTES;
-            attached = stored.versioned.lease;
+            self.touched_keys += stored.value().len() / HASHED_BYTES;
+            attached = stored.lease();
             stored
         });
-        let prev = replaced.as_ref().map(|replaced| Arc::clone(&replaced.versioned));
-        self.leases.move_key(key, prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease), attached);
-        let before = match replaced {
-            Some(replaced) => self.retire(replaced),
+        self.leases.move_key(key, prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease()), attached);
+        let before = match &prev {
+            Some(prev) => self.retire(key, prev),
             None => Before::Absent { since: self.tombstones.remove(key).unwrap_or(self.compacted_through()) },
         };
         self.changes.push(Record { key: key.into(), is_delete: false, before });
         prev
     }
 
-    fn delete(&mut self, key: &[u8], next: Revision) -> Option<Arc<VersionedValue>> {
-        let removed = self.map.remove(key)?;
+    fn delete(&mut self, key: &[u8], next: Revision) -> Option<StoredValue> {
+        let prev = self.map.remove(key)?;
         self.revision = next;
         self.tombstones.insert(key, next);
-        let prev = Arc::clone(&removed.versioned);
-        self.leases.move_key(key, prev.lease, LeaseId::NONE);
-        let before = self.retire(removed);
+        self.leases.move_key(key, prev.lease(), LeaseId::NONE);
+        let before = self.retire(key, &prev);
         self.changes.push(Record { key: key.into(), is_delete: true, before });
         Some(prev)
     }
@@ -471,7 +468,7 @@ impl Store {
         for key in keys {
             let stored = self.delete(&key, next).expect("a key that was just listed should exist");
             if prev_kv {
-                prev.push(KeyValue { key, stored: Arc::unwrap_or_clone(stored) });
+                prev.push(KeyValue { key, stored: stored.to_versioned() });
             }
         }
         OpEffect::RangeDeleted { deleted, prev }
@@ -491,9 +488,11 @@ impl Store {
     }
 
     /// Subtracts a removed or replaced pair from the hash and size totals, and converts it for the history.
-    fn retire(&mut self, stored: StoredValue) -> Before {
-        self.size_bytes -= stored.line_bytes;
-        self.hash_sum = self.hash_sum.wrapping_sub(stored.hash);
-        stored.into()
+    fn retire(&mut self, key: &[u8], stored: &StoredValue) -> Before {
+        let (hash, line_bytes) = (pair_hash(key, stored), stored.line_bytes(key));
+        self.size_bytes -= line_bytes;
+        self.hash_sum = self.hash_sum.wrapping_sub(hash);
+        let line_bytes = u32::try_from(line_bytes).expect("a pair must fit into a log entry");
+        Before::Retained { stored: stored.clone(), hash: hash.to_le_bytes(), line_bytes }
     }
 }

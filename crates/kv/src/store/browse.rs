@@ -10,10 +10,10 @@ use lograft_types::{LeaseId, Revision};
 use memchr::memmem::Finder;
 
 use super::Store;
-use crate::effect::VersionedValue;
 use crate::ordered_map::Usage;
 use crate::selection::KeyRange;
 use crate::store::past::ChangePosition;
+use crate::stored_value::StoredValue;
 
 /// A key or a folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,8 +37,12 @@ pub enum TreeEntry {
 }
 
 impl TreeEntry {
-    fn key(key: &[u8], stored: &VersionedValue) -> Self {
-        Self::Key { key: Bytes::copy_from_slice(key), value_bytes: stored.value.len(), lease: stored.lease }
+    fn key(key: &[u8], stored: &StoredValue) -> Self {
+        Self::Key {
+            key: Bytes::copy_from_slice(key),
+            value_bytes: stored.value().len(),
+            lease: stored.lease(),
+        }
     }
 
     /// The key, or the folder's prefix.
@@ -75,7 +79,7 @@ impl Store {
         let prefix = prefix.clone();
         std::iter::from_fn(move || {
             let (key, stored) =
-                if reverse { self.range_reversed(&rest).next() } else { self.shared_range(&rest).next() }?;
+                if reverse { self.range_reversed(&rest).next() } else { self.range(&rest).next() }?;
             let (entry, range) = match folder(&prefix, key) {
                 Some(prefix) => {
                     let range = KeyRange::prefix(&prefix);

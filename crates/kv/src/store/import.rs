@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use lograft_types::{LeaseId, LogIndex, Revision};
 
-use super::{Store, StoredValue};
+use super::Store;
 use crate::effect::VersionedValue;
 use crate::history::History;
 use crate::key::Key;
 use crate::lease::Lease;
 use crate::line::change::HistoryLine;
 use crate::ordered_map::OrderedMap;
+use crate::state_hash::pair_hash;
+use crate::stored_value::StoredValue;
 
 impl Store {
     /// Returns a store with these leases and keys, and no history, users or request records. The caller must have
@@ -31,9 +33,9 @@ impl Store {
         }
         let map = OrderedMap::from_sorted(pairs.into_iter().map(|(key, versioned)| {
             store.leases.move_key(&key, LeaseId::NONE, versioned.lease);
-            let stored = StoredValue::new(&key, versioned);
-            store.hash_sum = store.hash_sum.wrapping_add(stored.hash);
-            store.size_bytes += stored.line_bytes;
+            let stored = StoredValue::from(versioned);
+            store.hash_sum = store.hash_sum.wrapping_add(pair_hash(&key, &stored));
+            store.size_bytes += stored.line_bytes(&key);
             (key, stored)
         }));
         Self { map: map.expect("a BTreeMap yields its keys in order"), ..store }

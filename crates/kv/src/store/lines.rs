@@ -32,7 +32,7 @@ use std::ops::Bound;
 
 use lograft_types::{LeaseId, LogIndex, Revision};
 
-use super::{Pair, Store, StoredValue};
+use super::{Pair, Store};
 use crate::auth_state::AuthState;
 use crate::history::History;
 use crate::history::changeset::{Author, Before, Changeset, Record};
@@ -42,6 +42,8 @@ use crate::line::parse::{LineError, parse_line};
 use crate::line::{BorrowedLine, Line, OwnedLine, SortKey};
 use crate::ordered_map::OrderedMap;
 use crate::requests::MAX_REQUESTS;
+use crate::state_hash::pair_hash;
+use crate::stored_value::StoredValue;
 
 /// [`StoreLines::next`] stops after the line that brings its output to this many bytes.
 const FILL_BYTES: usize = 64 << 10;
@@ -125,7 +127,7 @@ impl StoreLines {
         let expired_requests = expired_requests.map(|(user, revision)| Line::ExpiredRequests(user, revision));
         let requests = request.into_iter().flat_map(|after| requests.after(after));
         let requests = requests.map(Line::Request);
-        let pairs = map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored.versioned()));
+        let pairs = map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored));
         access
             .into_iter()
             .chain(compacted_through)
@@ -173,8 +175,8 @@ fn prefetched<'a>(
 /// Loads the start of each line's value into the CPU cache; see [`OrderedMap::prefetch`].
 fn prefetch(lines: &[BorrowedLine<'_>]) {
     let values = lines.iter().filter_map(|line| match line {
-        Line::Pair(_, stored) => Some(&stored.value),
-        Line::Change(change) => change.record.value().map(|stored| &stored.value),
+        Line::Pair(_, stored) => Some(stored.value()),
+        Line::Change(change) => change.record.value().map(StoredValue::value),
         _ => None,
     });
     black_box(values.clone().map(|value| value.len()).sum::<usize>());
@@ -282,15 +284,14 @@ impl BlockCheck {
             block.first.get_or_insert_with(|| sort_key.clone());
             block.last = Some(sort_key);
             block.newest = block.newest.max(Some(line.borrowed().revision()));
-            let Line::Pair(key, versioned) = line else {
+            let Line::Pair(key, stored) = line else {
                 block.others.push(line);
                 continue;
             };
-            if versioned.lease != LeaseId::NONE {
-                block.attached.push((versioned.lease, Key::clone(&key)));
+            if stored.lease() != LeaseId::NONE {
+                block.attached.push((stored.lease(), Key::clone(&key)));
             }
-            let stored = StoredValue::with_line(&key, versioned, length as u64);
-            block.hash_sum = block.hash_sum.wrapping_add(stored.hash());
+            block.hash_sum = block.hash_sum.wrapping_add(pair_hash(&key, &stored));
             block.size_bytes += length as u64;
             block.keys += 1;
             take((key, stored));

@@ -43,8 +43,8 @@ impl Store {
         let changesets = self.history.all_after(lograft_types::Revision::new(0));
         let changes = changesets.flat_map(|(revision, changeset)| ChangeLine::all(revision, changeset));
         let changes = changes.map(|line| {
-            if let Before::Retained { versioned, hash, .. } = &line.record.before {
-                assert_eq!(u128::from_le_bytes(*hash), pair_hash(&line.record.key, versioned));
+            if let Before::Retained { stored, hash, .. } = &line.record.before {
+                assert_eq!(u128::from_le_bytes(*hash), pair_hash(&line.record.key, stored));
             }
             line.hash()
         });

@@ -7,18 +7,18 @@
 use std::borrow::Cow;
 use std::iter;
 use std::ops::Bound;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::Revision;
 
 use super::Store;
-use crate::effect::{Page, VersionedValue};
+use crate::effect::Page;
 use crate::history::changeset::{Author, Before, Record, Version};
 use crate::history::{Compacted, HistoryStatus};
 use crate::key::Key;
 use crate::selection::{KeyRange, Selection, Sort};
 use crate::state_hash::pair_hash;
+use crate::stored_value::StoredValue;
 
 /// One change of one key, as the history lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl KeyDiff {
     /// Returns the total size of the key and the retained values, in bytes.
     pub fn size_bytes(&self) -> usize {
         let values = [&self.before, &self.after].into_iter().flatten().filter_map(Version::retained);
-        self.key.len() + values.map(|versioned| versioned.value.len()).sum::<usize>()
+        self.key.len() + values.map(|stored| stored.value().len()).sum::<usize>()
     }
 
     /// Whether a value of either state was dropped from the history.
@@ -67,7 +67,7 @@ impl KeyDiff {
     pub fn is_unchanged(&self) -> bool {
         match (&self.before, &self.after) {
             (Some(Version::Retained(before)), Some(Version::Retained(after))) => {
-                (&before.value, before.lease) == (&after.value, after.lease)
+                (before.value(), before.lease()) == (after.value(), after.lease())
             }
             (before, after) => before == after,
         }
@@ -79,11 +79,11 @@ impl KeyDiff {
 pub(crate) struct Latest<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) revision: Revision,
-    pub(crate) stored: Option<&'a Arc<VersionedValue>>,
+    pub(crate) stored: Option<&'a StoredValue>,
 }
 
 impl<'a> Latest<'a> {
-    fn set((key, stored): (&'a [u8], &'a Arc<VersionedValue>)) -> Self {
+    fn set((key, stored): (&'a [u8], &'a StoredValue)) -> Self {
         Self { key, revision: stored.mod_revision, stored: Some(stored) }
     }
 
@@ -137,7 +137,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the history lacks the value, or cannot tell whether the key existed.
-    pub fn get_at(&self, key: &[u8], revision: Revision) -> Result<Option<Arc<VersionedValue>>, Compacted> {
+    pub fn get_at(&self, key: &[u8], revision: Revision) -> Result<Option<StoredValue>, Compacted> {
         self.check_compaction(revision)?;
         let version = self.version_at(key, revision)?;
         version.map(|version| version.retained().cloned().ok_or(Compacted)).transpose()
@@ -193,21 +193,21 @@ impl Store {
             Box::new(merge(self.range_reversed(range).map(Latest::set), deleted, is_reversed))
         } else {
             let deleted = self.tombstones.after(revision, range).map(Latest::deleted);
-            Box::new(merge(self.shared_range(range).map(Latest::set), deleted, is_reversed))
+            Box::new(merge(self.range(range).map(Latest::set), deleted, is_reversed))
         };
         // A dropped value fails the read only if its key ends up in the page, so it is first listed as empty.
         let (mut result, mut dropped) = (Ok(()), Vec::new());
         let found = keys.map_while(|latest| {
             if latest.revision <= revision {
-                return Some(latest.stored.map(|stored| (latest.key, Cow::Borrowed(&**stored))));
+                return Some(latest.stored.map(|stored| (latest.key, Cow::Borrowed(stored))));
             }
             let record = self.history.first_after(latest.key, revision, latest.revision);
             Some(match &record.map_err(|compacted| result = Err(compacted)).ok()?.before {
                 Before::Absent { .. } => None,
-                Before::Retained { versioned, .. } => Some((latest.key, Cow::Borrowed(&**versioned))),
+                Before::Retained { stored, .. } => Some((latest.key, Cow::Borrowed(stored))),
                 Before::Dropped(metadata) => {
                     dropped.push(latest.key);
-                    Some((latest.key, Cow::Owned(metadata.without_value())))
+                    Some((latest.key, Cow::Owned(metadata.without_value().into())))
                 }
             })
         });
@@ -360,14 +360,14 @@ impl Store {
         let newer = self.map.range_since(Bound::Included(&range.start), known.next());
         let in_range =
             newer.take_while(move |(key, _)| end.as_ref().is_none_or(|end: &Bytes| *key < &end[..]));
-        let set = in_range.map(|(key, stored)| Latest::set((key, &stored.versioned)));
+        let set = in_range.map(Latest::set);
         let deleted = self.tombstones.after(known, range).map(Latest::deleted);
         merge(set.filter(move |latest| latest.revision > known), deleted, false)
     }
 
     fn latest<'a>(&'a self, key: &'a [u8]) -> Option<Latest<'a>> {
         match self.map.get(key) {
-            Some(stored) => Some(Latest::set((key, &stored.versioned))),
+            Some(stored) => Some(Latest::set((key, stored))),
             None => self.tombstones.get(key).map(|revision| Latest::deleted((key, revision))),
         }
     }

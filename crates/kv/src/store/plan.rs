@@ -72,7 +72,7 @@ impl Store {
                 operation
             {
                 let written = plan.written.iter().rev().find(|(written, _)| *written == key);
-                let stored = || self.get(key).map_or(0, |stored| stored.value.len());
+                let stored = || self.get(key).map_or(0, |stored| stored.value().len());
                 let value_bytes = written.map_or_else(stored, |(_, value_bytes)| *value_bytes);
                 plan.add_returned(key, value_bytes);
             }
@@ -82,7 +82,7 @@ impl Store {
                     if let Some(refusal) = self.set_refusal(plan.user, key, value.as_ref(), *lease) {
                         plan.refusal.get_or_insert(refusal);
                     }
-                    let stored = || self.get(key).map_or(0, |stored| stored.value.len());
+                    let stored = || self.get(key).map_or(0, |stored| stored.value().len());
                     plan.written.push((key, value.as_ref().map_or_else(stored, Bytes::len)));
                 }
                 Op::Delete { key, .. } => {
@@ -94,7 +94,7 @@ impl Store {
                     plan.touched_keys += keys;
                     plan.deleted_keys += keys;
                     for (key, stored) in self.range(range).take(if *prev_kv { keys } else { 0 }) {
-                        plan.add_returned(key, stored.value.len());
+                        plan.add_returned(key, stored.value().len());
                     }
                 }
                 Op::List(selection) if selection.is_search() => {
@@ -127,7 +127,7 @@ impl Store {
             Some(found) if !self.may_attach(user, found, lease) => return Some(Refusal::Forbidden),
             Some(_) => {}
         }
-        let is_attached = stored.is_some_and(|stored| stored.lease == lease);
+        let is_attached = stored.is_some_and(|stored| stored.lease() == lease);
         (!is_attached && self.leases.is_full(lease)).then_some(Refusal::LeaseFull(lease))
     }
 

@@ -89,7 +89,7 @@ impl<'c> Growth<'c> {
             match operation {
                 Op::Set { key, value, .. } => {
                     let known = || self.keys.get(key).copied();
-                    let stored = || store.get(key).map(|stored| stored.value.len());
+                    let stored = || store.get(key).map(|stored| stored.value().len());
                     let kept = || known().unwrap_or_else(stored).unwrap_or(0);
                     let value_bytes = value.as_ref().map_or_else(kept, Bytes::len);
                     self.keys.insert(key, Some(value_bytes));
@@ -116,7 +116,7 @@ impl<'c> Growth<'c> {
                 added = added + Usage::for_pair(key, *value_bytes);
             }
             if let Some(stored) = store.get(key).filter(|_| !contains(&self.removed, key)) {
-                removed = removed + Usage::for_pair(key, stored.value.len());
+                removed = removed + Usage::for_pair(key, stored.value().len());
             }
         }
         for range in &self.removed {

@@ -3,12 +3,12 @@
 //! Caveat: sorting or filtering by revision or version scans every key of the range; see [`Selection::is_search`].
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use super::Store;
-use crate::effect::{Page, VersionedValue};
+use crate::effect::Page;
 use crate::ordered_map::Usage;
 use crate::selection::{KeyRange, Selection};
+use crate::stored_value::StoredValue;
 
 impl Store {
     /// How many keys are in a range, and how large they are. O(log n).
@@ -25,29 +25,20 @@ impl Store {
     pub fn range<'a>(
         &'a self,
         range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a VersionedValue)> + use<'a> {
-        self.shared_range(range).map(|(key, stored)| (key, &**stored))
-    }
-
-    pub(super) fn shared_range<'a>(
-        &'a self,
-        range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Arc<VersionedValue>)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a [u8], &'a StoredValue)> + use<'a> {
         let end = range.end.clone();
         let from_start = self.map.range_from(Bound::Included(&range.start));
-        let in_range = from_start.take_while(move |(key, _)| end.as_ref().is_none_or(|end| *key < &end[..]));
-        in_range.map(|(key, stored)| (key, &stored.versioned))
+        from_start.take_while(move |(key, _)| end.as_ref().is_none_or(|end| *key < &end[..]))
     }
 
     /// The keys of a range in reverse order.
     pub(super) fn range_reversed<'a>(
         &'a self,
         range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Arc<VersionedValue>)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a [u8], &'a StoredValue)> + use<'a> {
         let start = range.start.clone();
         let from_end = self.map.reversed_before(range.end.as_deref());
-        let in_range = from_end.take_while(move |(key, _)| *key >= &start[..]);
-        in_range.map(|(key, stored)| (key, &stored.versioned))
+        from_end.take_while(move |(key, _)| *key >= &start[..])
     }
 
     /// Returns the first page of a selection, or its count. With `keys_only`, values do not count towards `max_bytes`.
@@ -56,7 +47,7 @@ impl Store {
         if selection.is_plain_count() {
             Page { count: Some(self.usage(range).keys), ..Page::default() }
         } else if selection.scans_in_reverse() {
-            selection.select(self.range_reversed(range).map(|(key, stored)| (key, &**stored)))
+            selection.select(self.range_reversed(range))
         } else {
             selection.select(self.range(range))
         }

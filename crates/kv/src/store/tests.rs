@@ -1,6 +1,7 @@
 mod eviction;
 mod history;
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::model::Model;
@@ -80,7 +81,7 @@ fn a_set_takes_the_next_revision_and_counts_versions() {
     let again = store.run(&set("a", "1"));
     let prev = Some(versioned("1", 2, 2, 1).into());
     assert_eq!(again, Outcome { revision: Revision::new(4), effect: Effect::Set { prev } });
-    assert_eq!(store.get(b"a"), Some(&versioned("1", 2, 4, 2)));
+    assert_eq!(store.get(b"a"), Some(&versioned("1", 2, 4, 2).into()));
     assert_eq!(store.len(), 2);
 }
 
@@ -95,7 +96,7 @@ fn a_delete_takes_a_revision_only_if_there_was_a_key() {
     assert!(store.is_empty());
     // A key that is created again starts over.
     store.run(&set("a", "2"));
-    assert_eq!(store.get(b"a"), Some(&versioned("2", 4, 4, 1)));
+    assert_eq!(store.get(b"a"), Some(&versioned("2", 4, 4, 1).into()));
 }
 
 #[test]
@@ -214,7 +215,7 @@ fn a_clone_stays_as_it_is() {
     let hash = clone.state_hash();
     store.run(&set("a", "new"));
     store.run(&delete("b"));
-    assert_eq!(clone.get(b"a"), Some(&versioned("0123456789", 2, 2, 1)));
+    assert_eq!(clone.get(b"a"), Some(&versioned("0123456789", 2, 2, 1).into()));
     assert_eq!(keys_of(&clone.list(b"", b"", 10, 1000, false)), ["a", "b"]);
     assert_eq!((clone.state_hash(), clone.applied()), (hash, LogIndex::new(2)));
     assert_eq!(clone.recompute_hash(), hash);

@@ -106,11 +106,11 @@ impl Store {
                 Op::List(selection) if selection.is_search() => self.search_work(selection).min(max_keys),
                 Op::List(selection) => count(&selection.range, selection.limit as usize + 1),
                 Op::Set { key, value, .. } => {
-                    let kept = || self.get(key).map_or(0, |stored| stored.value.len());
+                    let kept = || self.get(key).map_or(0, |stored| stored.value().len());
                     1 + value.as_ref().map_or_else(kept, Bytes::len) / HASHED_BYTES
                 }
                 Op::Delete { key, .. } | Op::Get { key } => {
-                    1 + self.get(key).map_or(0, |stored| stored.value.len()) / HASHED_BYTES
+                    1 + self.get(key).map_or(0, |stored| stored.value().len()) / HASHED_BYTES
                 }
                 Op::Txn(inner) => self.count_txn_keys(inner, max_keys),
             };

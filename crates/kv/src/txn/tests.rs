@@ -5,7 +5,7 @@ use lograft_types::LogIndex;
 use super::*;
 use crate::effect::Refusal;
 use crate::store::Store;
-use crate::{Command, Effect, OpEffect, Outcome, TxnEffect};
+use crate::{Command, Effect, OpEffect, Outcome, TxnEffect, VersionedValue};
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
@@ -97,7 +97,7 @@ fn pitfall_110_everything_is_compared_before_anything_is_done() {
         if_lease: None,
     };
     run(&mut store, Txn { success: vec![set("a", "2"), Op::Txn(inner)], ..Txn::default() });
-    assert_eq!(store.get(b"c").map(|stored| &stored.value[..]), Some(&b"yes"[..]));
+    assert_eq!(store.get(b"c").map(|stored| stored.value()), Some(&b"yes"[..]));
 }
 
 #[test]

@@ -18,7 +18,7 @@ struct Bench {
 /// A client that mirrors the keys that it watches.
 struct Client {
     watcher: Watcher,
-    copy: BTreeMap<Key, VersionedValue>,
+    copy: BTreeMap<Key, StoredValue>,
 }
 
 impl Bench {
@@ -89,7 +89,7 @@ fn every_change_is_delivered_once_and_in_order() {
     let batch = bench.next_batch(&mut watcher, 1000).unwrap();
     assert_eq!(summary(&batch), ["a=3", "a-5"]);
     assert_eq!((batch.is_diff, batch.starts_over, batch.position.complete), (false, false, Revision::new(6)));
-    assert_eq!(batch.changes[1].prev.as_ref().unwrap().value, "2");
+    assert_eq!(batch.changes[1].prev.as_ref().unwrap().value(), b"2");
     assert_eq!(bench.next_batch(&mut watcher, 1000), None);
 }
 
@@ -396,7 +396,7 @@ impl Client {
             assert_eq!(batch.changes, due, "every change, once, in order");
         }
         for change in batch.changes {
-            match change.stored.as_deref() {
+            match change.stored.as_ref() {
                 Some(stored) => drop(self.copy.insert(change.key.clone(), stored.clone())),
                 None => drop(self.copy.remove(&change.key)),
             }

@@ -174,7 +174,7 @@ impl Node {
         let body = match read {
             Read::Get(key) => {
                 let stored = self.store().get(key);
-                ResponseBody::Got(stored.map(|stored| stored.clone().with_key(key)))
+                ResponseBody::Got(stored.map(|stored| stored.to_versioned().with_key(key)))
             }
             Read::List(selection) => ResponseBody::Listed(self.store().page(selection)),
             Read::View => ResponseBody::Viewed(Box::new(self.store().clone())),

@@ -1,7 +1,6 @@
 //! A store round-trips through its snapshot lines, and no other lines produce the same store.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -259,7 +258,7 @@ fn an_evicted_value_is_freed_once_its_line_was_produced() {
     let mut store = store_of(&[(&b"a"[..], &value[..]); 200]);
     let [first, last] =
         [2, 200].map(|revision| store.get_at(b"a", Revision::new(revision)).unwrap().unwrap());
-    let references = || [&first, &last].map(Arc::strong_count);
+    let references = || [&first, &last].map(StoredValue::strong_count);
     let (expected, mut lines, mut out) = (all_lines(&store), store.lines(), Vec::new());
     store.apply_command(store.applied().next(), &Command::Compact { revision: store.revision() });
     assert_eq!(references(), [2, 2]);

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::Revision;
@@ -192,7 +191,7 @@ impl Model {
         if let Some(key) = range.key()
             && let Some(found) = self.admitted(store, range, revision, store.get_at(key, revision))
         {
-            assert_eq!(found.as_deref(), map.get(key), "{key:?} at {revision}");
+            assert_eq!(found.map(VersionedValue::from).as_ref(), map.get(key), "{key:?} at {revision}");
         }
         for to in [
             revision.next(),
@@ -331,8 +330,11 @@ impl Model {
         let change = |Event { position: ChangePosition { revision, .. }, key, before, after, .. }| Change {
             revision,
             key: Key::from(&key[..]),
-            stored: after.cloned().map(Arc::new),
-            prev: before.filter(|_| filter.prev_kv && revision > self.past.compacted).cloned().map(Arc::new),
+            stored: after.cloned().map(Into::into),
+            prev: before
+                .filter(|_| filter.prev_kv && revision > self.past.compacted)
+                .cloned()
+                .map(Into::into),
         };
         events.into_iter().map(change).collect()
     }
@@ -353,7 +355,7 @@ fn check_key_diff(
     for (found, expected) in [(&diff.before, before), (&diff.after, after)] {
         assert_eq!(found.as_ref().map(Version::metadata), expected.map(Metadata::new), "{diff:?}");
         if let Some(retained) = found.as_ref().and_then(Version::retained) {
-            assert_eq!(Some(&**retained), expected);
+            assert_eq!(Some(&retained.to_versioned()), expected);
         }
     }
 }

@@ -21,7 +21,7 @@ fn restore(revision: u64) -> Command {
 
 /// Returns a key's value at a revision.
 fn value_at(store: &Store, key: &str, revision: u64) -> Result<Option<Bytes>, Compacted> {
-    Ok(store.get_at(key.as_bytes(), at(revision))?.map(|stored| stored.value.clone()))
+    Ok(store.get_at(key.as_bytes(), at(revision))?.map(|stored| stored.to_versioned().value))
 }
 
 /// Returns the number of keys at a revision.

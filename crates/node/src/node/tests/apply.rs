@@ -39,7 +39,7 @@ fn evicted_entries_are_read_back_from_the_log() {
     let load = bench.load.expect("the entries are asked for");
     assert_eq!((load.first, load.last), (LogIndex::new(1), LogIndex::new(3)));
     bench.turn([Event::Loaded { entries: Ok(stored) }]);
-    assert_eq!(bench.node.store().get(b"k").expect("applied").value, "3");
+    assert_eq!(bench.node.store().get(b"k").expect("applied").value(), b"3");
     assert!(bench.node.unfinished().is_none());
 }
 
@@ -74,7 +74,7 @@ fn only_durable_entries_are_read_back_from_the_log() {
     assert_eq!((load.first, load.last), (LogIndex::new(1), LogIndex::new(2)));
     bench.turn([Event::Loaded { entries: Ok(stored[..2].to_vec()) }]);
     assert_eq!(bench.halt, None);
-    assert_eq!(bench.node.store().get(b"k").expect("applied").value, "another");
+    assert_eq!(bench.node.store().get(b"k").expect("applied").value(), b"another");
 }
 
 #[test]

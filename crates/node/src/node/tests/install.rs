@@ -140,7 +140,7 @@ fn entries_are_taken_and_acknowledged_while_the_map_is_loaded() {
     assert!(matched, "{:?}", bench.peer_responses);
     loaded(&mut bench, 9);
     assert_eq!(bench.node.applied(), LogIndex::new(10));
-    assert_eq!(bench.node.store().get(b"k").expect("applied").value, "10");
+    assert_eq!(bench.node.store().get(b"k").expect("applied").value(), b"10");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn pitfall_39_a_snapshot_whose_last_entry_the_log_holds_leaves_the_rest_of_the_l
     loaded(&mut bench, 6);
     bench.peer(N2, append(N2, 1, (1, 8), Vec::new(), 8));
     assert_eq!(bench.node.applied(), LogIndex::new(8));
-    assert_eq!(bench.node.store().get(b"k").expect("applied").value, "8");
+    assert_eq!(bench.node.store().get(b"k").expect("applied").value(), b"8");
 }
 
 #[test]
@@ -415,7 +415,7 @@ fn recovered_entries_are_not_applied_once_they_were_replaced() {
     let others = vec![entry(2, 7, payload("k", "another"))];
     bench.peer(N2, append(N2, 2, (1, 6), others, 7));
     assert_eq!((&bench.halt, bench.node.applied()), (&None, LogIndex::new(7)));
-    assert_eq!(bench.node.store().get(b"k").expect("applied").value, "another");
+    assert_eq!(bench.node.store().get(b"k").expect("applied").value(), b"another");
 }
 
 #[test]

@@ -98,11 +98,11 @@ fn live_keys_keep_their_revisions_versions_and_leases() {
     let get = |key: &[u8]| {
         let found = store.get(key).unwrap();
         (
-            &found.value[..],
+            found.value(),
             found.create_revision.get(),
             found.mod_revision.get(),
             found.version,
-            found.lease.get(),
+            found.lease().get(),
         )
     };
     assert_eq!(get(b"greeting"), (&b"hello"[..], 2, 206, 3, 0));
@@ -213,7 +213,7 @@ fn keys_of_a_missing_lease_are_detached_with_a_warning() {
     let keys =
         (2..10).map(|number| version(number, &format!("k{number}"), |pair| pair.lease = lease(number)));
     let (store, facts) = imported(&file(&[(-1, 5)], &[leaf(&keys.collect::<Vec<_>>())])).unwrap();
-    let leases = [b"k2", b"k3", b"k9"].map(|key| store.get(key).unwrap().lease.get());
+    let leases = [b"k2", b"k3", b"k9"].map(|key| store.get(key).unwrap().lease().get());
     assert_eq!(leases, [u64::MAX, 0, 0]);
     let [warning] = &facts.warnings[..] else { panic!("{facts:?}") };
     assert!(warning.contains("missing: \"k3\" (lease 9), ") && warning.contains("and 2 more"), "{warning}");

@@ -1,0 +1,250 @@
+//! A value as the map and the history hold it: one pointer, usually to one allocation with metadata and bytes.
+//!
+//! A 100-byte value takes 160 bytes this way. As an `Arc<VersionedValue>` it would take 208, and 240 once it has been
+//! read, because the first clone of a [`Bytes`] allocates a reference count.
+
+use std::fmt;
+use std::ops::Deref;
+
+use bytes::Bytes;
+use lograft_types::{LeaseId, Revision};
+use serde::{Deserialize, Serialize};
+use triomphe::ThinArc;
+use twox_hash::XxHash3_128;
+
+use crate::effect::VersionedValue;
+use crate::history::changeset::Metadata;
+use crate::line::{line_bytes_without_value, value_field_bytes};
+use crate::ordered_map::MapValue;
+
+/// The longest value that is stored next to its metadata. Such a value is copied when it is read, and hashed again when
+/// it is replaced. Up to this length, that is cheap compared with a search of the map.
+///
+/// Nothing replicated depends on this limit.
+pub(crate) const INLINE_BYTES: usize = 256;
+
+/// A value with its revisions, version and lease, shared by the map, its clones, the history and watch events. A clone
+/// never allocates. Dereferences to its [`ValueHeader`].
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(from = "VersionedValue", into = "VersionedValue")]
+pub struct StoredValue(ThinArc<ValueHeader, u8>);
+
+/// The revisions and version of a [`StoredValue`].
+#[derive(Debug)]
+pub struct ValueHeader {
+    /// The revision at which the key was created.
+    pub create_revision: Revision,
+    /// The revision of the last Set of the key.
+    pub mod_revision: Revision,
+    /// The number of Sets since the key was created, including the first.
+    pub version: u64,
+    extra: Option<Box<Extra>>,
+}
+
+/// What most keys do not have, and should not pay for.
+#[derive(Debug)]
+struct Extra {
+    lease: LeaseId,
+    /// `None`: the value follows the header.
+    large: Option<Large>,
+}
+
+/// A value of more than [`INLINE_BYTES`]. It is never copied, and replacing it need not read it again.
+#[derive(Clone, Debug)]
+struct Large {
+    value: Bytes,
+    /// Held as bytes because the alignment of `u128` would enlarge [`Extra`].
+    hash: [u8; 16],
+    /// The length of the value's field in a snapshot line.
+    field_bytes: u64,
+}
+
+impl StoredValue {
+    /// Like `from`, for a caller that knows the length of the pair's snapshot line. Avoids scanning a large value.
+    pub(crate) fn with_line(key: &[u8], versioned: VersionedValue, line_bytes: u64) -> Self {
+        // The parser rejects a line that is not in the canonical encoding only afterwards, and it may be shorter.
+        Self::new(versioned, |versioned| {
+            line_bytes.saturating_sub(line_bytes_without_value(key, Metadata::new(versioned)))
+        })
+    }
+
+    fn new(versioned: VersionedValue, field_bytes: impl FnOnce(&VersionedValue) -> u64) -> Self {
+        if versioned.value.len() <= INLINE_BYTES {
+            return Self::from_parts(Metadata::new(&versioned), None, &versioned.value);
+        }
+        let (metadata, field_bytes) = (Metadata::new(&versioned), field_bytes(&versioned));
+        let large = Large {
+            hash: XxHash3_128::oneshot(&versioned.value).to_le_bytes(),
+            field_bytes,
+            value: versioned.value,
+        };
+        Self::from_parts(metadata, Some(large), &[])
+    }
+
+    fn from_parts(metadata: Metadata, large: Option<Large>, inline: &[u8]) -> Self {
+        let Metadata { create_revision, mod_revision, version, lease, .. } = metadata;
+        let extra = (lease != LeaseId::NONE || large.is_some()).then(|| Box::new(Extra { lease, large }));
+        let header = ValueHeader { create_revision, mod_revision, version, extra };
+        Self(ThinArc::from_header_and_slice(header, inline))
+    }
+
+    /// Returns the same value with the revisions, version and lease of `metadata`. Does not read a large value.
+    pub(crate) fn with_metadata(&self, metadata: Metadata) -> Self {
+        Self::from_parts(metadata, self.large().cloned(), &self.0.slice)
+    }
+
+    #[inline]
+    fn large(&self) -> Option<&Large> {
+        self.extra.as_ref()?.large.as_ref()
+    }
+
+    /// Returns the lease that the key is attached to; 0: none.
+    #[inline]
+    pub fn lease(&self) -> LeaseId {
+        self.extra.as_ref().map_or(LeaseId::NONE, |extra| extra.lease)
+    }
+
+    /// Returns the value.
+    #[inline]
+    pub fn value(&self) -> &[u8] {
+        self.large().map_or(&self.0.slice, |large| &large.value)
+    }
+
+    /// Returns an owned value with its metadata. A small value is copied, a large one is shared.
+    #[inline]
+    pub fn to_versioned(&self) -> VersionedValue {
+        self.to_versioned_with(Bytes::copy_from_slice)
+    }
+
+    /// Like [`Self::to_versioned`], with the function that copies a small value.
+    pub(crate) fn to_versioned_with(&self, copy: impl FnOnce(&[u8]) -> Bytes) -> VersionedValue {
+        let ValueHeader { create_revision, mod_revision, version, .. } = **self;
+        let value = self.large().map_or_else(|| copy(&self.0.slice), |large| large.value.clone());
+        VersionedValue { value, create_revision, mod_revision, version, lease: self.lease() }
+    }
+
+    /// Returns the number of bytes that [`Self::to_versioned`] copies.
+    pub(crate) fn copied_bytes(&self) -> usize {
+        self.0.slice.len()
+    }
+
+    /// Returns everything but the bytes of the value.
+    #[inline]
+    pub fn metadata(&self) -> Metadata {
+        let ValueHeader { create_revision, mod_revision, version, .. } = **self;
+        let size_bytes = u32::try_from(self.value().len()).expect("a value must fit into a log entry");
+        Metadata { size_bytes, create_revision, mod_revision, version, lease: self.lease() }
+    }
+
+    /// Returns the XXH3-128 of the value.
+    pub(crate) fn value_hash(&self) -> u128 {
+        self.large()
+            .map_or_else(|| XxHash3_128::oneshot(&self.0.slice), |large| u128::from_le_bytes(large.hash))
+    }
+
+    /// Returns the length of the pair's snapshot line in bytes, including the newline.
+    pub(crate) fn line_bytes(&self, key: &[u8]) -> u64 {
+        let field_bytes =
+            self.large().map_or_else(|| value_field_bytes(&self.0.slice), |large| large.field_bytes);
+        line_bytes_without_value(key, self.metadata()) + field_bytes
+    }
+
+    #[cfg(test)]
+    pub(crate) fn strong_count(&self) -> usize {
+        ThinArc::strong_count(&self.0)
+    }
+}
+
+impl Deref for StoredValue {
+    type Target = ValueHeader;
+
+    #[inline]
+    fn deref(&self) -> &ValueHeader {
+        &self.0.header.header
+    }
+}
+
+impl From<VersionedValue> for StoredValue {
+    fn from(versioned: VersionedValue) -> Self {
+        Self::new(versioned, |versioned| value_field_bytes(&versioned.value))
+    }
+}
+
+impl From<StoredValue> for VersionedValue {
+    fn from(stored: StoredValue) -> Self {
+        stored.to_versioned()
+    }
+}
+
+impl PartialEq for StoredValue {
+    fn eq(&self, other: &Self) -> bool {
+        self.metadata() == other.metadata() && self.value() == other.value()
+    }
+}
+
+impl Eq for StoredValue {}
+
+impl fmt::Debug for StoredValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.to_versioned().fmt(f)
+    }
+}
+
+impl MapValue for StoredValue {
+    fn revised_at(&self) -> Revision {
+        self.mod_revision
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.value().len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::Key;
+    use crate::line::parse::parse_line;
+    use crate::line::{BorrowedLine, Line};
+
+    fn versioned(value: Vec<u8>, version: u64) -> VersionedValue {
+        let (create_revision, mod_revision) = (Revision::new(2), Revision::new(version + 1));
+        VersionedValue { value: value.into(), create_revision, mod_revision, version, lease: LeaseId::new(7) }
+    }
+
+    #[test]
+    fn a_value_has_the_same_hash_and_line_length_wherever_it_is_held() {
+        // Plain text, text with an escape, and base64.
+        for first in [b'a', b'\n', 0xff] {
+            for len in [0, 1, INLINE_BYTES, INLINE_BYTES + 1, 5000] {
+                let value: Vec<u8> = [first].into_iter().chain(std::iter::repeat(b'a')).take(len).collect();
+                let (old, new) = (versioned(value.clone(), 1), versioned(value, 1000));
+                let (set, mut line) = (StoredValue::from(new.clone()), Vec::new());
+                BorrowedLine::Pair(b"k\"", &set).append_to(&mut line);
+                let Ok((Line::Pair(_, parsed), _)) = parse_line(&line, 1) else { panic!("{line:?}") };
+                let kept = StoredValue::from(old).with_metadata(Metadata::new(&new));
+                for stored in [set, parsed, kept] {
+                    assert_eq!(stored.to_versioned(), new);
+                    assert_eq!(stored.value_hash(), XxHash3_128::oneshot(&new.value));
+                    assert_eq!(stored.line_bytes(b"k\""), line.len() as u64);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_large_value_is_never_copied() {
+        let versioned = versioned(vec![7; INLINE_BYTES + 1], 1);
+        let stored = StoredValue::from(versioned.clone()).with_metadata(Metadata::new(&versioned));
+        assert_eq!(stored.to_versioned().value.as_ptr(), versioned.value.as_ptr());
+    }
+
+    #[test]
+    fn a_pair_with_a_100_byte_value_takes_200_bytes() {
+        assert_eq!(size_of::<(Key, StoredValue)>(), 40);
+        let stored = StoredValue::from(VersionedValue { lease: LeaseId::NONE, ..versioned(vec![7; 100], 1) });
+        assert!(stored.extra.is_none());
+        // With the reference count. mimalloc adds 7 bytes for alignment, and its size class after 160 is 192.
+        assert_eq!(size_of::<usize>() + size_of_val(&*stored.0), 152);
+    }
+}
