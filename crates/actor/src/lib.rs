@@ -174,6 +174,8 @@ pub struct Actor {
 #[derive(Debug, Default)]
 struct Turn {
     events: Vec<Event>,
+    /// The client message that woke the actor. Like the others, it must follow the ticks that have passed.
+    first_client: Option<ClientMessage>,
     /// The memory permits of the peer messages in `events`. They are held until the node has processed the messages, so
     /// that the messages still count against the byte limit of the peer input queue.
     weights: Vec<OwnedSemaphorePermit>,
@@ -314,11 +316,11 @@ impl Actor {
                 Some(input) = self.peers.recv() => self.on_peer(input, &mut turn),
                 Some(event) = self.job_results.recv() => turn.events.push(event),
                 () = clock.wait(ticks) => {}
-                Some(message) = self.clients.recv() => self.on_client(message, &mut turn),
+                Some(message) = self.clients.recv() => turn.first_client = Some(message),
             }
         }
         self.drain(&mut turn, clock);
-        let Turn { events, weights, lost_links, sent_at } = turn;
+        let Turn { events, weights, lost_links, sent_at, .. } = turn;
         let began = Instant::now();
         for sent_at in sent_at {
             self.metrics.observe_stage(Stage::Mailbox, began.saturating_duration_since(sent_at));
@@ -386,7 +388,7 @@ impl Actor {
         let before_clients = turn.events.len();
         turn.events.reserve(self.clients.len() + 1);
         // This loop is bounded: each request holds a permit, and no permit is released while the loop runs.
-        while let Ok(message) = self.clients.try_recv() {
+        while let Some(message) = turn.first_client.take().or_else(|| self.clients.try_recv().ok()) {
             self.on_client(message, turn);
         }
         // Insert the ticks after the peer messages, so that the node sees queued heartbeats before its election timer

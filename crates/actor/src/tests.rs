@@ -503,3 +503,25 @@ async fn shutdown_answers_what_waits_and_flushes() {
     assert_eq!(written, Err(RequestError::ShuttingDown), "certainly not applied: no leader took it");
     assert_eq!(timeout(TIMEOUT, actor).await.unwrap().unwrap(), ActorEnd::ShutDown);
 }
+
+#[tokio::test]
+async fn the_time_that_an_idle_leader_has_slept_does_not_count_against_a_request() {
+    let Bench { mut actor, handle, _data, .. } = bench(1, Limits::default());
+    let mut clock = Clock::new(actor.tick);
+    while actor.node.idle_ticks().is_none() {
+        actor.next_turn(&mut clock).await;
+    }
+    tokio::time::pause();
+    while actor.node.idle_ticks() < Some(9) {
+        actor.next_turn(&mut clock).await;
+    }
+    let tick = actor.tick;
+    let asked = tokio::spawn(async move {
+        tokio::time::sleep(5 * tick).await;
+        handle.request(get("k"), RequestOptions::with_timeout(2 * tick)).await
+    });
+    while !asked.is_finished() {
+        actor.next_turn(&mut clock).await;
+    }
+    asked.await.unwrap().expect("the read is served at once");
+}

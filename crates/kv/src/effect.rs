@@ -5,7 +5,7 @@ use lograft_types::{LeaseId, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::base64_bytes;
-use crate::stored_value::{INLINE_BYTES, StoredValue};
+use crate::stored_value::StoredValue;
 
 /// The maximum JSON size of an effect that is stored for request deduplication, in bytes. Must never change.
 ///
@@ -251,11 +251,6 @@ impl KeyValue {
     /// The bytes of the key and the value.
     pub fn size_bytes(&self) -> usize {
         self.key.len() + self.stored.value.len()
-    }
-
-    /// The bytes that a read has copied from the store: the key, and the value unless it is large and therefore shared.
-    pub fn copied_bytes(&self) -> usize {
-        if self.stored.value.len() <= INLINE_BYTES { self.size_bytes() } else { self.key.len() }
     }
 }
 

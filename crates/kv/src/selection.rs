@@ -200,6 +200,8 @@ impl Selection {
     ) -> Page {
         let (mut taken, mut more) = (Vec::new(), false);
         let (mut page_bytes, mut copied_bytes) = (0_usize, 0);
+        // A sorted range cannot be read in chunks, so its page may have any size.
+        let copies_values = !self.keys_only && self.sort == Sort::Key;
         for (key, stored) in found {
             let value_bytes = if self.keys_only { 0 } else { stored.borrow().value().len() };
             page_bytes = page_bytes.saturating_add(key.len() + value_bytes);
@@ -208,7 +210,7 @@ impl Selection {
             if more {
                 break;
             }
-            copied_bytes += key.len() + if self.keys_only { 0 } else { stored.borrow().copied_bytes() };
+            copied_bytes += key.len() + if copies_values { stored.borrow().copied_bytes() } else { 0 };
             taken.push((key, stored));
         }
         // One allocation for all keys and small values.
@@ -220,7 +222,8 @@ impl Selection {
         let items = taken.iter().map(|(key, stored)| {
             let stored = match self.keys_only {
                 true => stored.borrow().metadata().without_value(),
-                false => stored.borrow().to_versioned_with(&mut copy),
+                false if copies_values => stored.borrow().to_versioned_with(&mut copy),
+                false => stored.borrow().to_shared(),
             };
             KeyValue { key: copy(key), stored }
         });

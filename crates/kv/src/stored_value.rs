@@ -21,7 +21,7 @@ use crate::ordered_map::MapValue;
 /// it is replaced. Up to this length, that is cheap compared with a search of the map.
 ///
 /// Nothing replicated depends on this limit.
-pub(crate) const INLINE_BYTES: usize = 256;
+const INLINE_BYTES: usize = 256;
 
 /// A value with its revisions, version and lease, shared by the map, its clones, the history and watch events. A clone
 /// never allocates. Dereferences to its [`ValueHeader`].
@@ -116,6 +116,11 @@ impl StoredValue {
         self.to_versioned_with(Bytes::copy_from_slice)
     }
 
+    /// Like [`Self::to_versioned`], but also shares a small value. That is slower, and takes less memory.
+    pub(crate) fn to_shared(&self) -> VersionedValue {
+        self.to_versioned_with(|_| Bytes::from_owner(self.clone()))
+    }
+
     /// Like [`Self::to_versioned`], with the function that copies a small value.
     pub(crate) fn to_versioned_with(&self, copy: impl FnOnce(&[u8]) -> Bytes) -> VersionedValue {
         let ValueHeader { create_revision, mod_revision, version, .. } = **self;
@@ -161,6 +166,12 @@ impl Deref for StoredValue {
     #[inline]
     fn deref(&self) -> &ValueHeader {
         &self.0.header.header
+    }
+}
+
+impl AsRef<[u8]> for StoredValue {
+    fn as_ref(&self) -> &[u8] {
+        self.value()
     }
 }
 

@@ -230,10 +230,11 @@ impl LeaseClock {
         }
     }
 
-    /// The time until the next lease expires; `None` if no lease has a timer.
-    pub(crate) fn next_expiry_in_ms(&self) -> Option<u64> {
+    /// The time until the next lease expires, or its deadline must be logged; `None` if no lease has a timer.
+    pub(crate) fn next_due_in_ms(&self) -> Option<u64> {
         let tenure = self.tenure.as_ref()?;
-        tenure.deadlines.first().map(|(deadline_ms, _)| deadline_ms.saturating_sub(tenure.now_ms))
+        let (due_ms, _) = tenure.deadlines.first().into_iter().chain(tenure.unlogged.first()).min()?;
+        Some(due_ms.saturating_sub(tenure.now_ms))
     }
 
     /// Returns up to [`MAX_PER_TICK`] expired leases. Skips leases with a keep-alive awaiting leadership confirmation:

@@ -2,7 +2,7 @@
 //!
 //! A read works on one view of the store. Small results are returned at once. A large one is measured first, and then
 //! read again in chunks as the client receives it, so that it takes constant memory however large it is. Only a sorted
-//! range is collected as a whole, and its large values are still shared with the store.
+//! range is collected as a whole, and its values are still shared with the store.
 
 use std::sync::Arc;
 use std::vec;
@@ -125,7 +125,7 @@ impl Chunks {
         match self {
             Self::InKeyOrder { .. } => 0,
             Self::Sorted { pairs, .. } => {
-                pairs.as_slice().iter().map(|pair| PAIR_OVERHEAD_BYTES + pair.copied_bytes()).sum()
+                pairs.as_slice().iter().map(|pair| PAIR_OVERHEAD_BYTES + pair.key.len()).sum()
             }
         }
     }

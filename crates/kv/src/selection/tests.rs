@@ -78,3 +78,16 @@ fn only_what_must_look_at_every_key_is_a_search() {
     ];
     assert!(searches.iter().all(Selection::is_search));
 }
+
+#[test]
+fn a_sorted_page_copies_no_value() {
+    let one = Revision::new(1);
+    let (value, lease) = (Bytes::from_static(b"value"), lograft_types::LeaseId::NONE);
+    let versioned =
+        crate::VersionedValue { value, create_revision: one, mod_revision: one, version: 1, lease };
+    let stored = StoredValue::from(versioned.clone());
+    let selection = Selection { sort: Sort::Version, ..Selection::all(KeyRange::default()) };
+    let page = selection.select([(&b"key"[..], &stored)].into_iter());
+    assert_eq!(page.items[0].stored, versioned);
+    assert_eq!(page.items[0].stored.value.as_ptr(), stored.value().as_ptr());
+}

@@ -476,3 +476,18 @@ fn only_a_leader_without_requests_skips_ticks() {
     bench.ask(keep_alive());
     assert_eq!(bench.node.idle_ticks(), None);
 }
+
+#[test]
+fn a_leader_that_skips_its_idle_ticks_logs_a_deadline_at_the_same_time() {
+    let checkpoint = |step: fn(&Bench) -> u32| {
+        let (mut bench, mut ticks) = (granted(2070), 0);
+        let grant = bench.node.raft().last();
+        while bench.node.raft().last() == grant {
+            let count = step(&bench);
+            bench.ticks(count);
+            ticks += count;
+        }
+        ticks
+    };
+    assert_eq!(checkpoint(|bench| bench.node.idle_ticks().unwrap()), checkpoint(|_| 1));
+}
