@@ -11,6 +11,7 @@ mod watch;
 mod write;
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -29,6 +30,7 @@ use call::{Call, decode, next_message};
 use endpoint::{Connection, Endpoint};
 use failure::Failure;
 pub use history::Undo;
+use pipeline::Timeout;
 pub use watch::RawWatch;
 
 use crate::{CLUSTER_ID, Cause, Error, Reason, TlsFiles, v1};
@@ -401,30 +403,34 @@ impl RawClient {
         deadline: Instant,
     ) -> Result<A, Failure> {
         let connect = || self.endpoints[at].connection(deadline);
-        match self.call(at, &*connect().await?, call, message.clone(), deadline).await {
+        match self.call(at, &*connect().await?, call, message.clone(), deadline, deadline).await {
             // The node was closing the connection (at its maximum age, for example) and did not process the request.
             Err(Failure::NotConnected { .. }) => {}
             answer => return answer,
         }
-        self.call(at, &*connect().await?, call, message, deadline).await
+        self.call(at, &*connect().await?, call, message, deadline, deadline).await
     }
 
     /// Makes one attempt on `connection`, as an operation of its pipeline or as a call of its own. After a timeout or
     /// transport error, the request may still have reached the node.
+    ///
+    /// The attempt ends at `deadline`. An operation on a busy pipeline may take until `latest`.
     async fn call<A>(
         &self,
         at: usize,
         connection: &Connection,
         call: Call<A>,
         message: Bytes,
-        deadline: Instant,
+        mut deadline: Instant,
+        latest: Instant,
     ) -> Result<A, Failure> {
         let attempt_timeout = deadline.saturating_duration_since(Instant::now());
-        let cluster = self.cluster.id();
+        let (timeout, cluster) = (Timeout { attempt: attempt_timeout, latest }, self.cluster.id());
         let connect = || (connection.channel.clone(), self.request(cluster));
         let mut pipelined = call.pipelined.map(|(payload, response)| {
-            (connection.pipeline.begin(payload(message.clone()), deadline, cluster, connect), response)
+            (connection.pipeline.begin(payload(message.clone()), timeout, cluster, connect), response)
         });
+        let is_operation = pipelined.as_ref().is_some_and(|(attempt, _)| attempt.is_operation());
         let sending = async {
             if let Some((attempt, response)) = &mut pipelined
                 && let Some(result) = attempt.reply().await
@@ -433,12 +439,22 @@ impl RawClient {
             }
             let called = {
                 let (channel, mut request) = connect();
-                request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+                request.set_timeout(timeout.counted_from(Instant::now()));
                 call.send(channel, request.map(|()| message))
             };
             called.await
         };
-        let called = timeout_at(deadline, sending).await;
+        let called = {
+            let mut sending = pin!(sending);
+            loop {
+                match timeout_at(deadline, &mut sending).await {
+                    Err(_) if is_operation && let Some(later) = connection.pipeline.extension(timeout) => {
+                        deadline = later
+                    }
+                    called => break called,
+                }
+            }
+        };
         let was_queued = pipelined.is_some_and(|(attempt, _)| attempt.withdraw());
         let failure = match called {
             Ok(Ok(answer)) => return Ok(answer),
@@ -451,7 +467,11 @@ impl RawClient {
                 return Err(Failure::Status(status));
             }
             Ok(Err(status)) => Failure::from_status(status, attempt_timeout),
-            Err(_) if was_queued => return Err(Failure::Queued(attempt_timeout)),
+            // If the node hangs, the operations that were sent time out too.
+            Err(_) if was_queued && connection.pipeline.has_sent() => {
+                return Err(Failure::Queued(attempt_timeout));
+            }
+            Err(_) if was_queued => Failure::Queued(attempt_timeout),
             Err(_) => Failure::Silent(attempt_timeout),
         };
         // The next call must not wait for this connection again.

@@ -67,7 +67,7 @@ const PIPELINE_POOL_BYTES: usize = 96 * MIB;
 
 /// How much a connection may receive while the HTTP library holds frames of a paused pipeline. It is more than a
 /// stream's flow-control window, so a client that sends large frames is stopped before it reaches this limit.
-const MAX_UNREAD_INPUT_BYTES: usize = 4 * MIB;
+pub const MAX_UNREAD_INPUT_BYTES: usize = 4 * MIB;
 
 /// What each HTTP/2 frame counts towards [`MAX_UNREAD_INPUT_BYTES`], in addition to its size. More than 4,096 unread
 /// frames would get the connection throttled as a flood.
@@ -376,7 +376,7 @@ impl Reservation {
         let pool = &connection.admission.pipelines;
         // Leave memory for the frames that have to be read.
         let memory = (!account.is_anonymous)
-            .then(|| pool.take_leaving(account.tenant, MAX_UNREAD_INPUT_BYTES, PIPELINE_POOL_BYTES / 2));
+            .then(|| pool.take_leaving(account.tenant, MAX_UNREAD_INPUT_BYTES, 2 * MAX_UNREAD_INPUT_BYTES));
         let before = connection.input_bytes.load(Ordering::Relaxed);
         async move {
             let Some(_memory) = memory.flatten() else { return };

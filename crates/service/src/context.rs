@@ -193,11 +193,6 @@ impl RequestContext {
         &self.reservation
     }
 
-    /// The time by which the request must be answered.
-    pub const fn deadline(&self) -> Instant {
-        self.deadline
-    }
-
     /// How long a request with the client's `timeout` may take: at most `--request-timeout`.
     pub fn capped_timeout(&self, timeout: Option<Duration>) -> Duration {
         timeout.map_or(self.request_timeout, |timeout| timeout.min(self.request_timeout))

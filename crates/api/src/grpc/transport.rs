@@ -360,6 +360,7 @@ fn read_ahead_with<P: Future<Output = ()> + Send>(
                         biased;
                         () = pause() => {}
                         () = queued.closed() => {}
+                        () = queue.closed() => return,
                     }
                     tokio::select! {
                         frame = body.next() => frame,

@@ -30,8 +30,7 @@ pub(super) enum Failure {
     Status(Status),
     /// No response arrived within this time.
     Silent(Duration),
-    /// The request was not sent within this time, because it was queued behind others of this client. That says nothing
-    /// about the node: if it hangs, those others time out.
+    /// The request was not sent within this time, because it was queued behind others of this client.
     Queued(Duration),
 }
 

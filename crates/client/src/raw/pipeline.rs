@@ -79,6 +79,7 @@ struct State {
     /// The number of live [`Attempt`]s, including those that are unary calls.
     attempts: usize,
     last_id: u64,
+    last_result_at: Option<Instant>,
     queued: BTreeMap<u64, Queued>,
     /// The operations that may have reached the node: at most [`MAX_OPERATIONS`], which is what it executes at a time.
     sent: BTreeMap<u64, oneshot::Sender<Reply>>,
@@ -102,8 +103,24 @@ enum Phase {
 #[derive(Debug)]
 struct Queued {
     request: Payload,
-    deadline: Instant,
+    timeout: Timeout,
     reply: oneshot::Sender<Reply>,
+}
+
+/// The time limits of one attempt of a call.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeout {
+    /// How long the node may be silent.
+    pub(super) attempt: Duration,
+    /// The deadline of the whole call.
+    pub(super) latest: Instant,
+}
+
+impl Timeout {
+    /// How long a request may take that is sent at `start`.
+    pub(super) fn counted_from(self, start: Instant) -> Duration {
+        self.attempt.min(self.latest.saturating_duration_since(start))
+    }
 }
 
 /// The result of an operation; `None` if the stream has ended and the node certainly did not execute it.
@@ -128,7 +145,7 @@ impl Pipeline {
     pub(super) fn begin(
         &self,
         request: Payload,
-        deadline: Instant,
+        timeout: Timeout,
         cluster: Option<u64>,
         connect: impl FnOnce() -> (Channel, Request<()>),
     ) -> Attempt<'_> {
@@ -143,7 +160,7 @@ impl Pipeline {
                 let (reply, replied) = oneshot::channel();
                 state.last_id += 1;
                 let (id, is_first) = (state.last_id, state.queued.is_empty());
-                state.queued.insert(id, Queued { request, deadline, reply });
+                state.queued.insert(id, Queued { request, timeout, reply });
                 attempt.operation = Some((id, replied));
                 drop(state);
                 if is_first {
@@ -162,6 +179,18 @@ impl Pipeline {
         }
         attempt
     }
+
+    /// Returns a later deadline for an operation that has timed out, if results are still arriving. The operation is
+    /// then only behind others, and a retry or a failover would not help.
+    pub(super) fn extension(&self, timeout: Timeout) -> Option<Instant> {
+        let last_result_at = self.shared.state().last_result_at?;
+        Some(last_result_at + timeout.counted_from(last_result_at)).filter(|later| *later > Instant::now())
+    }
+
+    /// Whether any operation waits for its result from the node.
+    pub(super) fn has_sent(&self) -> bool {
+        !self.shared.state().sent.is_empty()
+    }
 }
 
 impl Drop for Pipeline {
@@ -171,6 +200,11 @@ impl Drop for Pipeline {
 }
 
 impl Attempt<'_> {
+    /// Whether the call was queued on the stream.
+    pub(super) const fn is_operation(&self) -> bool {
+        self.operation.is_some()
+    }
+
     /// Waits for the result. Returns `None` if the node has not executed the request, which must then be sent as a
     /// unary call.
     pub(super) async fn reply(&mut self) -> Reply {
@@ -283,6 +317,7 @@ impl Shared {
                 .map_err(|error| Status::internal(format!("the response cannot be read: {error}")))?;
             let (replies, has_queued): (Vec<_>, _) = {
                 let mut state = self.state();
+                state.last_result_at = Some(Instant::now());
                 let replies = response.results.iter().map(|result| state.sent.remove(&result.id)).collect();
                 (replies, !state.queued.is_empty())
             };
@@ -326,9 +361,9 @@ impl State {
             if size_bytes > MAX_REQUEST_BYTES {
                 break;
             }
-            let (id, Queued { request, deadline, reply }) = first.remove_entry();
+            let (id, Queued { request, timeout, reply }) = first.remove_entry();
             // A timeout of 0 would mean none.
-            let timeout_ms = (deadline.saturating_duration_since(now).as_millis() as u64).max(1);
+            let timeout_ms = (timeout.counted_from(now).as_millis() as u64).max(1);
             operations.push(Operation { id, timeout_ms, request: Some(request) });
             self.sent.insert(id, reply);
         }

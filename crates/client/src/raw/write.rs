@@ -214,7 +214,7 @@ impl RawClient {
             };
             let address = self.endpoints[at].address();
             let (until, encoded) = (attempts.next_deadline(), attempts.message.encoded());
-            match self.call(at, &connection, call, encoded, until).await {
+            match self.call(at, &connection, call, encoded, until, deadline).await {
                 Ok(answer) => {
                     self.cluster.responded(cluster_of(&answer));
                     return Ok(answer);

@@ -29,7 +29,7 @@ use hyper_util::server::conn::auto;
 use lograft_actor::Activity;
 use lograft_api::Session;
 use lograft_net::{Duplex, Stream};
-use lograft_service::admission::MAX_HEAD_BYTES;
+use lograft_service::admission::{MAX_HEAD_BYTES, MAX_UNREAD_INPUT_BYTES};
 use lograft_service::{Error, Reason};
 use tokio::sync::watch;
 use tokio::time::{Instant, interval_at, sleep, timeout};
@@ -46,9 +46,14 @@ use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 
 /// The HTTP/2 flow-control window of a stream. It fits a whole request, so that a Set never waits for a window update.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// The HTTP/2 flow-control window of a connection. It bounds only the bytes that the server has not read yet. The
-/// server reads bytes as soon as they arrive, and then counts them against the request's memory reservation.
+/// The HTTP/2 flow-control window of a connection. It bounds only the bytes that the server has not read yet. Except
+/// on a paused pipeline, the server reads bytes as soon as they arrive, and counts them against the request's memory.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+// A paused pipeline must stop its own stream, and never the whole connection.
+const _: () = assert!(
+    (STREAM_WINDOW_BYTES as usize) < MAX_UNREAD_INPUT_BYTES
+        && MAX_UNREAD_INPUT_BYTES < CONNECTION_WINDOW_BYTES as usize
+);
 /// The timeout for receiving the headers of an HTTP/1.1 request, measured from the end of the previous request.
 const HEAD: Duration = Duration::from_secs(90);
 /// A silent HTTP/2 connection is pinged after this time, and closed if it does not respond within the same time

@@ -80,3 +80,27 @@ async fn an_idle_pipeline_is_closed_and_opened_again_on_demand() {
     open_pipeline(&port, &client).await;
     assert!(Arc::ptr_eq(&before, &connection(&client).await));
 }
+
+#[tokio::test]
+async fn a_write_behind_others_is_not_retried_while_results_arrive() {
+    let (port, client) = node().await;
+    open_pipeline(&port, &client).await;
+    let before = connection(&client).await;
+    assert!(before.pipeline.shared.state().last_result_at.is_some());
+    // As if results kept arriving, however slow the machine is.
+    before.pipeline.shared.state().last_result_at = Some(Instant::now() + TIMEOUT);
+    port.script.clear_seen();
+    port.script.hold();
+    let release = async {
+        until(&before, |state| state.sent.len() == 1).await;
+        // Longer than the timeout of the first attempt.
+        sleep(Duration::from_millis(1200)).await;
+        port.script.release();
+    };
+    let retrying = RawClient { request_ids: true, ..client.clone() };
+    let (written, ()) =
+        tokio::join!(biased; try_join(client.set(set("k")), retrying.set(set("late"))), release);
+    written.unwrap();
+    assert_eq!(port.script.seen().len(), 2);
+    assert!(Arc::ptr_eq(&before, &connection(&client).await));
+}
