@@ -1,10 +1,10 @@
-//! Measures how a cluster scales with the number of keys, and draws the charts of `docs/PERFORMANCE.md`.
+//! Measures how a cluster scales with the number of keys, and draws charts of the results.
 //!
 //!     scripts/bench scale [--keys 100000,1000000,10000000] [--nodes 3,5] [--seconds 10] [--chart FILE.svg]
 //!
 //! Keys have 16 bytes and values 100. The cluster is filled to each size in turn. Then 256 clients overwrite random
 //! keys, first alone, and then while 10,000 watchers each watch one key. Memory, snapshot time and start time are
-//! those of a follower. Five nodes with ten million keys need about 20 GiB of memory.
+//! those of a follower.
 
 #[allow(dead_code, reason = "shared with other benchmarks")]
 mod support;

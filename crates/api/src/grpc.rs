@@ -152,9 +152,8 @@ impl SizeLimit {
         }
     }
 
-    /// Rejects a request of `bytes` if it exceeds the limit.
-    fn check(self, bytes: usize, limits: &Limits) -> Result<(), Error> {
-        let limit = self.bytes(limits);
+    /// Rejects a request of `bytes` if it exceeds `limit`, which is [`Self::bytes`].
+    fn check(self, bytes: usize, limit: usize) -> Result<(), Error> {
         if bytes <= limit {
             return Ok(());
         }

@@ -107,7 +107,7 @@ pub type Answers<A> = Vec<(String, Result<A, Error>)>;
 /// A client that takes and returns the messages in [`v1`]; see [`Client::raw`](crate::Client::raw).
 ///
 /// Concurrent calls and clones share one connection per endpoint. Lease keep-alives share a second connection.
-/// Concurrent Gets, Sets, Deletes and transactions are batched on one stream of that connection.
+/// Concurrent Gets, Sets, Deletes and transactions are batched on one stream of the first connection.
 #[derive(Clone, Debug)]
 pub struct RawClient {
     endpoints: Arc<[Endpoint]>,

@@ -44,7 +44,7 @@ pub struct BenchArgs {
     /// Number of clients, each with at most one operation in flight
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = value_parser!(u16).range(1..=10_000))]
     clients: u16,
-    /// Number of shared connections, spread round-robin over the endpoints [default: 8, or --clients if fewer]
+    /// Number of shared connections, spread over the endpoints; none fails over [default: 8, or --clients if fewer]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=10_000))]
     connections: Option<u16>,
     /// Number of distinct keys to read and write [default: --fill, or 100000]

@@ -399,7 +399,7 @@ fn decode<Req: Message + Default>(
     encoded: &[u8],
     nesting: Option<&'static Nesting>,
 ) -> Result<Req, Error> {
-    SizeLimit::Request.check(encoded.len(), call.limits())?;
+    SizeLimit::Request.check(encoded.len(), SizeLimit::Request.bytes(call.limits()))?;
     nesting.map_or(Ok(()), |nesting| nesting.check(encoded))?;
     Req::decode(encoded).map_err(|error| unreadable(&error))
 }

@@ -6,7 +6,6 @@
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, EncodeBuf};
 use tonic::codegen::Service;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::server::Grpc;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::{Kind, Method, SizeLimit, deadline, error_response, pipeline};
 use crate::call::{Admit, Call};
@@ -126,15 +125,16 @@ impl Incoming {
     pub(super) fn pipeline(self) -> impl Future<Output = Served> + Send {
         let method = self.method;
         self.exchange(0, move |call, parts, body| async move {
-            let (reservation, paused) =
+            let (for_frames, for_pauses) =
                 (call.context.reservation().clone(), call.context.reservation().clone());
             let body = read_ahead_with(
                 body,
-                move |bytes| reservation.reserve_for_pipeline(bytes),
-                move || paused.cover_unread_input(),
+                move |bytes| for_frames.reserve_for_pipeline(bytes),
+                move || for_pauses.cover_unread_input(),
             );
-            let requests =
-                split_messages(Request::from_parts(parts, body), method.limit.bytes(call.limits()))?;
+            let limit = method.limit.bytes(call.limits());
+            let messages = Streaming::new_request(RawDecoder, body, encoding(&parts.headers)?, Some(limit));
+            let requests = messages.map_err(move |status| pipeline_read_error(&status, limit)).boxed();
             Ok(framed_response(pipeline::open(call, requests, method.nesting).await?))
         })
     }
@@ -220,6 +220,15 @@ pub(crate) fn split_messages(request: Request<Body>, max_bytes: usize) -> Result
     Ok(messages.map_err(|status| from_status(&status)).boxed())
 }
 
+/// Converts tonic's error for an unreadable message of a pipeline.
+fn pipeline_read_error(status: &Status, limit: usize) -> Error {
+    if status.code() != Code::OutOfRange {
+        return from_status(status);
+    }
+    let message = format!("a pipeline message exceeds {limit} bytes: send large requests as unary calls");
+    Error::rejected(Reason::RequestTooLarge, message)
+}
+
 struct RawDecoder;
 
 impl tonic::codec::Decoder for RawDecoder {
@@ -296,8 +305,8 @@ pub(crate) async fn read_message(
     parts: Parts,
     body: Body,
 ) -> Result<(Request<Body>, usize), Error> {
-    let front_end = Arc::clone(&call.front_end);
-    let check_size = |bytes| size_limit.check(bytes, front_end.service.limits());
+    let limit = size_limit.bytes(call.limits());
+    let check_size = |bytes| size_limit.check(bytes, limit);
     let check = |received: &[u8]| match split_prefix(received) {
         Some((_, length, rest)) if rest.len() > length => {
             Err(Error::invalid("the request has more than one message: send one in each call"))
@@ -350,8 +359,8 @@ fn read_ahead_with<P: Future<Output = ()> + Send>(
 ) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
     spawn(async move {
-        // Each queued frame holds a receiver of `queued`, so the channel is closed while the queue is empty.
-        let (mut body, queued) = (body.into_data_stream(), watch::Sender::new(()));
+        // Each queued frame holds a receiver of `backlog`, which is therefore closed while the queue is empty.
+        let (mut body, backlog) = (body.into_data_stream(), watch::Sender::new(()));
         loop {
             let frame = match body.next().now_or_never() {
                 Some(frame) => frame,
@@ -359,7 +368,7 @@ fn read_ahead_with<P: Future<Output = ()> + Send>(
                     tokio::select! {
                         biased;
                         () = pause() => {}
-                        () = queued.closed() => {}
+                        () = backlog.closed() => {}
                         () = queue.closed() => return,
                     }
                     tokio::select! {
@@ -371,12 +380,12 @@ fn read_ahead_with<P: Future<Output = ()> + Send>(
             let Some(frame) = frame else { return };
             let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
                 let reserve = || reserve(FRAME_OVERHEAD_BYTES + bytes.len());
-                let memory = (!queued.is_closed()).then(reserve).transpose();
+                let memory = (!backlog.is_closed()).then(reserve).transpose();
                 // Copy the frame: a slice would keep the HTTP library's whole buffer alive.
                 Ok((
                     Bytes::copy_from_slice(&bytes),
                     memory.map_err(|error| status(&error))?,
-                    queued.subscribe(),
+                    backlog.subscribe(),
                 ))
             });
             let has_failed = frame.is_err();

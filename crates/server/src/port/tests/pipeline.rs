@@ -181,7 +181,7 @@ async fn a_write_is_applied_once_however_often_its_request_id_is_sent() {
 async fn a_message_over_a_limit_ends_the_stream_after_the_earlier_results() {
     let large = batch(2, [Operation::Set(set("k", "v".repeat(MAX_REQUEST_BYTES)))]);
     for (message, expected) in
-        [(sets(2, MAX_OPERATIONS + 1), Reason::TooManyOperations), (large, Reason::InvalidRequest)]
+        [(sets(2, MAX_OPERATIONS + 1), Reason::TooManyOperations), (large, Reason::RequestTooLarge)]
     {
         let port = open(long_timeout_limits()).await;
         let mut results = stream(&port, None, tokio_stream::iter([sets(1, 1), message])).await.unwrap();
@@ -286,19 +286,24 @@ async fn a_pipeline_ends_if_its_backlog_exceeds_the_memory_limit() {
     let port = open(long_timeout_limits()).await;
     port.script.hold();
     let (mut client, mut others) = (KvClient::new(port.channel().await), Vec::new());
-    let endless = |messages: Vec<_>| {
-        tokio_stream::StreamExt::chain(tokio_stream::iter(messages), tokio_stream::pending())
+    // The client cancels a stream only once its requests have ended too.
+    let mut senders = Vec::new();
+    let mut unfinished = |messages: Vec<_>| {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        messages.into_iter().for_each(|message| sender.send(message).unwrap());
+        senders.push(sender);
+        UnboundedReceiverStream::new(receiver)
     };
-    others.push(client.pipeline(endless(vec![sets(0, MAX_OPERATIONS)])).await.unwrap());
+    others.push(client.pipeline(unfinished(vec![sets(0, MAX_OPERATIONS)])).await.unwrap());
     until("the connection is at its limit", || writes(&port) == MAX_OPERATIONS).await;
     // Leave 512 KiB for the backlog of the last pipeline.
     while others.len() < 190 {
-        others.push(client.pipeline(endless(Vec::new())).await.unwrap());
+        others.push(client.pipeline(unfinished(Vec::new())).await.unwrap());
     }
-    let mut results = client.pipeline(endless(vec![sets(0, MAX_OPERATIONS)])).await.unwrap().into_inner();
+    let mut results = client.pipeline(unfinished(vec![sets(0, MAX_OPERATIONS)])).await.unwrap().into_inner();
     assert_eq!(end(&mut results).await, (Reason::Overloaded, "not-applied".to_owned()));
     assert_eq!(writes(&port), MAX_OPERATIONS);
-    drop((others, results));
+    drop((senders, others, results));
     released(&port).await;
 }
 
