@@ -15,7 +15,8 @@ use crate::cluster::{Cluster, NETWORK};
 use crate::trace::{Lines, Trace};
 use crate::{Violation, get_request, set_request};
 
-const CONNECTIONS: usize = 8;
+/// How many connections the clients share if their calls are pipelined.
+const SHARED_CONNECTIONS: usize = 8;
 const CLIENTS: usize = 256;
 /// Each client reads or writes each of its own keys once.
 const KEYS_OF_CLIENT: usize = 40;
@@ -35,15 +36,19 @@ pub enum Operation {
 
 /// Fills a cluster with keys, then performs [`OPERATIONS`] operations.
 ///
+/// The client library pipelines the concurrent calls of a connection. For `unary` calls, each client therefore has its
+/// own connection.
+///
 /// # Errors
 /// Fails if the cluster does not serve the operations.
-pub fn play(operation: Operation, seed: u64) -> Result<(), Violation> {
+pub fn play(operation: Operation, unary: bool, seed: u64) -> Result<(), Violation> {
     let run = move || {
         let mut cluster = Cluster::new(seed, Trace::at(Level::INFO, Lines::default()), NETWORK);
         cluster.limits = Limits::default();
         cluster.bootstrap(3);
         let leader = cluster.until("a leader", Cluster::leader)?;
-        let connections: Vec<_> = (0..CONNECTIONS).map(|_| cluster.client(&[leader])).collect();
+        let connections = if unary { CLIENTS } else { SHARED_CONNECTIONS };
+        let connections: Vec<_> = (0..connections).map(|_| cluster.client(&[leader])).collect();
         load(&mut cluster, &connections, Operation::Set)?;
         begin_counting();
         load(&mut cluster, &connections, operation)?;

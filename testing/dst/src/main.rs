@@ -51,6 +51,9 @@ struct Arguments {
     /// Run only the fixed load for scripts/instructions, and print its number of operations
     #[arg(long, value_name = "OPERATION", conflicts_with = "workload")]
     cost: Option<cost::Operation>,
+    /// Send that load as unary calls instead of pipelining it
+    #[arg(long, requires = "cost")]
+    unary: bool,
 }
 
 fn main() -> ExitCode {
@@ -61,8 +64,8 @@ fn main() -> ExitCode {
             play_one(&Scenario { workload, seed, faults }, arguments.json)
         }
         _ if let Some(operation) = arguments.cost => {
-            let played =
-                cost::play(operation, arguments.seed).inspect_err(|violation| eprintln!("{violation}"));
+            let played = cost::play(operation, arguments.unary, arguments.seed)
+                .inspect_err(|violation| eprintln!("{violation}"));
             played.inspect(|()| print_line(&cost::OPERATIONS.to_string())).is_ok()
         }
         _ => {
