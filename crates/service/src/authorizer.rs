@@ -229,6 +229,7 @@ impl Authorizer {
         // Raft log and not yet applied.
         let has_just_expired =
             matches!(&denial, Denial::Expired(_, token) if now_s() < token.expires_s + MAX_IN_FLIGHT_S);
+        let event = AuditEvent::denied_write(command, &denial);
         let error = Error::from(denial);
         let error = match (command, user.and_then(|user| RequestMark::for_command(&user, command))) {
             (_, Some(mark)) => {
@@ -245,6 +246,6 @@ impl Authorizer {
             (Command::Idempotent(..), None) => error.with_outcome(WriteOutcome::Unknown),
             (_, None) => error.not_applied(),
         };
-        self.audit.denied(context, error, AuditEvent::write(command, None))
+        self.audit.denied(context, error, event)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use lograft_proto::json::parse_txn;
 use lograft_service::audit::AuditLog;
 use tempfile::NamedTempFile;
 
@@ -66,6 +67,41 @@ async fn an_idle_watch_ends_when_its_read_permission_is_revoked() {
     api.apply_as_root(AccessChange::SetRole { name: "ann".to_owned(), role: Role::default() }).await;
     assert_eq!(reason(next(&mut watch).await), Reason::PermissionDenied);
     assert!(read(&log).contains(r#""user":"ann","change":"refused","ranges":[["a","b"]]"#), "{}", read(&log));
+}
+
+#[tokio::test]
+async fn a_denial_names_the_attempted_action_and_starts_with_the_forbidden_key() {
+    let log = NamedTempFile::new().unwrap();
+    let api = audited(log.path(), false).with_auth().await;
+    let keys = vec![KeyPermission { prefix: "a".into(), read: true, write: true }];
+    let role = Role { keys, ..Role::default() };
+    api.apply_as_root(AccessChange::SetRole { name: "ann".to_owned(), role }).await;
+    let setup_lines = read(&log).lines().count();
+    let ann = api.user("ann");
+    assert_eq!(reason(ann.set(set("secret")).await), Reason::PermissionDenied);
+    let delete = v1::DeleteRequest { key: "secret".to_owned(), ..Default::default() };
+    assert_eq!(reason(ann.delete(delete).await), Reason::PermissionDenied);
+    for txn in [
+        r#"{"success":[{"get":{"key":"secret"}}]}"#,
+        r#"{"success":[{"set":{"key":"a","value":"v"}},{"get":{"key":"secret"}}]}"#,
+        r#"{"success":[{"set":{"key":"a","value":"v"}},{"set":{"key":"other","value":"v"}}]}"#,
+    ] {
+        assert_eq!(reason(ann.txn(parse_txn(txn).unwrap()).await), Reason::PermissionDenied, "{txn}");
+    }
+
+    let lines = read(&log);
+    let events = lines.lines().skip(setup_lines).map(|line| {
+        let line: serde_json::Value = serde_json::from_str(line).unwrap();
+        format!("{} {}", line["attempted"].as_str().unwrap_or("-"), line["keys"])
+    });
+    let expected = [
+        r#"set ["secret"]"#,
+        r#"delete ["secret"]"#,
+        r#"read ["secret"]"#,
+        r#"txn ["secret","a"]"#,
+        r#"txn ["other","a"]"#,
+    ];
+    assert_eq!(events.collect::<Vec<_>>(), expected, "{lines}");
 }
 
 #[tokio::test]

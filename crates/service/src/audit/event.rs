@@ -1,8 +1,10 @@
 //! The contents of one audit log line. A line never contains a value or a token.
 
-use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Txn};
+use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Privilege, Txn};
 use lograft_types::MemberChange;
 use serde::Serialize;
+
+use crate::principal::Denial;
 
 /// The audit log truncates the path and keys of a denied request to this length, so that unauthenticated clients cannot
 /// fill the disk.
@@ -25,6 +27,9 @@ pub(crate) struct AuditEvent {
     /// denied request, this can be the HTTP method and path.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<String>,
+    /// The action that was denied, if it is known. The path does not show it for an operation in a pipeline.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub(super) attempted: &'static str,
     /// How many denials of this user were not logged since the previous line, because of rate limiting.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) omitted: u64,
@@ -78,18 +83,37 @@ impl AuditEvent {
 
     /// The event for a read of `range`.
     pub(crate) fn read(range: &KeyRange) -> Self {
-        let mut event = Self::default();
-        if *range == KeyRange::only(&range.start) {
-            event.keys.push(text(&range.start));
-        } else {
-            event.ranges.push((text(&range.start), range.end.as_deref().map(text)));
+        Self { change: "read", ..Self::default() }.starting_with(range)
+    }
+
+    /// The event for a denied write. It lists the keys that lack a permission first, even if they are only read.
+    pub(crate) fn denied_write(command: &Command, denial: &Denial) -> Option<Self> {
+        match (Self::write(command, None), denial) {
+            (Some(event), Denial::Forbidden(Privilege::Read(range) | Privilege::Write(range))) => {
+                Some(event.starting_with(range))
+            }
+            (None, Denial::Forbidden(Privilege::Read(range))) => Some(Self::read(range)),
+            (event, _) => event,
         }
-        event
+    }
+
+    fn starting_with(mut self, range: &KeyRange) -> Self {
+        fn prepend<T: PartialEq>(items: &mut Vec<T>, first: T) {
+            items.retain(|item| *item != first);
+            items.insert(0, first);
+        }
+        if *range == KeyRange::only(&range.start) {
+            prepend(&mut self.keys, text(&range.start));
+        } else {
+            prepend(&mut self.ranges, (text(&range.start), range.end.as_deref().map(text)));
+        }
+        self
     }
 
     /// Marks the event as a denied request, and limits the number and length of its keys. `line` is the request's HTTP
     /// method and path.
     pub(crate) fn denied(mut self, user: Option<String>, line: Option<&str>) -> Self {
+        self.attempted = self.change;
         (self.user, self.change, self.target) = (user, "refused", line.map(str::to_owned));
         self.keys.truncate(MAX_REFUSED_KEYS);
         self.ranges.truncate(MAX_REFUSED_KEYS);

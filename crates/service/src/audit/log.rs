@@ -145,7 +145,8 @@ impl AuditLog {
         let mut refusals = self.refusals();
         let own = refusals.entry(event.user.clone()).or_default();
         if !own.lines.should_log(format!(
-            "{from:?} {:?} {:?} {:?}",
+            "{from:?} {} {:?} {:?} {:?}",
+            event.attempted,
             event.target,
             event.keys.first(),
             event.ranges.first()
@@ -373,11 +374,14 @@ mod tests {
         let [long, ann_line, eve_line] = lines.lines().collect::<Vec<_>>()[..] else { panic!("{lines}") };
         assert!(long.len() < 8 << 10, "{} bytes", long.len());
         assert!(
-            ann_line.ends_with(r#""user":"ann","change":"refused","keys":["k"],"revision":null}"#),
+            ann_line.ends_with(
+                r#""user":"ann","change":"refused","keys":["k"],"attempted":"read","revision":null}"#
+            ),
             "{ann_line}"
         );
         assert!(
-            eve_line.contains(r#""user":"eve","change":"refused","keys":["k"],"omitted":2"#),
+            eve_line
+                .contains(r#""user":"eve","change":"refused","keys":["k"],"attempted":"read","omitted":2"#),
             "{eve_line}"
         );
     }
