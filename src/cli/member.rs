@@ -274,7 +274,12 @@ fn tls_hint(words: &[String]) -> Option<String> {
             "--cert-file, --key-file, --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
         }
     };
-    Some(format!("the new member also needs its TLS flags: add {flags} to the printed command"))
+    let mut hint = format!("the new member also needs its TLS flags: add {flags} to the printed command");
+    if uses_tls("--listen-client-urls") {
+        hint += "\nif the other members have --trusted-ca-file, add it too: otherwise the new member serves clients \
+                 without a certificate";
+    }
+    Some(hint)
 }
 
 /// Whether a member is new or a replacement, which determines the suggested data directory.
@@ -360,7 +365,7 @@ mod tests {
             for flag in ["--peer-cert-file", "--peer-key-file", "--peer-trusted-ca-file"] {
                 assert_eq!(hint.contains(flag), peers == "https", "{flag}: {hint}");
             }
-            for flag in ["--cert-file", "--key-file"] {
+            for flag in ["--cert-file", "--key-file", "--trusted-ca-file"] {
                 assert_eq!(hint.contains(flag), clients == "https", "{flag}: {hint}");
             }
         }
