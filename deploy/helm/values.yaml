@@ -18,13 +18,14 @@ resources:
 
 # Name of a secret with ca.crt and each pod's NAME.crt and NAME.key. Enables TLS on the client and peer ports:
 #     lograft cert all lograft-0 lograft-1 lograft-2 --host lograft,lograft-nodes
-#     kubectl create secret generic lograft-certs --from-file=certs/
-# Leave certs/ca.key out of the secret: it can issue a certificate for any identity. Each pod mounts only its own key,
-# so updated files take effect after a restart: kubectl rollout restart statefulset/lograft
+#     kubectl create secret generic lograft-certs --from-file=certs/{ca.crt,lograft-{0,1,2}.{crt,key}}
+# Keep ca.key and admin.key out of the secret: they grant full access. Each pod mounts only its own key, so updated
+# files take effect after a restart: kubectl rollout restart statefulset/lograft
 tls:
   secretName: ""
   # Require client certificates, issued by a separate CA whose certificate is clients.crt in the secret:
-  #     lograft cert ca --dir clients && lograft cert client admin --dir clients && cp clients/ca.crt certs/clients.crt
+  #     lograft cert ca --dir clients && lograft cert client admin --dir clients
+  # Add --from-file=clients.crt=clients/ca.crt to the command that creates the secret.
   clientCertAuth: false
 
 # Any other setting of `lograft serve`, for example `max-value-bytes: 4MiB`.
