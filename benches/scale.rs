@@ -158,7 +158,11 @@ fn draw(path: &Path, cluster_sizes: &[u16], rows: &[Row]) -> Result<(), Box<dyn 
     page.fill(&WHITE)?;
     let bounds = |value: &dyn Fn(&Row) -> f64, margin: f64| {
         let values = || rows.iter().map(value);
-        (values().fold(f64::MAX, f64::min) / margin..values().fold(0.0, f64::max) * margin).log_scale()
+        let range = values().fold(f64::MAX, f64::min) / margin..values().fold(0.0, f64::max) * margin;
+        // The default ticks are powers of ten, which leaves a narrow range with a single label.
+        let ticks = (-3..9).flat_map(|power| [1.0, 3.0].map(|digit| digit * 10_f64.powi(power)));
+        let ticks = ticks.filter(|tick| range.contains(tick)).collect();
+        range.log_scale().with_key_points(ticks)
     };
     for (area, column) in page.split_evenly((2, 3)).iter().zip(CHARTED) {
         let mut chart = ChartBuilder::on(area)
@@ -172,7 +176,7 @@ fn draw(path: &Path, cluster_sizes: &[u16], rows: &[Row]) -> Result<(), Box<dyn 
             )?;
         let label = |value: &f64| format!("{}", *value as f32);
         let mut mesh = chart.configure_mesh();
-        mesh.max_light_lines(0).x_desc("million keys").x_labels(3).y_labels(5);
+        mesh.max_light_lines(0).x_desc("million keys");
         mesh.x_label_formatter(&label).y_label_formatter(&label).draw()?;
         for (&nodes, color) in
             cluster_sizes.iter().zip([RGBColor(0, 114, 178), RGBColor(213, 94, 0)].into_iter().cycle())
