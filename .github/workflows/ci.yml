@@ -1,4 +1,4 @@
-# Runs .ci/run: everything that a change must pass. It takes some 30 minutes on two cores. The runner needs:
+# Runs .ci/run: everything that a change must pass. It takes about 45 minutes on two cores. The runner needs:
 #
 # - a privileged container with the host's control groups and a volume for /var/lib/docker: .ci/run starts a docker daemon
 #   inside it, for the cluster in containers
