@@ -123,8 +123,9 @@ impl Authorizer {
         permission: Permission<'_>,
     ) -> Result<Option<&'a str>, Error> {
         permission.check(context, auth).map_err(|denial| {
-            let event = match &denial {
-                Denial::Forbidden(Privilege::Read(range)) => Some(AuditEvent::read(range)),
+            let event = match (permission, &denial) {
+                (Permission::Write(command), _) => AuditEvent::denied_write(command, &denial),
+                (_, Denial::Forbidden(Privilege::Read(range))) => Some(AuditEvent::read(range)),
                 _ => None,
             };
             self.audit.denied(context, denial.into(), event)

@@ -88,13 +88,13 @@ impl AuditEvent {
 
     /// The event for a denied write. It lists the keys that lack a permission first, even if they are only read.
     pub(crate) fn denied_write(command: &Command, denial: &Denial) -> Option<Self> {
-        match (Self::write(command, None), denial) {
-            (Some(event), Denial::Forbidden(Privilege::Read(range) | Privilege::Write(range))) => {
-                Some(event.starting_with(range))
-            }
-            (None, Denial::Forbidden(Privilege::Read(range))) => Some(Self::read(range)),
-            (event, _) => event,
-        }
+        let event = Self::write(command, None)?;
+        Some(match denial {
+            // This range also stands for "may write nothing". If it was requested, the event lists it already.
+            Denial::Forbidden(Privilege::Write(range)) if *range == KeyRange::default() => event,
+            Denial::Forbidden(Privilege::Read(range) | Privilege::Write(range)) => event.starting_with(range),
+            _ => event,
+        })
     }
 
     fn starting_with(mut self, range: &KeyRange) -> Self {
