@@ -51,8 +51,11 @@ pub fn release_free_memory() {
     unsafe { libmimalloc_sys::mi_collect(false) }
 }
 
-/// The CPU time that this process has used.
+/// The CPU time that this process has used; 0 on a simulated machine.
 pub fn cpu_time() -> Duration {
+    if crate::host::is_simulated() {
+        return Duration::ZERO;
+    }
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
@@ -67,8 +70,11 @@ pub fn resident_bytes() -> u64 {
     pages.unwrap_or(0) * page_size() as u64
 }
 
-/// How many file descriptors this process has open.
+/// How many file descriptors this process has open; 0 on a simulated machine.
 pub fn open_descriptors() -> usize {
+    if crate::host::is_simulated() {
+        return 0;
+    }
     fs::read_dir("/proc/self/fd").map_or(0, Iterator::count)
 }
 
