@@ -266,6 +266,10 @@ def check_openapi(directory, lograft, tools):
         # Almost any generated cluster id would get status 503, and keep the request from its handler.
         for operation in (operation for path in description["paths"].values() for operation in path.values()):
             operation["parameters"] = [one for one in operation["parameters"] if one["name"] != "lograft-cluster-id"]
+            # schemathesis expects `exclude=null` to be rejected as no array, although it is an array of one string.
+            for parameter in operation["parameters"]:
+                if parameter["name"] == "exclude":
+                    parameter["schema"] = parameter["schema"]["items"]
         (sandbox.directory / "openapi.json").write_text(json.dumps(description))
         command = [
             tools / "schemathesis/bin/schemathesis", "run", "openapi.json", f"--url={node.url}", "--checks=all",
