@@ -178,9 +178,9 @@ def check_streams(proxy):
 
 def check_console(proxy, root=""):
     page = urllib.parse.urljoin(f"{root}/ui", proxy.send("GET", f"{root}/ui").headers["Location"])
-    links = re.findall(r'(?:href|src)="([^"]*app\.\w+)"', proxy.send("GET", page).body.decode())
-    statuses = [proxy.send("GET", urllib.parse.urljoin(page, link)).status for link in links]
-    expect(f"the console loads from {page}", statuses, [200, 200])
+    links = re.findall(r'(?:href|src)="([^"]*\.(?:css|js))"', proxy.send("GET", page).body.decode())
+    loaded = {(Path(link).suffix, proxy.send("GET", urllib.parse.urljoin(page, link)).status) for link in links}
+    expect(f"the console loads from {page}", loaded, {(".css", 200), (".js", 200)})
     for origin, method, path, status in [
         (proxy.url, "PUT", "/v1/kv/console", 200),
         ("http://evil.example", "PUT", "/v1/kv/console", 403),
