@@ -5,7 +5,7 @@
 //! unique key, so a final read reveals their outcome. Every revision is thus accounted for and the full history is
 //! known. `model` replays it, and each response must match the model at the response's revision. That revision must not
 //! be older than any that was observed before the request was sent. Together, these checks establish linearizability.
-//! A read of a past revision must match the model there, unless a small history limit has compacted it.
+//! A read of a past revision must match the model there, unless a small limit or a full disk has evicted it.
 //!
 //! etcd's API has no request ids. Its writes to the shared keys are sent once, in a transaction that also sets a unique
 //! key.
@@ -416,7 +416,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         );
         calls.push(Call { operation, known: Known::default(), answer: Answer::stored(*mod_revision) });
     }
-    let history = History::from_calls(&calls, cluster.history_limit_bytes.is_some())?;
+    let is_limited =
+        cluster.history_limit_bytes.is_some() || cluster.simulation.has_logged("discarding history");
+    let history = History::from_calls(&calls, is_limited)?;
     calls[..answered].iter().enumerate().try_for_each(|(position, call)| history.verify(position, call))?;
     require!(
         found == history.keys_at(&("once/".to_owned().."once0".to_owned()), u64::MAX),

@@ -188,6 +188,11 @@ impl Simulation {
         self.network.hash() ^ self.trace.hash()
     }
 
+    /// Whether any process has logged a line that contains `text`.
+    pub(crate) fn has_logged(&self, text: &str) -> bool {
+        self.trace.contains(text)
+    }
+
     /// Adds a machine that is powered on and has no process.
     pub fn add_machine(&mut self, name: &str, address: IpAddr) -> MachineId {
         self.network.power_on(address);

@@ -56,6 +56,11 @@ impl Trace {
         self.lines.state().hash
     }
 
+    /// Whether a line contains `text`.
+    pub(crate) fn contains(&self, text: &str) -> bool {
+        self.lines.text().contains(text)
+    }
+
     /// Attributes subsequent log lines to `machine` at time `now`.
     pub(crate) fn enter(&self, now: Duration, machine: &str) {
         let mut state = self.lines.state();

@@ -83,7 +83,7 @@ pub(super) struct History {
     /// For each revision after the first, how many calls were answered before its write was sent.
     sent_after: Vec<usize>,
     last: u64,
-    /// Whether the cluster's history is so small that it evicts changes.
+    /// Whether the cluster's history may have evicted changes, because of a small limit or a full disk.
     pub(super) is_limited: bool,
 }
 
