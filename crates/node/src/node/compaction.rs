@@ -120,9 +120,10 @@ impl Node {
 
     /// Handles a measurement of the free disk space.
     pub(super) fn on_space(&mut self, unfinished_bytes: u64, free_bytes: u64, effects: &mut Effects) {
-        if let Some(command) = self.history_eviction.measured(self.applier.store()) {
+        if let Some(command) = self.history_eviction.measured(self.applier.store())
+            && self.propose_own([command], effects) > 0
+        {
             tracing::warn!(node = %self.config.name, "discarding history to free space on a full disk");
-            self.propose_own([command], effects);
         }
         let state_bytes = self.store().size_bytes();
         self.snapshots.space_measured(
