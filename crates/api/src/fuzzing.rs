@@ -1,9 +1,14 @@
 //! Fuzz targets for `testing/fuzz` that submit arbitrary client messages.
 
+use std::rc::Rc;
+use std::time::Duration;
+
 use lograft_actor::testing::{Script, node};
 use lograft_kv::{AccessChange, Command};
 use lograft_node::ClientRequest;
 use lograft_node::limits::{KIB, Limits};
+use lograft_os::RealOs;
+use lograft_os::host::{DynOs, Host, simulate};
 use lograft_proto::v1;
 use lograft_service::validate::{MAX_MEMBER_CHANGES, MAX_REQUEST_ID_BYTES, MAX_TOTAL_OPERATIONS};
 use lograft_service::{Error, MIN_HISTORY_BYTES, Remote};
@@ -26,10 +31,36 @@ fn limits() -> Limits {
     }
 }
 
+/// A host without extra threads, so that the outcome of an input does not depend on the OS scheduler.
+struct SingleThreaded;
+
+impl Host for SingleThreaded {
+    fn disk(&self) -> &dyn DynOs {
+        &RealOs
+    }
+
+    fn spawn(&self, _: &'static str, work: Box<dyn FnOnce() + Send>) {
+        work();
+    }
+
+    fn yield_now(&self) {
+        panic!("deadlock: there is no other thread to wait for");
+    }
+
+    fn now(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+fn deterministic_runtime() -> Runtime {
+    simulate(Rc::new(SingleThreaded));
+    Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime for one thread")
+}
+
 /// Runs `play` with a connection to a new scripted node.
 pub(crate) fn run<T>(limits: Limits, play: impl AsyncFnOnce(&Session, &Script) -> T) -> T {
     thread_local! {
-        static RUNTIME: Runtime = Builder::new_current_thread().enable_time().build().expect("a runtime for one thread");
+        static RUNTIME: Runtime = deterministic_runtime();
     }
     let play = async {
         let (handle, script) = node(limits);

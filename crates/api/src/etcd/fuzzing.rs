@@ -1,15 +1,16 @@
 //! A fuzz target for `testing/fuzz` that sends arbitrary bytes as requests of etcd's API.
 
 use std::future::pending;
-use std::pin::pin;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Request, StatusCode};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::StreamExt;
 use lograft_node::limits::Limits;
 use lograft_service::Reason;
 use serde_json::Value;
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::error::REASON;
@@ -21,8 +22,9 @@ use crate::fuzzing::{keeps_to, run};
 /// The most requests sent from one input.
 const MAX_REQUESTS: usize = 8;
 
-/// How often the scripted node gets to run before a call counts as waiting, like an idle watch or a contended lock.
-const TURNS: usize = 64;
+/// The time after which a call counts as waiting, like an idle watch or a contended lock. The clock is paused, and
+/// advances only when no task can run.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The errors that etcd, too, reports with the code UNKNOWN and the status 500. Any other is an internal error.
 const UNKNOWN_ERRORS: [&str; 4] = [
@@ -63,14 +65,7 @@ fn parse(line: &[u8]) -> Option<Request<Body>> {
 
 /// Returns the output of `future`, or `None` if it waits for something that will not happen.
 async fn unless_waiting<T>(future: impl Future<Output = T>) -> Option<T> {
-    let mut future = pin!(future);
-    for _ in 0..TURNS {
-        if let Some(output) = future.as_mut().now_or_never() {
-            return Some(output);
-        }
-        tokio::task::yield_now().await;
-    }
-    None
+    timeout(IDLE_TIMEOUT, future).await.ok()
 }
 
 /// Sends a request of the gateway or of gRPC, and checks as much of the response as arrives without waiting.
