@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
+use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 use crate::members::peer_url_of;
@@ -64,13 +65,13 @@ async fn a_tls_cluster_rotates_its_ca_under_load_and_refuses_no_client() {
 
     // Clients open a new connection for each write while all certificates are replaced.
     let (stop, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let own = Arc::new(std::sync::Mutex::new(files(&certs, &certs, "admin")));
+    let own = Arc::new(RwLock::new(files(&certs, &certs, "admin")));
     let load = (0..3).map(|node| {
         let (stop, writes, own) = (Arc::clone(&stop), Arc::clone(&writes), Arc::clone(&own));
         tokio::spawn(async move {
             while !stop.load(Ordering::Relaxed) {
-                let tls = own.lock().expect("the mutex is not poisoned").clone();
-                write(base + 2 * node, tls).await.expect("no client is refused");
+                let tls = own.read().await;
+                write(base + 2 * node, tls.clone()).await.expect("no client is refused");
                 writes.fetch_add(1, Ordering::Relaxed);
             }
         })
@@ -87,7 +88,8 @@ async fn a_tls_cluster_rotates_its_ca_under_load_and_refuses_no_client() {
     replace(&certs.join("ca.crt"), &[read(old.join("ca.crt")), read(new.join("ca.crt"))].concat());
     wait_for_reloads(&cluster.dir, 1).await;
     made(&["client", "admin"]);
-    *own.lock().expect("the mutex is not poisoned") = files(&certs, &new, "admin");
+    // Waits for the writes in flight, whose retries would still present the old certificate after its CA is removed.
+    *own.write().await = files(&certs, &new, "admin");
     for name in ["n1", "n2", "n3"] {
         made(&["node", name]);
         for end in ["key", "crt"] {
