@@ -249,10 +249,10 @@ struct Attempts<'a> {
     backoff: Backoff,
     /// The timeout for the next attempt, if the write is retryable.
     attempt_timeout: Duration,
-    /// The error of the last attempt that was rejected temporarily.
-    refusal: Option<Error>,
+    /// Whether an attempt was rejected temporarily.
+    was_rejected: bool,
     /// The error of the last attempt that may have been applied.
-    unknown: Option<Error>,
+    unknown: Option<Cause>,
     log_retry: fn(&str),
 }
 
@@ -275,14 +275,14 @@ impl<'a> Attempts<'a> {
             begun: Instant::now(),
             backoff: Backoff::new(deadline),
             attempt_timeout: FIRST_ATTEMPT_TIMEOUT,
-            refusal: None,
+            was_rejected: false,
             unknown: None,
             log_retry: client.log_retry,
         }
     }
 
     fn was_sent(&self) -> bool {
-        self.refusal.is_some() || self.unknown.is_some()
+        self.was_rejected || self.unknown.is_some()
     }
 
     /// The deadline for the next attempt.
@@ -300,10 +300,10 @@ impl<'a> Attempts<'a> {
         let has_time = self.backoff.has_time();
         match Error::from_write(address, failure) {
             // The attempt was not applied, and never will be.
-            error if failure.is_transient_rejection() && has_time => self.refusal = Some(error),
+            _ if failure.is_transient_rejection() && has_time => self.was_rejected = true,
             // The retry joins the end of the queue, so it needs more time.
-            error if matches!(failure, Failure::Queued(_)) && has_time => {
-                self.refusal = Some(error);
+            _ if matches!(failure, Failure::Queued(_)) && has_time => {
+                self.was_rejected = true;
                 self.attempt_timeout *= 2;
             }
             // If the attempt was applied, the cluster deduplicates the retry.
@@ -313,7 +313,7 @@ impl<'a> Attempts<'a> {
                     *issued = self.seen_revision;
                 }
                 (self.log_retry)(&format!("{why}; retrying"));
-                self.unknown = Some(Error::UnknownOutcome(why));
+                self.unknown = Some(why);
                 self.message.renew();
                 self.attempt_timeout *= 2;
             }
@@ -328,7 +328,7 @@ impl<'a> Attempts<'a> {
                 if error.outcome() == Outcome::NotApplied
                     && let Some(unknown) = self.unknown.take() =>
             {
-                return Err(unknown);
+                return Err(still_unknown(unknown, &error));
             }
             Error::Failed(why) if self.was_sent() => return Err(Error::Failed(self.with_total_time(why))),
             Error::UnknownOutcome(why) if self.was_sent() && !failure.is_final() => {
@@ -347,10 +347,20 @@ impl<'a> Attempts<'a> {
 
     /// The error of the write, if the next attempt could not be sent to any of these endpoints.
     fn into_error(self, unsent: &[(&str, Failure)]) -> Error {
-        // If no time was left to reconnect, report the last rejection.
-        let refusal = self.refusal.filter(|_| unsent.is_empty());
-        self.unknown.or(refusal).unwrap_or_else(|| Error::from_unsent_write(unsent))
+        let last = Error::from_unsent_write(unsent);
+        match self.unknown {
+            Some(unknown) => still_unknown(unknown, &last),
+            None => last,
+        }
     }
+}
+
+/// The error of a write with an attempt that may have been applied, and a last retry that was not.
+fn still_unknown(unknown: Cause, retry: &Error) -> Error {
+    let retry = retry.to_string();
+    // That prefix would read as the outcome of the whole write.
+    let retry = retry.strip_prefix("not applied: ").unwrap_or(&retry);
+    Error::UnknownOutcome(Cause { message: format!("{unknown}; the last retry failed: {retry}"), ..unknown })
 }
 
 #[cfg(test)]

@@ -139,8 +139,20 @@ async fn pitfall_51_a_write_rejected_on_retry_may_have_been_applied_before() {
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     full.script.fail_with(RequestError::DiskFull { node: "n2".to_owned() });
     let result = client(&[&lost.address, &full.address].map(ToString::to_string)).set(set()).await;
-    assert!(matches!(result, Err(Error::UnknownOutcome(_))), "{result:?}");
+    let Err(Error::UnknownOutcome(why)) = result else { panic!("{result:?}") };
+    assert_eq!(why.reason, Some(Reason::OutcomeUnknown));
+    assert!(why.contains("the leader was lost") && why.contains("disk"), "{why}");
+    assert!(!why.contains("not applied"), "{why}");
     assert_eq!(marks(&full).len(), 1);
+}
+
+#[tokio::test]
+async fn a_write_whose_retry_cannot_connect_reports_both_failures() {
+    let (address, _server) = breaking(1).await;
+    let result = client(std::slice::from_ref(&address)).set(set()).await;
+    let Err(Error::UnknownOutcome(why)) = result else { panic!("{result:?}") };
+    assert!(why.starts_with(&format!("outcome unknown: {address}: ")), "{why}");
+    assert!(why.contains(&format!("the last retry failed: {address}: Connection refused")), "{why}");
 }
 
 #[tokio::test]
