@@ -38,6 +38,8 @@ pub(crate) enum Permission<'a> {
     /// The permissions for a write. Only those that follow from the command itself are checked, not those that depend
     /// on which keys the store contains.
     Write(&'a Command),
+    /// The permission to write keys that an undo plans to change.
+    Undo(&'a KeyRange),
     GrantLeases,
     Observe,
     Backup,
@@ -89,6 +91,7 @@ impl Permission<'_> {
             Self::Write(command) => {
                 access.missing_for_command(user, command).or_else(|| access.missing_any_write(user, command))
             }
+            Self::Undo(range) => access.missing_privilege(user, Privilege::Write(range.clone())),
             Self::GrantLeases => access.missing_privilege(user, Privilege::Lease),
             Self::Observe => access.missing_privilege(user, Privilege::Observe),
             Self::Backup => access.missing_privilege(user, Privilege::Backup),
@@ -124,7 +127,7 @@ impl Authorizer {
     ) -> Result<Option<&'a str>, Error> {
         permission.check(context, auth).map_err(|denial| {
             let event = match (permission, &denial) {
-                (Permission::Write(command), _) => AuditEvent::denied_write(command, &denial),
+                (Permission::Undo(range), _) => Some(AuditEvent::undo(range)),
                 (_, Denial::Forbidden(Privilege::Read(range))) => Some(AuditEvent::read(range)),
                 _ => None,
             };

@@ -291,8 +291,7 @@ impl Service {
             .read(context, from, view.scan_cost_bytes(), move |store, range| checked.check(store, range))
             .await?;
         if let Some(key) = forbidden {
-            let write = Command::Delete { key, if_mod_revision: None };
-            self.0.authorizer.authorize_in(context, auth, Permission::Write(&write))?;
+            self.0.authorizer.authorize_in(context, auth, Permission::Undo(&KeyRange::only(&key)))?;
         }
         let progress =
             UndoProgress { header: view.header, from, to, total_keys, is_atomic, keys: Vec::new() };

@@ -105,6 +105,17 @@ async fn a_denial_names_the_attempted_action_and_starts_with_the_forbidden_key()
 }
 
 #[tokio::test]
+async fn a_denied_undo_is_audited_as_an_undo() {
+    let log = NamedTempFile::new().unwrap();
+    let api = audited(log.path(), false).with_auth().await;
+    let revision = api.user("root").set(set("ab")).await.unwrap().header.unwrap().revision;
+    let undo = v1::UndoRequest { prefix: "a".to_owned(), revision, ..Default::default() };
+    assert_eq!(reason(api.user("ann").undo(undo).await.map(drop)), Reason::PermissionDenied);
+    let denial = r#""user":"ann","change":"refused","keys":["ab"],"attempted":"undo""#;
+    assert!(read(&log).contains(denial), "{}", read(&log));
+}
+
+#[tokio::test]
 async fn an_attempt_on_the_lease_of_another_user_is_in_the_audit_log() {
     for attempt in ["keep-alive", "ttl", "fence", "revoke"] {
         for (id, user, lines) in [(6, "ann", 0), (8, "ann", 1), (8, "eyes", 1)] {

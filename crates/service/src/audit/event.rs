@@ -86,6 +86,11 @@ impl AuditEvent {
         Self { change: "read", ..Self::default() }.starting_with(range)
     }
 
+    /// The event for an undo that would change `range`.
+    pub(crate) fn undo(range: &KeyRange) -> Self {
+        Self { change: "undo", ..Self::default() }.starting_with(range)
+    }
+
     /// The event for a denied write. It lists the keys that lack a permission first, even if they are only read.
     pub(crate) fn denied_write(command: &Command, denial: &Denial) -> Option<Self> {
         let event = Self::write(command, None)?;
