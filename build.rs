@@ -48,7 +48,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("NodeSamples", &["error"]),
     ("TreeEntry", &["keys", "lease"]),
     ("LockCandidate", &["since_ms", "lease_name", "owner"]),
-    ("PortStatus", &["certificate_expires", "ca_expires"]),
+    ("PortStatus", &["certificate_expires", "ca_expires", "ca_hash"]),
     ("MemberListResponse", &["leader_id"]),
     ("MemberChangeResponse", &["leader_id"]),
     ("Member", &["waits_for", "copy_urls"]),

@@ -23,9 +23,7 @@ pub(super) fn files(trusted: &Path, own: &Path, name: &str) -> TlsFiles {
 /// Writes on a new connection.
 async fn write(port: u16, tls: TlsFiles) -> Result<(), Error> {
     let endpoints = vec![format!("https://127.0.0.1:{port}")];
-    let options =
-        Options { endpoints, tls, dial_timeout: TIMEOUT, command_timeout: TIMEOUT, ..Options::default() };
-    let client = RawClient::new(&options)?;
+    let client = RawClient::new(&Options { endpoints, tls, ..Options::default() })?;
     let set = v1::SetRequest { key: "k".to_owned(), value: "v".to_owned(), ..Default::default() };
     client.set(set).await.map(drop)
 }
@@ -153,6 +151,42 @@ async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports
     let log = fs::read_to_string(cluster.dir.join("n1.log")).expect("a log");
     assert!(log.contains("not for n1"), "{log}");
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_reports_a_member_that_trusts_another_ca_until_it_is_withdrawn() {
+    let mut cluster = Cluster::new(3);
+    let data = tempfile::tempdir().expect("a directory");
+    let (certs, other) = (data.path().join("certs"), data.path().join("other"));
+    for dir in [&certs, &other] {
+        let made = run(&["cert", "all", "n1", "n2", "n3", "--dir", &dir.display().to_string()]);
+        assert_eq!(made.0, 0, "{made:?}");
+    }
+    let cas = [&certs, &other].map(|dir| fs::read(dir.join("ca.crt")).expect("the file exists"));
+    for (node, trusted) in cluster.nodes.iter_mut().zip([1, 1, 2]) {
+        let own = certs.join(&node.name);
+        replace(&own.with_extension("cas"), &cas[..trusted].concat());
+        for (flag, end) in [("trusted-ca-file", "cas"), ("cert-file", "crt"), ("key-file", "key")] {
+            node.flags.push(format!("--peer-{flag}={}", own.with_extension(end).display()));
+        }
+        node.start();
+    }
+    let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+    let wait_for_doctor = async |should_warn| {
+        let begun = Instant::now();
+        loop {
+            let (_, findings, errors) = run(&["doctor", "--endpoints", &endpoint]);
+            let warns = findings.contains("trust different CAs for peers");
+            if findings.contains("n3 answers") && warns == should_warn {
+                return;
+            }
+            assert!(begun.elapsed() < TIMEOUT, "{findings}{errors}");
+            pause().await;
+        }
+    };
+    wait_for_doctor(true).await;
+    replace(&certs.join("n3.cas"), &cas[0]);
+    wait_for_doctor(false).await;
 }
 
 /// n3's configuration lacks n4, and n4's certificate names no cluster, so n3 must ask its peers to vouch for n4.

@@ -158,6 +158,8 @@ impl<'a> Cluster<'a> {
         findings.extend(self.check_non_members(leader));
         findings.extend(self.check_state_hashes());
         findings.extend(self.check_clock_skew());
+        findings.extend(self.check_trusted_cas("clients", "--trusted-ca-file"));
+        findings.extend(self.check_trusted_cas("peers", "--peer-trusted-ca-file"));
         let versions: BTreeSet<_> = self.statuses().map(|status| status.version.as_str()).collect();
         if versions.len() > 1 {
             let versions = versions.into_iter().collect::<Vec<_>>().join(" and ");
@@ -498,6 +500,34 @@ impl<'a> Cluster<'a> {
                     status.name, status.applied_index
                 )));
             }
+        }
+        findings
+    }
+
+    /// Checks that all members trust the same CAs on one port. Any member serves all data, so the most permissive one
+    /// decides who has access.
+    fn check_trusted_cas(&self, audience: &str, flag: &str) -> Vec<Finding> {
+        let mut names_by_hash = BTreeMap::<&str, Vec<&str>>::new();
+        for status in self.members().iter().filter_map(|member| self.member_status(member.id)) {
+            if let Some(port) = status.ports.iter().find(|port| port.audience == audience) {
+                names_by_hash.entry(&port.ca_hash).or_default().push(&status.name);
+            }
+        }
+        let mut findings = Vec::new();
+        if let Some(names) = names_by_hash.remove("")
+            && !names_by_hash.is_empty()
+        {
+            findings.push(Finding::warning(format!(
+                "{flag} is missing on {}, where {audience} need no certificate: set it on all members",
+                names.join(" and ")
+            )));
+        }
+        if names_by_hash.len() > 1 {
+            let groups: Vec<_> = names_by_hash.values().map(|names| names.join(" and ")).collect();
+            findings.push(Finding::warning(format!(
+                "the members trust different CAs for {audience} ({}): install the same {flag} on all members",
+                groups.join(" versus ")
+            )));
         }
         findings
     }

@@ -433,3 +433,22 @@ fn in_the_middle_of_a_removal_the_voters_that_stay_need_a_majority_of_their_own(
     assert_found(&answers, &["Error quorum is lost", "2 of 2 voters must run", "bring back n2"]);
     assert!(!found(&answers).contains("member replace"), "the members cannot change");
 }
+
+#[test]
+fn members_that_trust_different_cas_are_named() {
+    for (audience, flag) in [("clients", "--trusted-ca-file"), ("peers", "--peer-trusted-ca-file")] {
+        let trusting = |id, ca_hash: &str| {
+            let port =
+                v1::PortStatus { audience: audience.into(), ca_hash: ca_hash.into(), ..Default::default() };
+            at_home(v1::StatusResponse { ports: vec![port], ..node(id) })
+        };
+        let answers =
+            |[n1, n2, n3]: [&str; 3]| [trusting(1, n1), trusting(2, n2), trusting(3, n3), trusting(1, n1)];
+        assert_eq!(found(&answers(["", "", ""])), "");
+        assert_eq!(found(&answers(["a", "a", "a"])), "");
+        assert_found(&answers(["a", "", "a"]), &["Warning", flag, "is missing on n2,"]);
+        assert_eq!(found(&answers(["a", "", "a"])).lines().count(), 1);
+        assert_found(&answers(["a", "b", "a"]), &["Warning", flag, "(n1 and n3 versus n2)"]);
+        assert_eq!(found(&answers(["a", "b", ""])).lines().count(), 2);
+    }
+}

@@ -48,6 +48,8 @@ pub struct PortStatus {
     pub certificate_expires_s: u64,
     /// When the port's CA certificate expires, in Unix seconds; 0 without a CA file.
     pub ca_expires_s: u64,
+    /// Identifies the set of CAs that the port trusts; `None` without a CA file.
+    pub ca_hash: Option<u128>,
 }
 
 /// The status of a node, and its view of the cluster.

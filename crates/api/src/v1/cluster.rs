@@ -145,6 +145,7 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         tls: port.is_tls,
         certificate_expires: port.certificate_expires_s,
         ca_expires: port.ca_expires_s,
+        ca_hash: port.ca_hash.map(|hash| format!("{hash:032x}")).unwrap_or_default(),
     };
     let latencies = latencies
         .into_iter()

@@ -177,7 +177,8 @@ fn an_unknown_leader_is_absent() {
 
 fn status() -> v1::StatusResponse {
     let latency = |stage: &str, p99_us| v1::StageLatency { stage: stage.into(), p99_us };
-    let port = v1::PortStatus { audience: "peers".into(), tls: true, certificate_expires: 5, ca_expires: 0 };
+    let port =
+        v1::PortStatus { audience: "peers".into(), tls: true, certificate_expires: 5, ..Default::default() };
     v1::StatusResponse {
         header: HEADER,
         leader_id: 2,

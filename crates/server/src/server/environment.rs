@@ -121,6 +121,7 @@ impl Exposure {
             is_tls: port.urls.iter().all(HttpUrl::is_tls),
             certificate_expires_s: port.tls.as_deref().map(Tls::expires).map_or(0, seconds),
             ca_expires_s: port.tls.as_deref().and_then(Tls::ca_expires).map_or(0, seconds),
+            ca_hash: port.tls.as_deref().and_then(Tls::ca_hash),
         };
         self.ports.iter().map(status).collect()
     }

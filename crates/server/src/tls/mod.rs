@@ -30,6 +30,7 @@ use std::time::{Duration, SystemTime};
 use lograft_net::tls::{self, EXPIRED};
 use lograft_os::clock::system_time;
 use lograft_types::ClusterId;
+use ring::digest;
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -261,6 +262,17 @@ impl Tls {
     /// When the port's main CA expires (the first of [`Credentials::cas`]); `None` without a CA file.
     pub(crate) fn ca_expires(&self) -> Option<SystemTime> {
         self.loaded().cas.first().map(Certificate::expires)
+    }
+
+    /// A hash of the trusted CAs' names and keys, regardless of their order; `None` without a CA file.
+    pub(crate) fn ca_hash(&self) -> Option<u128> {
+        let loaded = self.loaded();
+        let roots = loaded.ca_roots.as_ref()?.roots.iter();
+        let cas: BTreeSet<[&[u8]; 2]> =
+            roots.map(|ca| [&*ca.subject, &*ca.subject_public_key_info]).collect();
+        let mut hash = digest::Context::new(&digest::SHA256);
+        cas.into_iter().flatten().for_each(|part| hash.update(part));
+        hash.finish().as_ref().first_chunk().copied().map(u128::from_be_bytes)
     }
 
     /// Whether the port's certificate is valid for this member of this cluster.

@@ -410,3 +410,19 @@ async fn a_certificate_is_valid_until_it_expires_or_its_ca_is_withdrawn() {
         assert_eq!(ended.is_ok(), ends, "the issuing CA is still trusted: {}", !ends);
     }
 }
+
+#[test]
+fn the_ca_hash_depends_only_on_the_set_of_trusted_cas() {
+    let (ca, other) = (Ca::with_node(HERE), Ca::new());
+    let hash = |cas: &[&Ca]| {
+        let trusted = ca.dir.path().join("trusted.crt");
+        let text: String = cas.iter().map(|ca| std::fs::read_to_string(ca.cert()).unwrap()).collect();
+        std::fs::write(&trusted, text).unwrap();
+        let files = PortTls { trusted_ca: Some(trusted), ..ca.port_files("node", None) };
+        load_port(files).unwrap().ca_hash().unwrap()
+    };
+    assert_eq!(hash(&[&ca, &other]), hash(&[&other, &ca, &other]));
+    assert_ne!(hash(&[&ca, &other]), hash(&[&ca]));
+    assert_ne!(hash(&[&other]), hash(&[&ca]));
+    assert_eq!(load_port(ca.port_files("node", None)).unwrap().ca_hash(), None);
+}
