@@ -104,6 +104,8 @@ pub struct Faults {
     pub due: u64,
     /// How many faults of each kind took effect. Killing a node that is already down, for example, does not count.
     pub struck: BTreeMap<Fault, u64>,
+    /// Whether a disk has been full, even if its node was down at first.
+    pub has_filled_disk: bool,
     /// When links and disks are repaired.
     pub repaired_at: Option<Duration>,
 }
@@ -201,7 +203,8 @@ impl Cluster {
                 }
             }
             Fault::FullDisk => {
-                self.simulation.disk(&self.data_dir(node)).set_free_bytes(chance.below(FULL_BYTES))
+                self.faults.has_filled_disk = true;
+                self.simulation.disk(&self.data_dir(node)).set_free_bytes(chance.below(FULL_BYTES));
             }
             Fault::Handover => {
                 let client = self.client(&[node]);

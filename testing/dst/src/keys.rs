@@ -416,8 +416,13 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         );
         calls.push(Call { operation, known: Known::default(), answer: Answer::stored(*mod_revision) });
     }
-    let is_limited =
-        cluster.history_limit_bytes.is_some() || cluster.simulation.has_logged("discarding history");
+    // A full disk rarely discards history. The log line keeps the check strict in all other runs.
+    let has_discarded = cluster.simulation.has_logged("discarding history");
+    require!(
+        !has_discarded || cluster.faults.has_filled_disk,
+        "a node discarded history, but no disk was full"
+    );
+    let is_limited = cluster.history_limit_bytes.is_some() || has_discarded;
     let history = History::from_calls(&calls, is_limited)?;
     calls[..answered].iter().enumerate().try_for_each(|(position, call)| history.verify(position, call))?;
     require!(
