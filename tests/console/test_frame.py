@@ -104,6 +104,7 @@ def test_user_with_one_prefix(page, cluster):
         page.find("#token")
         assert page.script("return sessionStorage.length") == 0
         assert "flags" not in page.text("body")
+        assert page.script("return location.hash") == "#/"
 
 
 def test_invalid_and_revoked_tokens(page, cluster):

@@ -124,6 +124,8 @@ function navigate() {
 function signOut() {
   token.clear();
   closeView();
+  // The next user may lack permission for this view.
+  history.replaceState(null, "", "#/");
   showSignIn();
 }
 

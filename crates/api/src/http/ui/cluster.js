@@ -97,8 +97,8 @@ async function quotaTable(signal) {
       "overview",
       "No quota is enforced",
       "With auth enabled, ",
-      h("code", "lograft role set ROLE --max-keys N"),
-      " sets one.",
+      h("code", "lograft role set ROLE --read PREFIX --write PREFIX --max-keys N"),
+      " sets one. The command replaces the whole role, so repeat all of its permissions.",
     );
   return table("Quotas", ["Role", "Resource", "Usage", ">Used"], rows);
 }

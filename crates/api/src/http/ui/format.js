@@ -91,7 +91,7 @@ export function latency(us) {
 /** Formats a duration in its largest unit. */
 export function span(ms) {
   const seconds = Math.max(Math.floor(ms / 1000), 0);
-  if (seconds < 90) return `${seconds} s`;
+  if (seconds < 120) return `${seconds} s`;
   if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
   return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${count(Math.floor(seconds / 86_400))} days`;
 }
