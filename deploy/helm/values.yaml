@@ -17,7 +17,8 @@ resources:
   requests: {cpu: 250m, memory: 256Mi}
 
 # Name of a secret with ca.crt and each pod's NAME.crt and NAME.key. Enables TLS on the client and peer ports:
-#     lograft cert all lograft-0 lograft-1 lograft-2 --host lograft,lograft-nodes
+#     lograft cert all lograft-0 lograft-1 lograft-2 \
+#         --host lograft,lograft.NAMESPACE.svc,lograft-0.lograft-nodes,lograft-1.lograft-nodes,lograft-2.lograft-nodes
 #     kubectl create secret generic lograft-certs --from-file=certs/{ca.crt,lograft-{0,1,2}.{crt,key}}
 # Keep ca.key and admin.key out of the secret: they grant full access. Each pod mounts only its own key, so updated
 # files take effect after a restart: kubectl rollout restart statefulset/lograft

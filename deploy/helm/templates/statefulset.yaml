@@ -1,5 +1,6 @@
 {{- $name := .Release.Name }}
 {{- $scheme := ternary "https" "http" (not (empty .Values.tls.secretName)) }}
+{{- $settings := default dict .Values.settings }}
 {{- $members := list }}
 {{- range until (int .Values.replicas) }}
 {{- $members = append $members (printf "%s-%d=%s://%s-%d.%s-nodes:2380" $name . $scheme $name . $name) }}
@@ -52,7 +53,7 @@ spec:
             - {name: LOGRAFT_DATA_DIR, value: /var/lib/lograft/node}
             # Allow the services' host names explicitly: they look like public domains if the namespace has the name of a
             # top-level domain.
-            - {name: LOGRAFT_ALLOWED_HOST, value: "{{ $name }}.$(NAMESPACE),.{{ $name }}-nodes.$(NAMESPACE)"}
+            - {name: LOGRAFT_ALLOWED_HOST, value: "{{ $name }}.$(NAMESPACE),.{{ $name }}-nodes.$(NAMESPACE){{ with get $settings "allowed-host" }},{{ join "," . }}{{ end }}"}
             # Listener for probes and Prometheus, without TLS or authentication.
             - {name: LOGRAFT_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
             - {name: LOGRAFT_LISTEN_CLIENT_URLS, value: "{{ $scheme }}://0.0.0.0:2379"}
@@ -77,9 +78,10 @@ spec:
             - {name: LOGRAFT_ENDPOINTS, value: "https://127.0.0.1:2379"}
             {{- end }}
             {{- end }}
-            {{- range $setting, $value := .Values.settings }}
+            {{- range $setting, $value := omit $settings "allowed-host" }}
             - name: LOGRAFT_{{ $setting | upper | replace "-" "_" }}
-              value: {{ $value | quote }}
+              {{- /* Helm parses numbers as floats, and would print large ones with an exponent. */}}
+              value: {{ kindIs "float64" $value | ternary (toJson $value) (join "," $value) | quote }}
             {{- end }}
           ports:
             - {name: client, containerPort: 2379}

@@ -265,7 +265,7 @@ impl OwnAddress {
             listens = self.listens,
             "no leader can reach this member at its known peer URLs: make --listen-peer-urls match them, or set the \
              new URL with --initial-advertise-peer-urls; if all members have moved, list their current peer URLs in \
-             --initial-cluster"
+             --initial-cluster; if only a DNS record has changed, wait until caches expire"
         );
     }
 
