@@ -266,10 +266,6 @@ def check_openapi(directory, lograft, tools):
         # Almost any generated cluster id would get status 503, and keep the request from its handler.
         for operation in (operation for path in description["paths"].values() for operation in path.values()):
             operation["parameters"] = [one for one in operation["parameters"] if one["name"] != "lograft-cluster-id"]
-            # schemathesis expects `exclude=null` to be rejected as no array, although it is an array of one string.
-            for parameter in operation["parameters"]:
-                if parameter["name"] == "exclude":
-                    parameter["schema"] = parameter["schema"]["items"]
         (sandbox.directory / "openapi.json").write_text(json.dumps(description))
         command = [
             tools / "schemathesis/bin/schemathesis", "run", "openapi.json", f"--url={node.url}", "--checks=all",
@@ -281,7 +277,9 @@ def check_openapi(directory, lograft, tools):
             # A watch never ends. `check_streams` covers it.
             "--exclude-operation-id=watch",
         ]
-        expect("schemathesis's exit code", subprocess.run(command, cwd=sandbox.directory).returncode, 0)
+        hooks = shutil.copy(Path(__file__).with_name("schemathesis_hooks.py"), sandbox.directory)
+        result = subprocess.run(command, cwd=sandbox.directory, env={**os.environ, "SCHEMATHESIS_HOOKS": hooks})
+        expect("schemathesis's exit code", result.returncode, 0)
 
 
 def interrupt(number, _frame):
