@@ -16,4 +16,6 @@ def filter_failure(_context, failure, case, response):
         return True
     query = parse_qs(urlsplit(response.request.url).query, keep_blank_values=True)
     query.pop("exclude", None)
-    return not all(name in ("serializable", "verbose") and value in (["true"], ["false"]) for name, value in query.items())
+    # A boolean parameter without a value is true.
+    booleans = (["true"], ["false"], [""])
+    return not all(name in ("serializable", "verbose") and values in booleans for name, values in query.items())
