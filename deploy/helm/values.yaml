@@ -29,7 +29,7 @@ tls:
   # Add --from-file=clients.crt=clients/ca.crt to the command that creates the secret.
   clientCertAuth: false
 
-# Any other setting of `lograft serve`, for example `max-value-bytes: 4MiB`.
+# Any other setting of `lograft serve`, for example `max-request-bytes: 4MiB`.
 settings: {}
 
 # Restrict the peer port to the nodes, if the network plugin enforces policies.
