@@ -17,5 +17,5 @@ def filter_failure(_context, failure, case, response):
     query = parse_qs(urlsplit(response.request.url).query, keep_blank_values=True)
     query.pop("exclude", None)
     # A boolean parameter without a value is true.
-    booleans = (["true"], ["false"], [""])
+    booleans = (["true"], ["false"], ["1"], ["0"], [""])
     return not all(name in ("serializable", "verbose") and values in booleans for name, values in query.items())

@@ -152,7 +152,7 @@ async fn a_write_whose_retry_cannot_connect_reports_both_failures() {
     let result = client(std::slice::from_ref(&address)).set(set()).await;
     let Err(Error::UnknownOutcome(why)) = result else { panic!("{result:?}") };
     assert!(why.starts_with(&format!("outcome unknown: {address}: ")), "{why}");
-    assert!(why.contains(&format!("the last retry failed: {address}: Connection refused")), "{why}");
+    assert!(why.contains(&format!("retry failed: cannot connect: {address}: Connection refused")), "{why}");
 }
 
 #[tokio::test]
