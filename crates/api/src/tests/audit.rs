@@ -111,7 +111,7 @@ async fn a_denied_undo_is_audited_as_an_undo() {
     let revision = api.user("root").set(set("ab")).await.unwrap().header.unwrap().revision;
     let undo = v1::UndoRequest { prefix: "a".to_owned(), revision, ..Default::default() };
     assert_eq!(reason(api.user("ann").undo(undo).await.map(drop)), Reason::PermissionDenied);
-    let denial = r#""user":"ann","change":"refused","keys":["ab"],"attempted":"undo""#;
+    let denial = r#""user":"ann","change":"refused","keys":["ab"],"target":"POST /test","attempted":"undo""#;
     assert!(read(&log).contains(denial), "{}", read(&log));
 }
 
