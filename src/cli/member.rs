@@ -276,7 +276,7 @@ fn tls_hint(words: &[String]) -> Option<String> {
     };
     let mut hint = format!("the new member also needs its TLS flags: add {flags} to the printed command");
     if uses_tls("--listen-client-urls") {
-        hint += "\nif the other members have --trusted-ca-file, add it too: otherwise the new member serves clients \
+        hint += "; if the other members have --trusted-ca-file, add it too: otherwise the new member serves clients \
                  without a certificate";
     }
     Some(hint)
