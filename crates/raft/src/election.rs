@@ -231,7 +231,8 @@ impl Raft {
         request: RequestVote,
         out: &mut Effects,
     ) {
-        if request.term > self.term() && self.leader() == Some(from) {
+        // A leader appends an entry as soon as it wins, so a request without one may have been sent before it won.
+        if request.term > self.term() && request.last.term >= self.term() && self.leader() == Some(from) {
             // The leader itself campaigns, so it has stepped down. It may be unable to receive the responses, so this
             // node polls with its next tick, as after any other loss of its leader.
             self.role = Role::Follower(Follower::default());

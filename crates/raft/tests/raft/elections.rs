@@ -169,6 +169,15 @@ fn a_follower_stops_trusting_a_leader_that_campaigns() {
     assert_eq!(cluster.raft(2).leader(), None);
 }
 
+/// A candidate may poll for the next term, and then win its own with a late vote.
+#[test]
+fn a_follower_ignores_a_pre_vote_that_its_leader_sent_before_it_won() {
+    let mut cluster = led_by_node_1(3);
+    let delayed = RequestVote { term: term(2), last: at(0, 0), pre_vote: true, leadership_transfer: false };
+    assert!(!granted(cluster.ask(1, 2, Request::RequestVote(delayed))));
+    assert_eq!(cluster.raft(2).leader(), Some(id(1)));
+}
+
 #[test]
 fn polls_back_off_up_to_the_election_timeout() {
     let mut cluster = Cluster::new(3);
