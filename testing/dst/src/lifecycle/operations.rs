@@ -103,15 +103,18 @@ impl Lifecycle<'_> {
             self.cluster.disturb(Duration::from_secs(3), self.chance)?;
             self.recover()?;
             let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
+            let mut expected = vec![vec![url.clone()]];
             if fault == Fault::WrongAddress {
                 self.update(node, url.clone())?;
+                // A member that has restarted meanwhile also corrects its address, and the later update wins.
+                expected.push(vec![format!("http://{}", self.cluster.peer_address(node))]);
             }
             let is_known = |cluster: &Cluster| {
                 cluster
                     .status(2)?
                     .members
                     .into_iter()
-                    .find(|member| member.name == name && member.peer_urls == [url.clone()])
+                    .find(|member| member.name == name && expected.contains(&member.peer_urls))
             };
             self.cluster.until(&format!("the cluster knows {name} at {url}"), is_known)?;
         }
