@@ -103,10 +103,13 @@ impl Lifecycle<'_> {
             self.cluster.disturb(Duration::from_secs(3), self.chance)?;
             self.recover()?;
             let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
-            let mut expected = vec![vec![url.clone()]];
             if fault == Fault::WrongAddress {
                 self.update(node, url.clone())?;
-                // A member that has restarted meanwhile also corrects its address, and the later update wins.
+            }
+            let mut expected = vec![vec![url.clone()]];
+            // Without a peer URL in its flags, a member that is unreachable at startup announces its listen URL.
+            let flags = &self.cluster.nodes[node].flags;
+            if !flags.contains_key("initial-advertise-peer-urls") && !flags.contains_key("initial-cluster") {
                 expected.push(vec![format!("http://{}", self.cluster.peer_address(node))]);
             }
             let is_known = |cluster: &Cluster| {
