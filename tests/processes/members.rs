@@ -172,6 +172,42 @@ async fn a_member_that_starts_at_another_address_is_found_there() {
     assert_eq!(peer_url_of(&cluster.nodes[leader], &name).await, Some(newer));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listen_url_is_a_fallback_and_does_not_replace_the_configured_url() {
+    let mut cluster = three().await;
+    let [second, third] = free_ports(2)[..] else { unreachable!("two ports were requested") };
+    let configured = format!("http://localhost:{second}");
+    let [n1, others @ ..] = &mut cluster.nodes[..] else { unreachable!("the cluster has three nodes") };
+    n1.kill();
+    others[0].eventually_sets("k", "without n1").await;
+    let endpoint = format!("127.0.0.1:{}", others[0].client_port);
+    let (code, _, errors) = run(&["member", "update", "n1", &configured, "--endpoints", &endpoint]);
+    assert_eq!(code, 0, "{errors}");
+
+    // n1 has missed the update, and starts without a leader.
+    others.iter_mut().for_each(Node::kill);
+    n1.has_initial_cluster = false;
+    n1.peer_port = second;
+    n1.start();
+    n1.eventually_logs("has not confirmed this member's address").await;
+    let reported = n1.logged("has not confirmed this member's address").concat();
+    assert!(
+        !reported.contains(&format!("127.0.0.1:{}", others[0].peer_port)),
+        "the member asked a peer to change its URL: {reported}"
+    );
+    others.iter_mut().for_each(Node::start);
+    n1.eventually_sets("k", "at the configured URL").await;
+    assert_eq!(peer_url_of(n1, "n1").await.as_ref(), Some(&configured));
+
+    // Without an update, the peers learn the new port from n1's handshakes.
+    n1.kill();
+    others[0].eventually_sets("k", "missed by n1").await;
+    n1.peer_port = third;
+    n1.start();
+    n1.eventually_gets("k", |value| value == Some("missed by n1")).await;
+    assert_eq!(peer_url_of(n1, "n1").await, Some(configured));
+}
+
 /// n1's peer URL changes while it is down, and its settings keep the old one. It then becomes leader, and its URL is
 /// updated to a wrong address. Its followers must still reach it.
 async fn a_leader_is_found_where_only_its_peers_knew_it(has_old_flag: bool) {

@@ -5,6 +5,10 @@
 //! entry may be years out of date. It is therefore used only if the member is reachable there, and is not reachable at
 //! the URL in the cluster configuration.
 //!
+//! Without either flag, the member offers its listen URL in handshakes, as a fallback, but does not write it to the
+//! cluster configuration. Its own copy of the configuration may be stale and its DNS may be down, so it cannot tell
+//! whether it would overwrite a correct URL.
+//!
 //! A member that knows the leader sends the new URL to the leader. If a member knows no leader, the reason may be that
 //! the leader cannot reach it. The member then asks each of the other members to forward the new URL.
 
@@ -82,12 +86,10 @@ enum Source {
     Flag,
     /// `--initial-cluster`. Its URL is used only if the member is unreachable at its URL in the cluster configuration.
     List,
-    /// The listen URL: used only if no leader can reach the member at all.
-    Listener,
 }
 
 impl OwnAddress {
-    /// Derives the peer address from the settings. A default URL never replaces a URL that peers can reach.
+    /// Derives the peer address from the settings.
     ///
     /// A member that stopped because its address belongs to another cluster's member (a displaced member) may restart
     /// only at a new URL. That URL is therefore treated as if `--initial-advertise-peer-urls` had set it.
@@ -110,12 +112,8 @@ impl OwnAddress {
         let listed = config.listed_peer_url().cloned().or_else(same_address);
         let listed = listed.as_ref();
         let url = given.or(listed).or(Some(&config.peer_url).filter(means_this));
-        let source = match (given, listed) {
-            (Some(_), _) => Source::Flag,
-            (None, Some(_)) => Source::List,
-            (None, None) => Source::Listener,
-        };
-        let stated = url.map(|url| AddressClaim {
+        let source = if given.is_some() { Source::Flag } else { Source::List };
+        let stated = given.or(listed).map(|url| AddressClaim {
             moved: AddressChange {
                 name: meta.name.clone(),
                 incarnation: meta.incarnation,
@@ -123,7 +121,7 @@ impl OwnAddress {
             },
             source,
         });
-        let mut peer_urls: Vec<_> = stated.iter().map(|stated| stated.moved.peer_url.clone()).collect();
+        let mut peer_urls: Vec<_> = url.into_iter().map(HttpUrl::to_string).collect();
         if given.is_none() {
             peer_urls.extend(
                 known_peer_urls(meta)
@@ -170,13 +168,9 @@ impl OwnAddress {
             rounds += 1;
             if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_WARNING {
                 self.warn_if_unreachable(&dialer, header, own, status.leader.is_some()).await;
-            }
-            if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_WARNING
-                && let Some(AddressClaim { moved, .. }) = &self.stated
-            {
                 let why = refusals.join("; ");
                 warn!(
-                    peer_url = moved.peer_url,
+                    peer_url = self.peer_urls.first().map(String::as_str),
                     why, "the cluster has not confirmed this member's address yet"
                 );
             }
@@ -190,8 +184,7 @@ impl OwnAddress {
         let status = handle.status().await.map_err(|_| RequestError::ShuttingDown)?;
         let own = status.members.into_iter().find(|member| member.id == status.header.node);
         let configured = own.map(|own| own.peer_urls).unwrap_or_default();
-        let stated = self.stated.as_ref().filter(|stated| stated.source != Source::Listener);
-        let Some(AddressClaim { moved, source }) = stated else {
+        let Some(AddressClaim { moved, source }) = &self.stated else {
             return Ok(configured.into_iter().next().unwrap_or_default());
         };
         let peer_url = moved.peer_url.clone();

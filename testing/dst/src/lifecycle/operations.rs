@@ -106,18 +106,12 @@ impl Lifecycle<'_> {
             if fault == Fault::WrongAddress {
                 self.update(node, url.clone())?;
             }
-            let mut expected = vec![vec![url.clone()]];
-            // Without a peer URL in its flags, a member that is unreachable at startup announces its listen URL.
-            let flags = &self.cluster.nodes[node].flags;
-            if !flags.contains_key("initial-advertise-peer-urls") && !flags.contains_key("initial-cluster") {
-                expected.push(vec![format!("http://{}", self.cluster.peer_address(node))]);
-            }
             let is_known = |cluster: &Cluster| {
                 cluster
                     .status(2)?
                     .members
                     .into_iter()
-                    .find(|member| member.name == name && expected.contains(&member.peer_urls))
+                    .find(|member| member.name == name && member.peer_urls == [url.clone()])
             };
             self.cluster.until(&format!("the cluster knows {name} at {url}"), is_known)?;
         }
