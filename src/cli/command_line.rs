@@ -308,8 +308,9 @@ Examples:
   lograft move-leader            to the member that is most up to date
   lograft move-leader n2         to member n2
 Writes are held during the transfer; none is lost. The transfer is rejected if the target is down, far behind
-or unable to write. If the target does not take over within an election timeout, the current leader continues
-and the exit code is 1. A leader that shuts down gracefully transfers leadership automatically.";
+or unable to write. The target has one election timeout to catch up, and another to take over. If it misses
+either deadline, the current leader continues and the exit code is 1. A leader that shuts down gracefully
+transfers leadership automatically.";
 
 const COMPLETION_EXAMPLES: &str = "\
 Examples:

@@ -283,7 +283,7 @@ impl Actor {
     }
 
     /// Transfers leadership to another node, if there is one, before this node stops. During the transfer, this node
-    /// serves its clients but reports that it is not ready. The Raft core gives up after an election timeout.
+    /// serves its clients but reports that it is not ready. The Raft core gives up within two election timeouts.
     async fn hand_over(&mut self, clock: &mut Clock) -> Option<HaltReason> {
         self.leaving.store(true, Ordering::Relaxed);
         self.own_events.push(Event::Leaving);

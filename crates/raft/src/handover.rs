@@ -1,6 +1,7 @@
 //! Leadership transfer (thesis §3.10). The leader stops accepting proposals, brings the successor's log up to date, and
 //! sends it `TimeoutNow`. The successor's vote requests carry the transfer flag, so voters grant them even while they
-//! still hear from the leader. If the successor is not elected within an election timeout, the leader resumes.
+//! still hear from the leader. The successor has one election timeout to catch up, and another to start its campaign.
+//! If it misses either deadline, the leader resumes.
 //!
 //! A leader that cannot write to its disk, or is shutting down, hands over automatically to an eligible peer. An
 //! ineligible node delays its campaign so that an eligible node can win first.
@@ -34,6 +35,8 @@ pub(super) struct Handover {
     pub(super) to: NodeId,
     /// Ticks until the leader abandons the transfer.
     pub(super) left_ticks: u32,
+    /// Whether `TimeoutNow` has been sent at least once.
+    timeout_now_sent: bool,
 }
 
 /// The conditions that make a node ineligible to lead.
@@ -250,7 +253,8 @@ impl Raft {
         }
         mark!(HandoverStarted);
         if let Role::Leader(leader) = &mut self.role {
-            leader.handover = Some(Handover { to, left_ticks: self.config.election_timeout_ticks });
+            let left_ticks = self.config.election_timeout_ticks;
+            leader.handover = Some(Handover { to, left_ticks, timeout_now_sent: false });
         }
         self.advance_handover(out);
     }
@@ -262,6 +266,13 @@ impl Raft {
         let has = self.as_leader().and_then(|leader| leader.progress(to)).map(Progress::match_index);
         if has != Some(last.index) {
             return;
+        }
+        // A leader that resumed with `TimeoutNow` in flight would be deposed by a successor that lacks its new entries
+        // and cannot win.
+        if let Role::Leader(Leader { handover: Some(handover), .. }) = &mut self.role
+            && !std::mem::replace(&mut handover.timeout_now_sent, true)
+        {
+            handover.left_ticks = self.config.election_timeout_ticks;
         }
         let request = Request::TimeoutNow(TimeoutNow { term, last });
         self.promises.send(Outgoing::Request { to, request }, WriteSeq::ZERO, out);

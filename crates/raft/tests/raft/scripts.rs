@@ -99,6 +99,7 @@ scripts! {
     a_leader_hands_over,
     a_leader_brings_its_successor_up_to_date_first,
     a_handover_is_given_up,
+    a_slow_successor_gets_time_to_campaign,
     a_late_timeout_now_is_ignored,
     leadership_is_not_handed_to_an_ineligible_node,
     a_leader_with_a_full_disk_hands_over,

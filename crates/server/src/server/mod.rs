@@ -50,8 +50,8 @@ pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
 pub(crate) use directory::{check_backup, check_member_state, new_meta};
 pub use error::StartError;
 
-/// If shutdown takes longer than an election timeout plus this time, the server warns that the disk is delaying it. The
-/// leadership transfer takes at most an election timeout, and answering the pending requests at most two more seconds.
+/// If shutdown takes longer than two election timeouts plus this time, the server warns that the disk is delaying it.
+/// The leadership transfer takes at most two election timeouts, and answering the pending requests two more seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The upper bound on the default number of client threads. With more threads, the single actor is the bottleneck.
@@ -182,7 +182,7 @@ impl Server {
             moving,
             reached_at,
             client_runtime,
-            stop_timeout: STOP_TIMEOUT + silence,
+            stop_timeout: STOP_TIMEOUT + 2 * silence,
             peer_url: config.peer_url.to_string(),
             directory,
         })
