@@ -121,8 +121,10 @@ class Page:
         self.find(selector).send_keys(Keys.CONTROL, "a", Keys.NULL, Keys.DELETE, text)
 
     def downloaded(self, pattern):
-        """Waits for a download whose name matches a glob, and returns its path."""
-        complete = lambda: [path for path in self.downloads.glob(pattern) if path.suffix != ".crdownload"]
+        """Waits for a nonempty download whose name matches a glob, and returns its path."""
+        # Chromium creates an empty file with the final name before it moves the finished download there.
+        is_complete = lambda path: path.suffix != ".crdownload" and path.stat().st_size > 0
+        complete = lambda: list(filter(is_complete, self.downloads.glob(pattern)))
         return until(f"the download {pattern}", complete)[0]
 
     @contextlib.contextmanager
