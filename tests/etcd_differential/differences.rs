@@ -81,7 +81,7 @@ differences! {
             "Every node applies the write in one step, and all other writes wait for it.";
         TXN_SIZE: "Besides etcd's 128 entries per list, a transaction may have 512 comparisons and operations in total, \
             and 16 levels.",
-            "This bounds the time to check it for duplicate keys.";
+            "This bounds the time to validate, authorize and apply it.";
         LEASE_SIZE: "A lease may have 100,000 keys, and a user 200,000 leases.",
             "The keys of a lease are deleted in one step.";
         WATCH_COUNT: "A user may have 10,000 watches on each node. While auth is disabled, each client address counts \

@@ -223,46 +223,57 @@ impl Txn {
     /// are deleted.
     ///
     /// # Errors
-    /// Fails with the first key that may change twice.
+    /// Fails with a key that may change twice.
     pub fn check(&self) -> Result<(), ChangedTwice> {
         self.changes().map(drop)
     }
 
     /// Everything that the transaction may change.
-    fn changes(&self) -> Result<Vec<Mutation>, ChangedTwice> {
-        let mut changes = collect_mutations(&self.success)?;
-        changes.extend(collect_mutations(&self.failure)?);
+    fn changes(&self) -> Result<Mutations<'_>, ChangedTwice> {
+        let (mut changes, failure) = (collect_mutations(&self.success)?, collect_mutations(&self.failure)?);
+        changes.sets.extend(failure.sets);
+        changes.deletions.extend(failure.deletions);
         Ok(changes)
     }
 }
 
-/// A change that an operation may make: deleting a range, or setting one key.
-struct Mutation {
-    keys: KeyRange,
-    is_removal: bool,
+/// The keys that operations may set, and the ranges that they may delete, each with the position of its operation.
+#[derive(Default)]
+struct Mutations<'a> {
+    sets: Vec<(&'a Bytes, usize)>,
+    deletions: Vec<(KeyRange, usize)>,
 }
 
-/// The changes of operations that run one after another.
-fn collect_mutations(operations: &[Op]) -> Result<Vec<Mutation>, ChangedTwice> {
-    let mut changes: Vec<Mutation> = Vec::new();
-    for operation in operations {
-        let more = match operation {
-            Op::Set { key, .. } => vec![Mutation { keys: KeyRange::only(key), is_removal: false }],
-            Op::Delete { key, .. } => vec![Mutation { keys: KeyRange::only(key), is_removal: true }],
-            Op::DeleteRange { range, .. } => vec![Mutation { keys: range.clone(), is_removal: true }],
-            Op::Get { .. } | Op::List(_) => Vec::new(),
-            Op::Txn(txn) => txn.changes()?,
-        };
-        for change in &more {
-            let twice = changes.iter().filter(|before| !(before.is_removal && change.is_removal));
-            let twice = twice.map(|before| before.keys.and(&change.keys)).find(|shared| !shared.is_empty());
-            if let Some(shared) = twice {
-                return Err(ChangedTwice(shared.start));
+/// The changes of operations that run one after another. Those of a single operation may overlap, because they can be
+/// in different branches of a nested transaction.
+fn collect_mutations(operations: &[Op]) -> Result<Mutations<'_>, ChangedTwice> {
+    let Mutations { mut sets, mut deletions } = Mutations::default();
+    for (position, operation) in operations.iter().enumerate() {
+        match operation {
+            Op::Set { key, .. } => sets.push((key, position)),
+            Op::Delete { key, .. } => deletions.push((KeyRange::only(key), position)),
+            Op::DeleteRange { range, .. } => deletions.push((range.clone(), position)),
+            Op::Get { .. } | Op::List(_) => {}
+            Op::Txn(txn) => {
+                let nested = txn.changes()?;
+                sets.extend(nested.sets.into_iter().map(|(key, _)| (key, position)));
+                deletions.extend(nested.deletions.into_iter().map(|(range, _)| (range, position)));
             }
         }
-        changes.extend(more);
     }
-    Ok(changes)
+    sets.sort();
+    sets.dedup();
+    if let Some(pair) = sets.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        return Err(ChangedTwice(pair[0].0.clone()));
+    }
+    for (range, position) in &deletions {
+        let from_start = &sets[sets.partition_point(|(key, _)| **key < range.start)..];
+        let within = &from_start[..from_start.partition_point(|(key, _)| range.contains(key))];
+        if let Some((key, _)) = within.iter().find(|(_, other)| other != position) {
+            return Err(ChangedTwice((*key).clone()));
+        }
+    }
+    Ok(Mutations { sets, deletions })
 }
 
 impl TxnEffect {

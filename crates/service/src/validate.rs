@@ -13,8 +13,8 @@ use crate::{Error, MAX_QUOTED_BYTES, quote};
 /// transaction gets this limit minus the longest list of each transaction around it.
 pub const MAX_OPERATIONS: usize = 128;
 
-/// The maximum number of comparisons and operations in a transaction, including nested ones. Checking that no key
-/// changes twice takes quadratic time.
+/// The maximum number of comparisons and operations in a transaction, including nested ones. It bounds the time to
+/// validate, authorize and apply one.
 pub const MAX_TOTAL_OPERATIONS: usize = 512;
 
 /// How deeply transactions may be nested, including the outermost. Far below what the JSON parser of the log accepts.

@@ -137,6 +137,7 @@ fn pitfall_110_a_key_that_may_change_twice_is_found_in_either_branch() {
         txn(vec![get("a"), set("a", ""), get("a")], vec![]),
         txn(vec![set("b", ""), delete_prefix("a")], vec![]),
         txn(vec![nested(vec![set("a", "")], vec![set("a", "")])], vec![]),
+        txn(vec![nested(vec![set("a", "")], vec![delete_prefix("a")]), set("b", "")], vec![]),
     ];
     for txn in allowed {
         assert_eq!(txn.check(), Ok(()), "{txn:?}");
