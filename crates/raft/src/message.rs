@@ -50,7 +50,7 @@ pub struct AppendEntries {
     /// The configurations that `entries` hold, with their indexes. The receiver's caller fills this in from the
     /// payloads; it is never sent. Configurations past the end of `entries` are ignored.
     pub configurations: Vec<(LogIndex, Configuration)>,
-    /// The leader's commit index.
+    /// The leader's commit index, which may be beyond `entries`.
     pub commit: LogIndex,
     /// Increases with each request to a peer, across terms, until the sender restarts. The response echoes it.
     pub request_id: u64,

@@ -46,7 +46,7 @@ pub(super) struct Progress {
     is_busy: bool,
     last_request_id: u64,
     stale_through: u64,
-    /// The highest commit index that was sent to the peer.
+    /// The highest index that a message has allowed the peer to commit.
     commit_sent: LogIndex,
     /// The highest round of leadership confirmation that the peer answered.
     read_round: u64,
@@ -428,14 +428,14 @@ impl Progress {
 
     fn message(&mut self, prev: EntryId, entries: Vec<EntryMeta>, header: LeaderHeader) -> AppendEntries {
         self.last_request_id += 1;
-        let commit = header.commit.min(prev.index.plus(entries.len() as u64));
-        self.commit_sent = self.commit_sent.max(commit);
+        // The peer commits only up to the message's last entry. A higher commit index shows it that it is behind.
+        self.commit_sent = self.commit_sent.max(header.commit.min(prev.index.plus(entries.len() as u64)));
         AppendEntries {
             term: header.term,
             prev,
             entries,
             configurations: Vec::new(),
-            commit,
+            commit: header.commit,
             request_id: self.last_request_id,
             read_round: header.read_round,
             is_notice: false,

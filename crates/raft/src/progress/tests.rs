@@ -197,12 +197,12 @@ fn a_probe_for_large_entries_is_empty_unless_it_asks_a_busy_peer_for_credit() {
 }
 
 #[test]
-fn a_commit_notice_is_sent_once_and_capped_at_the_match_index() {
+fn a_commit_notice_is_sent_once_and_follows_the_match_index() {
     let log = log(&[1; 9]);
     let mut progress = replicating(3, &log);
     let header = LeaderHeader { commit: index(5), ..HEADER };
     let notice = progress.commit_notice(header).expect("news");
-    assert_eq!((notice.prev, notice.commit), (id(1, 3), index(3)));
+    assert_eq!((notice.prev, notice.commit), (id(1, 3), index(5)));
     assert_eq!(progress.commit_notice(header), None);
     let carries = progress.next_append(&log, &config(), header).expect("entries");
     assert_eq!(carries.commit, index(5), "appends carry the commit index");
@@ -321,22 +321,22 @@ fn no_snapshot_is_sent_to_a_silent_peer_until_it_responds() {
 }
 
 #[test]
-fn pitfall_18_heartbeats_to_a_peer_that_needs_a_snapshot_follow_and_commit_only_what_it_has() {
+fn pitfall_18_heartbeats_to_a_peer_that_needs_a_snapshot_follow_only_what_it_has() {
     let (whole, short) = (log(&[1; 9]), compacted(6));
     let header = LeaderHeader { commit: index(9), ..HEADER };
     let mut progress = replicating(3, &whole);
     progress.compacted(&short);
     for heartbeat in [progress.heartbeat(header), progress.heartbeat_due(&short, &config(), header)] {
-        assert_eq!((heartbeat.prev, heartbeat.commit), (id(1, 3), index(3)));
+        assert_eq!((heartbeat.prev, heartbeat.commit), (id(1, 3), index(9)));
         assert!(!progress.matched(heartbeat.request_id, index(3), &short));
     }
     assert_eq!((progress.state_name(), progress.match_index()), ("snapshot", index(3)));
-    assert_eq!(progress.commit_notice(header), None, "a heartbeat cannot carry the commit index");
+    assert_eq!(progress.commit_notice(header), None, "the peer could commit nothing more");
     // The peer acknowledges an entry that the leader has compacted, so its term is unknown.
     let heartbeat = progress.heartbeat(header);
     assert!(progress.matched(heartbeat.request_id, index(4), &short));
     let heartbeat = progress.heartbeat(header);
-    assert_eq!((heartbeat.prev, heartbeat.commit), (EntryId::ORIGIN, LogIndex::ZERO));
+    assert_eq!((heartbeat.prev, heartbeat.commit), (EntryId::ORIGIN, index(9)));
 }
 
 #[test]

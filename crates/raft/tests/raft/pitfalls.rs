@@ -274,7 +274,7 @@ fn pitfall_18_heartbeats_follow_and_commit_only_what_matched() {
     cluster.read(1);
     let to_3 = appends_to(&cluster, 3);
     assert_eq!(to_3.len(), 1);
-    assert_eq!((to_3[0].prev, to_3[0].commit), (EntryId::ORIGIN, LogIndex::ZERO));
+    assert_eq!((to_3[0].prev, to_3[0].commit), (EntryId::ORIGIN, index(9)));
     let to_2 = appends_to(&cluster, 2);
     assert_eq!((to_2[0].prev, to_2[0].commit), (at(2, 9), index(9)));
 }

@@ -127,8 +127,6 @@ impl Checks {
 impl Bounds {
     fn hold(&self, request: &AppendEntries) -> Result<(), Violation> {
         let entries = &request.entries;
-        let covered = request.prev.index.plus(entries.len() as u64);
-        ensure!(request.commit <= covered, "{request:?} carries a commit index past its last entry");
         ensure!(entries.len() <= self.message_entries, "{request:?} has too many entries");
         let bytes: usize = entries.iter().map(|entry| entry.size_bytes as usize).sum();
         ensure!(bytes <= self.message_bytes || entries.len() == 1, "{request:?} is too large");
