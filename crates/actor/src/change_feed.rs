@@ -49,6 +49,8 @@ pub struct ChangeFeed {
     auth_changes: watch::Sender<()>,
     /// Whether the node has had no leader for a long time.
     is_leader_lost: watch::Sender<bool>,
+    /// Whether the node cannot keep up with the committed entries.
+    is_lagging: watch::Sender<bool>,
     slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
     closing: CancellationToken,
@@ -169,6 +171,7 @@ impl ChangeFeed {
             is_auth_enabled: AtomicBool::new(false),
             auth_changes: watch::Sender::default(),
             is_leader_lost: watch::Sender::default(),
+            is_lagging: watch::Sender::default(),
             slots: Pool::new(MAX_WATCHES),
             closing: CancellationToken::new(),
         }
@@ -240,6 +243,22 @@ impl ChangeFeed {
     pub async fn leader_lost(&self) {
         // The feed owns the sender, so the wait cannot fail.
         drop(self.is_leader_lost.subscribe().wait_for(|is_lost| *is_lost).await);
+    }
+
+    /// Records whether the node cannot keep up with the committed entries: see [`lograft_node::Node::is_lagging`].
+    pub fn set_lagging(&self, is_lagging: bool) {
+        self.is_lagging.send_if_modified(|known| std::mem::replace(known, is_lagging) != is_lagging);
+    }
+
+    /// Whether the node is lagging, as last recorded.
+    pub fn is_lagging(&self) -> bool {
+        *self.is_lagging.borrow()
+    }
+
+    /// Waits until the node is lagging.
+    pub async fn lagging(&self) {
+        // The feed owns the sender, so the wait cannot fail.
+        drop(self.is_lagging.subscribe().wait_for(|is_lagging| *is_lagging).await);
     }
 
     /// Waits until the node is about to stop.

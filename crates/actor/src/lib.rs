@@ -539,6 +539,7 @@ impl Actor {
         if let Some(store) = self.feed.publish(header, auth, self.node.loaded_store()) {
             self.jobs.discard(store);
         }
+        self.feed.set_lagging(self.node.is_lagging());
         if self.node.raft().leader().is_some() {
             self.had_leader_at = now;
         }

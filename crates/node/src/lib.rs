@@ -21,6 +21,7 @@
 //! | `pending`, `forwarding` | the pending requests, and whether the leader accepts forwarded requests |
 //! | `memberships`, `reconfiguration` | the configurations in the log, and the plans for the next one |
 //! | `peers` | the peers' handshakes, and which peers to connect to |
+//! | `lag_monitor` | whether this node keeps up with the committed entries |
 //! | `handover` | whether this node is eligible to lead |
 //! | `leases`, `tombstone_expiry` | the timers that expire leases and tombstones (the state machine has no clock) |
 //! | `operator_log` | the state last reported in log messages for the operator |
@@ -54,6 +55,7 @@ mod handover;
 mod history_eviction;
 mod identity;
 mod join;
+mod lag_monitor;
 mod leases;
 pub mod limits;
 mod memberships;

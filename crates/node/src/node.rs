@@ -45,6 +45,7 @@ use crate::failure_detector::{FailureDetector, MAX_COALESCED_TICKS};
 use crate::forwarding::Forwarding;
 use crate::handover::Eligibility;
 use crate::history_eviction::HistoryEviction;
+use crate::lag_monitor::LagMonitor;
 use crate::leases::LeaseClock;
 use crate::memberships::Memberships;
 use crate::operator_log::OperatorLog;
@@ -75,6 +76,7 @@ pub struct Node {
     peers: Peers,
     detector: FailureDetector,
     commit_monitor: CommitMonitor,
+    lag_monitor: LagMonitor,
     eligibility: Eligibility,
     lease_clock: LeaseClock,
     tombstone_expiry: TombstoneExpiry,
@@ -112,6 +114,7 @@ impl Node {
             peers: Peers::new(config.identity.node),
             detector: FailureDetector::default(),
             commit_monitor: CommitMonitor::default(),
+            lag_monitor: LagMonitor::default(),
             eligibility: Eligibility::default(),
             lease_clock: LeaseClock::default(),
             tombstone_expiry: TombstoneExpiry::default(),
@@ -272,6 +275,7 @@ impl Node {
     fn tick(&mut self, effects: &mut Effects) {
         self.forwarding.tick();
         self.commit_monitor.tick(&self.raft, self.memberships.latest().members.len(), &self.config);
+        self.lag_monitor.tick(self.applier.commit(), self.applied(), self.pending.now_ms());
         self.time_out_requests(effects);
         self.release_answered_writes(effects);
         self.promote_learners(effects);
@@ -325,6 +329,11 @@ impl Node {
     /// On the leader: the name of the member whose acknowledgement most recently advanced the commit index.
     pub fn last_of_majority(&self) -> &str {
         view!(self).name_of(self.peers.last_of_majority())
+    }
+
+    /// Whether this node has been unable to apply committed entries for several seconds.
+    pub const fn is_lagging(&self) -> bool {
+        self.lag_monitor.is_lagging()
     }
 
     /// Whether this node is handing leadership over.

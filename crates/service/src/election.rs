@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::authorizer::{Freshness, Permission};
+use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, WatchBatch, WatchOptions, WatchStart, WriteOutcome};
 
 /// How long a step is retried after its first transient failure: enough for several leader elections. A key that cannot
@@ -57,8 +58,8 @@ impl Service {
     /// If it is abandoned and removes the key, an earlier request that still waits joins again at the end.
     ///
     /// # Errors
-    /// Fails if the lease does not exist, the caller may not write its key and read the others, or a read or write
-    /// fails.
+    /// Fails if the lease does not exist, the caller may not write its key and read the others, the node is lagging,
+    /// or a read or write fails.
     pub async fn campaign(
         &self,
         context: &RequestContext,
@@ -71,6 +72,7 @@ impl Service {
         if *end.borrow() {
             return Err(shutting_down().not_applied());
         }
+        self.check_current().map_err(Error::not_applied)?;
         let (mut sender, result) = oneshot::channel();
         // A separate task, because the key must be removed even if the client hangs up while it is being written.
         spawn(async move {
@@ -88,6 +90,11 @@ impl Service {
                         Err(Error::new(Reason::RequestTimeout, "the deadline passed while waiting for earlier candidates"))
                     }
                     _ = end.changed() => Err(shutting_down()),
+                    // Respond first, because a lagging node may take long to withdraw.
+                    error = service.fallen_behind() => {
+                        drop(sender.send(Err(error)));
+                        return service.withdraw(&context, &queue, &candidate).await;
+                    }
                     waited = service.await_turn(&context, &queue, &candidate) => waited,
                 };
                 if !matches!(waited, Ok(None)) || !service.was_withdrawn(&context, &queue, &candidate).await {
@@ -147,8 +154,10 @@ impl Service {
             changes: None,
             unsent: VecDeque::new(),
         };
-        stream::try_unfold(observer, |mut observer| async { Ok(Some((observer.next().await?, observer))) })
-            .boxed()
+        let leaders = stream::try_unfold(observer, |mut observer| async {
+            Ok(Some((observer.next().await?, observer)))
+        });
+        self.while_current(context, StreamPermission::Authenticated, leaders.boxed())
     }
 
     /// Writes the candidate's key even if it exists. The new mod_revision keeps an abandoned earlier request, possibly
@@ -332,6 +341,7 @@ impl Observer {
     }
 
     async fn read(&mut self) -> Result<(), Error> {
+        self.service.check_current()?;
         let Reply { header, value } = self.service.leader(&next_step(&self.context), &self.name).await?;
         match value {
             Some(leader) => self.report(header, leader),

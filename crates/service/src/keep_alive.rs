@@ -38,8 +38,8 @@ impl Service {
     /// Renews a lease.
     ///
     /// # Errors
-    /// Fails if permission is denied or no leader responds in time. An expired lease yields a [`KeptAlive::ttl_ms`] of
-    /// 0.
+    /// Fails if permission is denied, the node is lagging, or no leader responds in time. An expired lease yields a
+    /// [`KeptAlive::ttl_ms`] of 0.
     pub async fn keep_alive(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         validate::lease(lease)?;
         self.renew(context, lease).await
@@ -47,6 +47,7 @@ impl Service {
 
     async fn renew(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         self.deny_unauthenticated(context)?;
+        self.check_current()?;
         let _work = context.reservation.reserve_work(Work::KeepAlive, context.deadline).await?;
         let Reply { header, value } = match self.authorize_keep_alive(context, lease).await? {
             Some(header) => Reply { header, value: None },
@@ -59,12 +60,13 @@ impl Service {
     /// The id 0 counts as a lease that does not exist.
     ///
     /// # Errors
-    /// Fails if the client is not authenticated, or the node has just started and no leader responds in time.
+    /// Fails if the client is not authenticated, or the node is lagging, or has just started and finds no leader.
     pub async fn keep_alive_stream(
         &self,
         context: &RequestContext,
         leases: BoxStream<'static, Result<LeaseId, Error>>,
     ) -> Result<BoxStream<'static, KeepAliveResult>, Error> {
+        self.check_current()?;
         self.authorize_stream(context).await?;
         let stream = KeepAliveStream {
             service: self.clone(),
@@ -73,7 +75,7 @@ impl Service {
             leases: Some(leases),
             in_flight: FuturesOrdered::new(),
         };
-        Ok(self.while_authorized(context, StreamPermission::Authenticated, stream.boxed()))
+        Ok(self.while_current(context, StreamPermission::Authenticated, stream.boxed()))
     }
 
     /// Checks that the caller may renew a lease, and returns `None` if the renewal may proceed. If the lease does not

@@ -1,4 +1,4 @@
-//! Ends a stream when its principal loses the permission for it.
+//! Ends a stream when its principal loses the permission for it, or when its node can no longer serve it.
 //!
 //! A stream's memory counts against its user's limit, so a stream opened with a stolen token must release that memory
 //! when the token is revoked. A stream whose client stops reading is never polled, so a separate task drops it.
@@ -10,6 +10,7 @@ use std::task::{Context, Poll, Waker};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use lograft_actor::tasks::spawn;
 use lograft_kv::KeyRange;
+use lograft_types::Reason;
 use tokio::task::AbortHandle;
 
 use crate::authorizer::{Freshness, Permission};
@@ -22,7 +23,7 @@ pub(crate) enum StreamPermission {
     Backup,
 }
 
-struct AuthorizedStream<T> {
+struct MonitoredStream<T> {
     state: Arc<Mutex<State<T>>>,
     monitor: AbortHandle,
 }
@@ -51,27 +52,75 @@ impl Service {
         permission: StreamPermission,
         items: BoxStream<'static, Result<T, Error>>,
     ) -> BoxStream<'static, Result<T, Error>> {
-        let state = Arc::new(Mutex::new(State { items, waker: Waker::noop().clone() }));
-        let (service, context, monitored) = (self.clone(), context.next_step(), Arc::downgrade(&state));
-        let monitor = spawn(async move {
-            let permission = match &permission {
-                StreamPermission::Authenticated => Permission::Authenticated,
-                StreamPermission::Read(range) => Permission::Read(range),
-                StreamPermission::Backup => Permission::Backup,
-            };
-            let error = service.0.authorizer.revoked(&context, permission).await;
-            context.reservation.revoke();
-            if let Some(state) = monitored.upgrade() {
-                let mut state = lock(&state);
-                state.items = stream::iter([Err(error)]).boxed();
-                state.waker.wake_by_ref();
+        let (service, context) = (self.clone(), context.next_step());
+        until(items, async move { service.revoked(&context, permission).await })
+    }
+
+    /// Like [`Self::while_authorized`], for a stream that follows the present state, such as a watch. It also ends
+    /// once the node is lagging, so that its client moves to another node. The caller must [`Self::check_current`]
+    /// first.
+    pub(crate) fn while_current<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        permission: StreamPermission,
+        items: BoxStream<'static, Result<T, Error>>,
+    ) -> BoxStream<'static, Result<T, Error>> {
+        let (service, context) = (self.clone(), context.next_step());
+        until(items, async move {
+            tokio::select! {
+                biased;
+                error = service.revoked(&context, permission) => error,
+                error = service.fallen_behind() => error,
             }
-        });
-        AuthorizedStream { state, monitor: monitor.abort_handle() }.fuse().boxed()
+        })
+    }
+
+    /// Refuses a watch, keep-alive, lock or observer while the node is lagging.
+    pub(crate) fn check_current(&self) -> Result<(), Error> {
+        if self.handle().feed().is_lagging() { Err(behind()) } else { Ok(()) }
+    }
+
+    /// Waits until [`Self::check_current`] fails, and returns its error.
+    pub(crate) async fn fallen_behind(&self) -> Error {
+        self.handle().feed().lagging().await;
+        behind()
+    }
+
+    async fn revoked(&self, context: &RequestContext, permission: StreamPermission) -> Error {
+        let permission = match &permission {
+            StreamPermission::Authenticated => Permission::Authenticated,
+            StreamPermission::Read(range) => Permission::Read(range),
+            StreamPermission::Backup => Permission::Backup,
+        };
+        let error = self.0.authorizer.revoked(context, permission).await;
+        context.reservation.revoke();
+        error
     }
 }
 
-impl<T> Stream for AuthorizedStream<T> {
+fn behind() -> Error {
+    Error::new(Reason::NodeLagging, "the node cannot keep up with the committed entries: use another node")
+}
+
+/// Yields `items` until `end` completes. They are then dropped at once, and the stream ends with the error.
+fn until<T: Send + 'static>(
+    items: BoxStream<'static, Result<T, Error>>,
+    end: impl Future<Output = Error> + Send + 'static,
+) -> BoxStream<'static, Result<T, Error>> {
+    let state = Arc::new(Mutex::new(State { items, waker: Waker::noop().clone() }));
+    let monitored = Arc::downgrade(&state);
+    let monitor = spawn(async move {
+        let error = end.await;
+        if let Some(state) = monitored.upgrade() {
+            let mut state = lock(&state);
+            state.items = stream::iter([Err(error)]).boxed();
+            state.waker.wake_by_ref();
+        }
+    });
+    MonitoredStream { state, monitor: monitor.abort_handle() }.fuse().boxed()
+}
+
+impl<T> Stream for MonitoredStream<T> {
     type Item = Result<T, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -81,7 +130,7 @@ impl<T> Stream for AuthorizedStream<T> {
     }
 }
 
-impl<T> Drop for AuthorizedStream<T> {
+impl<T> Drop for MonitoredStream<T> {
     fn drop(&mut self) {
         self.monitor.abort();
     }

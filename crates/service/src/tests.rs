@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use lograft_actor::RequestOptions;
 use lograft_actor::tenants::{PoolPermit, Tenant};
 use lograft_actor::testing::{CLUSTER, Script, node};
@@ -283,4 +284,48 @@ async fn a_watch_set_that_waits_for_memory_ends_when_the_node_stops_or_loses_its
         let end = updates.next().now_or_never().expect("the stream ends at once");
         assert_eq!(end.unwrap().unwrap_err().reason, reason);
     }
+}
+
+fn watch_all() -> WatchCommand<()> {
+    let (range, filter) = (KeyRange::default(), EventFilter::ALL);
+    WatchCommand::Create { id: None, range, start: None, filter, progress: false, tag: () }
+}
+
+/// Waits for the error that ends a stream.
+async fn end<T>(mut items: BoxStream<'_, Result<T, Error>>) -> Error {
+    loop {
+        if let Err(error) = items.next().await.expect("the stream ends with an error") {
+            return error;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lagging_node_ends_and_refuses_every_call_that_follows_its_state() {
+    let fixture = Fixture::new(LONG_MS).await;
+    let (service, context) = (&fixture.service, &fixture.context("").await);
+    let grant = async || service.grant(context, None, 60_000, String::new()).await.unwrap().value;
+    let (holder, waiter) = (grant().await, grant().await);
+    service.campaign(context, b"lock", holder, "".into()).await.unwrap();
+    let calls = || {
+        let options = WatchOptions { filter: EventFilter::ALL, progress: true, coalesce: true };
+        let watch = service.watch(context, KeyRange::default(), WatchStart::Now, options);
+        let keep_alives = service.keep_alive_stream(context, stream::pending().boxed());
+        join_all([
+            end(stream::once(watch).try_flatten().boxed()).boxed(),
+            end(service.watch_set(context, stream::iter([Ok(watch_all())]).boxed(), false)).boxed(),
+            end(stream::once(keep_alives).try_flatten().boxed()).boxed(),
+            end(service.observe(context, "lock".into())).boxed(),
+            service.campaign(context, b"lock", waiter, "".into()).map(Result::unwrap_err).boxed(),
+        ])
+    };
+    let mut open = calls();
+    timeout(Duration::from_secs(60), &mut open).await.expect_err("the calls stay open");
+    service.handle().feed().set_lagging(true);
+    for calls in [open, calls()] {
+        let errors = timeout(Duration::from_secs(1), calls).await.expect("the calls end");
+        assert!(errors.iter().all(|error| error.reason == Reason::NodeLagging), "{errors:?}");
+    }
+    service.handle().feed().set_lagging(false);
+    timeout(Duration::from_secs(60), calls()).await.expect_err("new calls stay open");
 }

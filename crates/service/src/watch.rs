@@ -83,7 +83,7 @@ impl Service {
     ///
     /// # Errors
     /// Fails if the range is invalid, permission is denied, there are too many watches, the start revision was
-    /// compacted ([`Reason::Compacted`]), or no leader responds in time.
+    /// compacted ([`Reason::Compacted`]), the node is lagging, or no leader responds in time.
     pub async fn watch(
         &self,
         context: &RequestContext,
@@ -107,7 +107,7 @@ impl Service {
             let rest = next.is_ok().then_some(watch);
             Some((next, rest))
         });
-        Ok(self.while_authorized(context, StreamPermission::Read(range), batches.boxed()))
+        Ok(self.while_current(context, StreamPermission::Read(range), batches.boxed()))
     }
 
     /// Authorizes a watch and subscribes it to the change feed, alone or as a member of `group`.
@@ -120,6 +120,7 @@ impl Service {
         group: Option<&Arc<WakeGroup>>,
     ) -> Result<Watch, Error> {
         validate::range(&range, self.limits())?;
+        self.check_current()?;
         // Copy the bounds: a slice would keep the whole request in memory for as long as the watch lasts.
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };

@@ -45,7 +45,11 @@ impl Failure {
     pub(super) fn for_write(error: Error) -> Self {
         let is_unavailable = matches!(
             error.reason,
-            Reason::ShuttingDown | Reason::LeaderChanged | Reason::Bootstrapping | Reason::TooManyConnections
+            Reason::ShuttingDown
+                | Reason::LeaderChanged
+                | Reason::NodeLagging
+                | Reason::Bootstrapping
+                | Reason::TooManyConnections
         );
         if is_unavailable && error.outcome == Some(WriteOutcome::NotApplied) {
             return Self::Protocol(Code::Unavailable, "there is no connection available");

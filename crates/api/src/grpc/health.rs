@@ -1,9 +1,9 @@
 //! `grpc.health.v1`: whether a node is serving.
 //!
-//! A client service is SERVING while the node knows a leader and is not stopping: only then can it serve writes and
-//! linearizable reads. The peer service is SERVING while the node's actor responds: peers need it most when there is no
-//! leader. The empty service name stands for the port's main service (Kv or Raft), so a load balancer's default check
-//! reports on the service that it routes to.
+//! A client service is SERVING while the node knows a leader and is neither stopping nor lagging: only then can it
+//! serve writes and linearizable reads. The peer service is SERVING while the node's actor responds: peers need it most
+//! when there is no leader. The empty service name stands for the port's main service (Kv or Raft), so a load
+//! balancer's default check reports on the service that it routes to.
 //!
 //! Each check queries the node; nothing runs in the background. Health watches poll every [`WATCH_INTERVAL`] and share
 //! one status query.
@@ -101,7 +101,9 @@ async fn state(handle: NodeHandle) -> State {
 impl ServiceHealth {
     fn serving_status(self, handle: &NodeHandle, state: State) -> ServingStatus {
         match state {
-            _ if self.needs_leader && handle.is_leaving() => ServingStatus::NotServing,
+            _ if self.needs_leader && (handle.is_leaving() || handle.feed().is_lagging()) => {
+                ServingStatus::NotServing
+            }
             State::Led => ServingStatus::Serving,
             State::Leaderless if !self.needs_leader => ServingStatus::Serving,
             State::Leaderless | State::Stopped => ServingStatus::NotServing,

@@ -186,6 +186,7 @@ impl Node {
         match request {
             PeerRequest::Append(mut append) => {
                 self.on_peer_activity(from, effects);
+                self.lag_monitor.leader_committed(append.term, append.commit);
                 let clipped = self.credit.clip(&mut append.entries, &self.raft);
                 if clipped {
                     mark!(AppendClipped);

@@ -152,7 +152,7 @@ impl Service {
         };
         let updates =
             stream::try_unfold(Box::new(set), |mut set| async { Ok(Some((set.next().await?, set))) });
-        self.while_authorized(context, StreamPermission::Authenticated, updates.boxed())
+        self.while_current(context, StreamPermission::Authenticated, updates.boxed())
     }
 }
 

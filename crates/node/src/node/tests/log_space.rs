@@ -169,3 +169,22 @@ fn pitfall_96_each_clipped_append_is_answered_as_busy_whatever_its_id() {
         "the second append is answered as busy: {results:?}"
     );
 }
+
+#[test]
+fn a_follower_with_a_full_disk_lags_until_it_has_applied_the_leaders_commits() {
+    let mut bench = three_nodes();
+    let entries = vec![entry(1, 1, payload("k", "v"))];
+    let follow_for_5_s = |bench: &mut Bench, entries: &[Entry], commit| {
+        for _ in 0..5000 / bench.node.config.tick_ms {
+            bench.peer(N2, append(N2, 1, (0, 0), entries.to_vec(), commit));
+            bench.persist();
+            bench.ticks(1);
+        }
+        bench.node.is_lagging()
+    };
+    bench.report_credit(0, true);
+    assert!(!follow_for_5_s(&mut bench, &entries, 0), "nothing is committed");
+    assert!(follow_for_5_s(&mut bench, &[], 1));
+    bench.report_credit(PLENTY, false);
+    assert!(!follow_for_5_s(&mut bench, &entries, 1));
+}
