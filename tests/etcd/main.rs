@@ -12,6 +12,7 @@ mod cluster;
 mod election;
 mod gateway;
 mod kv;
+mod leader;
 mod lease;
 mod maintenance;
 mod watch;

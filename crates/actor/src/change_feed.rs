@@ -47,8 +47,7 @@ pub struct ChangeFeed {
     is_auth_enabled: AtomicBool,
     /// Notifies streams when the auth state changes.
     auth_changes: watch::Sender<()>,
-    /// Whether the node has had no leader for a long time.
-    is_leader_lost: watch::Sender<bool>,
+    leader: watch::Sender<LeaderState>,
     /// Whether the node cannot keep up with the committed entries.
     is_lagging: watch::Sender<bool>,
     slots: Arc<Pool>,
@@ -128,6 +127,20 @@ impl WakeGroup {
     }
 }
 
+/// Whether a node has a leader, or for how long it has had none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaderState {
+    /// The node knows the leader.
+    Known,
+    /// The node had a leader less than half an election timeout ago. A failover usually ends within that time.
+    Electing,
+    /// The node has had no leader for longer, or none since it started.
+    Missing,
+    /// The node has had no leader for three election timeouts. Streams that require one end only now, because clients
+    /// such as Kubernetes then rebuild their caches.
+    Lost,
+}
+
 /// Why a watch was rejected or terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FeedError {
@@ -170,7 +183,7 @@ impl ChangeFeed {
             state: Mutex::new(state),
             is_auth_enabled: AtomicBool::new(false),
             auth_changes: watch::Sender::default(),
-            is_leader_lost: watch::Sender::default(),
+            leader: watch::Sender::new(LeaderState::Known),
             is_lagging: watch::Sender::default(),
             slots: Pool::new(MAX_WATCHES),
             closing: CancellationToken::new(),
@@ -234,15 +247,14 @@ impl ChangeFeed {
         state.early.values().for_each(|alarm| alarm.ring());
     }
 
-    /// Records whether the node has had no leader for so long that its watches should move to another node.
-    pub fn set_leader_lost(&self, is_lost: bool) {
-        self.is_leader_lost.send_if_modified(|known| std::mem::replace(known, is_lost) != is_lost);
+    /// Records whether the node has a leader.
+    pub fn set_leader(&self, state: LeaderState) {
+        self.leader.send_if_modified(|known| std::mem::replace(known, state) != state);
     }
 
-    /// Waits until the node has had no leader for a long time; see [`Self::set_leader_lost`].
-    pub async fn leader_lost(&self) {
-        // The feed owns the sender, so the wait cannot fail.
-        drop(self.is_leader_lost.subscribe().wait_for(|is_lost| *is_lost).await);
+    /// Waits until the node's [`LeaderState`] is one that `is_awaited` accepts, and returns it.
+    pub async fn await_leader(&self, is_awaited: impl FnMut(&LeaderState) -> bool) -> LeaderState {
+        *self.leader.subscribe().wait_for(is_awaited).await.expect("the feed should own the sender")
     }
 
     /// Records whether the node cannot keep up with the committed entries: see [`lograft_node::Node::is_lagging`].

@@ -77,7 +77,7 @@ pub use outbox::{OutboundMessage, Outbox};
 pub use peer_queues::PeerQueueHandle;
 pub use peers::{ActorGone, PeerEvent, PeerHandle};
 
-use crate::change_feed::ChangeFeed;
+use crate::change_feed::{ChangeFeed, LeaderState};
 use crate::metrics::{Metrics, Stage};
 use crate::snapshot_files::SnapshotFiles;
 use crate::tasks::blocking;
@@ -88,10 +88,6 @@ pub const TICK_MS: u64 = 10;
 
 /// How long a node that is shutting down keeps running, at most, to answer pending requests.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
-
-/// Watches that require a leader end after the node has had none for this many election timeouts. Clients such as
-/// Kubernetes then rebuild their caches, so an ordinary election must not end them.
-const LEADERLESS_TIMEOUTS: u32 = 3;
 
 /// The interval between measurements of free disk space, in ticks: one second.
 const SPACE_TICKS: u32 = 1000 / TICK_MS as u32;
@@ -165,8 +161,8 @@ pub struct Actor {
     turn: u64,
     /// The most recent known leader. The leader-changes metric is incremented when a different node becomes the leader.
     leader: Option<NodeId>,
-    /// When the node last knew a leader, or started.
-    had_leader_at: Instant,
+    /// When the node last knew a leader; `None` if it has known none since it started.
+    had_leader_at: Option<Instant>,
     election_timeout: Duration,
 }
 
@@ -204,6 +200,7 @@ impl Actor {
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
         let feed = Arc::new(ChangeFeed::new(node.current_header()));
+        feed.set_leader(LeaderState::Missing);
         // Publish the auth state before any request can be served.
         feed.publish(node.current_header(), node.store().enabled_access(), node.loaded_store());
         let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
@@ -237,7 +234,7 @@ impl Actor {
             metrics,
             turn: 0,
             leader: None,
-            had_leader_at: Instant::now(),
+            had_leader_at: None,
             election_timeout,
         };
         (actor, handle, peer_handle, begins)
@@ -540,10 +537,7 @@ impl Actor {
             self.jobs.discard(store);
         }
         self.feed.set_lagging(self.node.is_lagging());
-        if self.node.raft().leader().is_some() {
-            self.had_leader_at = now;
-        }
-        self.feed.set_leader_lost(now > self.had_leader_at + self.election_timeout * LEADERLESS_TIMEOUTS);
+        self.publish_leader(now);
         for (token, result) in take(&mut effects.client_responses) {
             let request =
                 self.requests.remove(token.0).expect("the node must respond to each request only once");
@@ -577,6 +571,19 @@ impl Actor {
             }
         }
         self.start_background_jobs(effects, now);
+    }
+
+    fn publish_leader(&mut self, now: Instant) {
+        let has_leader = self.node.raft().leader().is_some();
+        if has_leader {
+            self.had_leader_at = Some(now);
+        }
+        self.feed.set_leader(match self.had_leader_at {
+            _ if has_leader => LeaderState::Known,
+            Some(at) if now < at + self.election_timeout / 2 => LeaderState::Electing,
+            Some(at) if now > at + self.election_timeout * 3 => LeaderState::Lost,
+            Some(_) | None => LeaderState::Missing,
+        });
     }
 
     /// Starts the disk I/O and other slow work in `effects` on background threads.

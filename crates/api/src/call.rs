@@ -91,6 +91,7 @@ impl Session {
             },
             size_bytes: admit.extra_bytes + path_bytes + header_bytes.sum::<usize>(),
             timeout,
+            requires_leader: is_etcd && etcd::requires_leader(&parts.headers),
             trace: trace.clone(),
         };
         let (result, reservation) = match service.admit(&self.connection, head).await {

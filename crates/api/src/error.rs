@@ -77,7 +77,8 @@ pub(crate) fn metadata(error: &Error) -> MetadataMap {
             Detail::OldestRevision(_)
             | Detail::NoCredentials
             | Detail::InsecureToken
-            | Detail::UnknownCertificate,
+            | Detail::UnknownCertificate
+            | Detail::LeaderRequired,
         )
         | None => {}
     }
@@ -93,7 +94,8 @@ pub(crate) const fn oldest_revision(error: &Error) -> Option<u64> {
             | Detail::Cluster(_)
             | Detail::NoCredentials
             | Detail::InsecureToken
-            | Detail::UnknownCertificate,
+            | Detail::UnknownCertificate
+            | Detail::LeaderRequired,
         )
         | None => None,
     }
@@ -126,7 +128,8 @@ pub(crate) fn pipeline_error(error: &Error) -> v1::PipelineError {
                 | Detail::Cluster(_)
                 | Detail::NoCredentials
                 | Detail::InsecureToken
-                | Detail::UnknownCertificate,
+                | Detail::UnknownCertificate
+                | Detail::LeaderRequired,
             )
             | None => None,
         },

@@ -20,6 +20,8 @@ mod output;
 mod tests;
 mod watch;
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
@@ -29,15 +31,15 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use lograft_kv::{KeyRange, VersionedValue};
 use lograft_node::Header;
 use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
-use lograft_service::Error;
+use lograft_service::{Error, Reason};
 use prost::Message;
 
 use crate::call::Audience::{self, Public, Users};
 use crate::call::{Admit, Call};
 use crate::decode_guard::{self, Nesting};
 use crate::error::shorten;
-use crate::grpc::SizeLimit;
 use crate::grpc::transport::Messages;
+use crate::grpc::{SizeLimit, deadline};
 use crate::{Served, Session};
 pub(crate) use auth::authorization;
 use error::Failure;
@@ -72,8 +74,6 @@ enum Kind {
 struct Input {
     messages: Messages<Bytes>,
     nesting: Option<&'static Nesting>,
-    /// Whether the client asked for streams to fail if the node has no leader.
-    requires_leader: bool,
 }
 
 /// The messages of a response stream.
@@ -163,6 +163,8 @@ pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'stat
 }
 
 pub(crate) fn error_response<B>(request: &Request<B>, error: &Error) -> Response<Body> {
+    let is_leaderless = error.reason == Reason::Bootstrapping && requires_leader(request.headers());
+    let error = if is_leaderless { &Error::leader_required() } else { error };
     if crate::grpc::is_grpc(request) {
         grpc::rejection(request.uri().path(), error)
     } else {
@@ -184,19 +186,24 @@ impl Method {
         }
     }
 
-    /// Runs the handler on the messages of a request with these headers.
-    fn call(
-        &self,
-        call: Call,
-        requires_leader: bool,
-        messages: Messages<Bytes>,
-    ) -> BoxFuture<'static, Result<Output, Failure>> {
-        (self.handler)(call, Input { messages, nesting: self.nesting, requires_leader })
+    /// Returns how long the node may work on a request. As in etcd, that is until the client's deadline, so that the
+    /// client reports its own timeout. A waiting call ends earlier, to leave its queue before the client gives up.
+    fn timeout(&self, headers: &HeaderMap) -> Option<Duration> {
+        if self.kind == Kind::Waiting {
+            deadline::timeout(headers)
+        } else {
+            deadline::client_timeout(headers)
+        }
+    }
+
+    /// Runs the handler on the messages of a request.
+    fn call(&self, call: Call, messages: Messages<Bytes>) -> BoxFuture<'static, Result<Output, Failure>> {
+        (self.handler)(call, Input { messages, nesting: self.nesting })
     }
 }
 
 /// Whether a request has the metadata `hasleader`, directly or in the gateway's form.
-fn requires_leader(headers: &HeaderMap) -> bool {
+pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
     ["hasleader", "grpc-metadata-hasleader"]
         .iter()
         .any(|name| headers.get(*name).is_some_and(|value| value == "true"))
@@ -238,20 +245,19 @@ impl Input {
         Ok(Output::stream(handler(call, self.only().await?).await?))
     }
 
-    /// The handler's last argument is [`Self::requires_leader`].
     async fn bidirectional<Req, Resp, F>(
         self,
         call: Call,
-        handler: fn(Call, Messages<Req>, bool) -> F,
+        handler: fn(Call, Messages<Req>) -> F,
     ) -> Result<Output, Failure>
     where
         Req: Message + Default + 'static,
         Resp: Message + 'static,
         F: Future<Output = Result<Responses<Resp>, Failure>>,
     {
-        let Self { messages, nesting, requires_leader } = self;
+        let Self { messages, nesting } = self;
         let requests = messages.map(move |message| decode(nesting, message?)).boxed();
-        Ok(Output::stream(handler(call, requests, requires_leader).await?))
+        Ok(Output::stream(handler(call, requests).await?))
     }
 }
 

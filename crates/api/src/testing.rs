@@ -85,6 +85,7 @@ pub(crate) async fn call(
         authorization: authorization.map(str::as_bytes),
         size_bytes: 0,
         timeout,
+        requires_leader: false,
         trace: None,
     };
     let context = session.front_end.service.admit(&session.connection, head).await?;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use lograft_actor::change_feed::LeaderState;
 use lograft_actor::traces::Trace;
 use lograft_node::limits::KIB;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::admission::{Account, RequestKind};
 use crate::authorizer::Permission;
@@ -38,6 +39,9 @@ pub struct RequestHead<'a> {
     pub size_bytes: usize,
     /// The client's timeout, if the request carries one.
     pub timeout: Option<Duration>,
+    /// Whether the request fails at once if the node has no leader, as with etcd's `hasleader`. An open stream then
+    /// fails if the node loses its leader.
+    pub requires_leader: bool,
     /// The request's span, if it is traced.
     pub trace: Option<Trace>,
 }
@@ -52,6 +56,8 @@ pub struct RequestContext {
     /// The client's own deadline. Backups and snapshots are limited by it alone, not by `--request-timeout`.
     pub(crate) client_deadline: Option<Instant>,
     pub(crate) request_timeout: Duration,
+    /// See [`RequestHead::requires_leader`].
+    pub(crate) requires_leader: bool,
     pub(crate) reservation: Reservation,
     pub(crate) trace: Option<Trace>,
     /// The request's HTTP method and path; `None` if there is no audit log.
@@ -69,13 +75,19 @@ impl Service {
     /// An unauthenticated request is admitted with memory from a separate pool. The operation itself denies it later.
     ///
     /// # Errors
-    /// Fails with [`crate::Reason::Overloaded`] if no memory can be reserved.
+    /// Fails with [`crate::Reason::Overloaded`] if no memory can be reserved, or with [`Error::leader_required`].
     pub async fn admit(
         &self,
         connection: &Arc<Connection>,
         head: RequestHead<'_>,
     ) -> Result<RequestContext, Error> {
         let context = self.admit_locally(connection, &head)?;
+        if head.requires_leader {
+            let elected = self.handle().feed().await_leader(|state| *state != LeaderState::Electing);
+            if Box::pin(timeout_at(context.deadline, elected)).await != Ok(LeaderState::Known) {
+                return Err(Error::leader_required());
+            }
+        }
         if context.unauthenticated.is_none() {
             return Ok(context);
         }
@@ -115,6 +127,7 @@ impl Service {
             deadline: now + head.timeout.map_or(request_timeout, |timeout| timeout.min(request_timeout)),
             client_deadline: head.timeout.and_then(|timeout| now.checked_add(timeout)),
             request_timeout,
+            requires_leader: head.requires_leader,
             reservation,
             trace: head.trace.clone(),
             audit_line: self.0.audit.is_logged().then(|| format!("{} {}", head.line.0, head.line.1).into()),
@@ -148,6 +161,7 @@ impl Service {
             deadline: received + stream.capped_timeout(timeout),
             client_deadline: timeout.and_then(|timeout| received.checked_add(timeout)),
             request_timeout,
+            requires_leader: false,
             trace: None,
             audit_line: stream.audit_line.clone(),
             admitted_user: identity.user.or_else(|| stream.admitted_user.clone()),

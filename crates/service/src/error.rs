@@ -47,6 +47,8 @@ pub enum Detail {
     InsecureToken,
     /// With [`Reason::Unauthenticated`]: the client certificate is valid, but its common name matches no user.
     UnknownCertificate,
+    /// With [`Reason::NoLeader`]: the client asked for the request to fail if the node has no leader.
+    LeaderRequired,
 }
 
 /// The error of a request. See the [module](self).
@@ -127,6 +129,11 @@ impl Error {
     /// value.
     pub(crate) fn overloaded(what: &'static str, limit: usize) -> Self {
         RequestError::Overloaded { what, limit }.into()
+    }
+
+    /// Creates the error for a request that [requires a leader](crate::RequestHead::requires_leader).
+    pub fn leader_required() -> Self {
+        Self::rejected(Reason::NoLeader, "the node has no leader").with_detail(Detail::LeaderRequired)
     }
 
     /// Creates the error for history that is no longer available. `problem` says what is missing.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use lograft_actor::change_feed::LeaderState;
 use lograft_actor::tasks::spawn;
 use lograft_kv::KeyRange;
 use lograft_types::Reason;
@@ -57,8 +58,8 @@ impl Service {
     }
 
     /// Like [`Self::while_authorized`], for a stream that follows the present state, such as a watch. It also ends
-    /// once the node is lagging, so that its client moves to another node. The caller must [`Self::check_current`]
-    /// first.
+    /// once the node is lagging, or has lost a leader that the request requires, so that its client moves to another
+    /// node. The caller must [`Self::check_current`] first.
     pub(crate) fn while_current<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -67,10 +68,14 @@ impl Service {
     ) -> BoxStream<'static, Result<T, Error>> {
         let (service, context) = (self.clone(), context.next_step());
         until(items, async move {
+            let feed = service.handle().feed();
             tokio::select! {
                 biased;
                 error = service.revoked(&context, permission) => error,
                 error = service.fallen_behind() => error,
+                _ = feed.await_leader(|state| *state == LeaderState::Lost), if context.requires_leader => {
+                    Error::leader_required()
+                }
             }
         })
     }

@@ -6,6 +6,7 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use lograft_actor::RequestOptions;
+use lograft_actor::change_feed::LeaderState;
 use lograft_actor::tenants::{PoolPermit, Tenant};
 use lograft_actor::testing::{CLUSTER, Script, node};
 use lograft_kv::{AccessChange, Attachment, Command, EventFilter, KeyPermission, KeyRange, Role};
@@ -86,6 +87,7 @@ impl Fixture {
             authorization: None,
             size_bytes: 0,
             timeout: None,
+            requires_leader: true,
             trace: None,
         };
         self.service.admit(&connection, head).await.unwrap()
@@ -268,7 +270,7 @@ async fn a_watch_set_that_waits_for_memory_ends_when_the_node_stops_or_loses_its
             progress: false,
             tag: (),
         };
-        let mut updates = fixture.service.watch_set(&context, stream::iter([Ok(create)]).boxed(), true);
+        let mut updates = fixture.service.watch_set(&context, stream::iter([Ok(create)]).boxed());
         assert!(matches!(updates.next().await, Some(Ok((_, WatchUpdate::Created(_))))));
         // The set may yield to other tasks before it reaches the wait.
         for _ in 0..10 {
@@ -277,12 +279,11 @@ async fn a_watch_set_that_waits_for_memory_ends_when_the_node_stops_or_loses_its
         }
         let feed = fixture.service.handle().feed();
         if reason == Reason::NoLeader {
-            feed.set_leader_lost(true)
+            feed.set_leader(LeaderState::Lost)
         } else {
             feed.close()
         }
-        let end = updates.next().now_or_never().expect("the stream ends at once");
-        assert_eq!(end.unwrap().unwrap_err().reason, reason);
+        assert_eq!(end(updates).await.reason, reason);
     }
 }
 
@@ -313,7 +314,7 @@ async fn a_lagging_node_ends_and_refuses_every_call_that_follows_its_state() {
         let keep_alives = service.keep_alive_stream(context, stream::pending().boxed());
         join_all([
             end(stream::once(watch).try_flatten().boxed()).boxed(),
-            end(service.watch_set(context, stream::iter([Ok(watch_all())]).boxed(), false)).boxed(),
+            end(service.watch_set(context, stream::iter([Ok(watch_all())]).boxed())).boxed(),
             end(stream::once(keep_alives).try_flatten().boxed()).boxed(),
             end(service.observe(context, "lock".into())).boxed(),
             service.campaign(context, b"lock", waiter, "".into()).map(Result::unwrap_err).boxed(),
@@ -328,4 +329,15 @@ async fn a_lagging_node_ends_and_refuses_every_call_that_follows_its_state() {
     }
     service.handle().feed().set_lagging(false);
     timeout(Duration::from_secs(60), calls()).await.expect_err("new calls stay open");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_requires_a_leader_waits_for_a_failover() {
+    let fixture = Fixture::new(LONG_MS).await;
+    let feed = fixture.service.handle().feed();
+    feed.set_leader(LeaderState::Electing);
+    let mut admitted = Box::pin(fixture.context(""));
+    timeout(Duration::from_millis(100), &mut admitted).await.expect_err("the request waits");
+    feed.set_leader(LeaderState::Known);
+    admitted.await;
 }

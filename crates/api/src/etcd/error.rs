@@ -32,7 +32,6 @@ impl Failure {
     pub(super) const KEY_NOT_FOUND: Self = Self::invalid("etcdserver: key not found");
     pub(super) const LEASE_NOT_FOUND: Self = Self::Protocol(Code::NotFound, LEASE_NOT_FOUND);
     pub(super) const COMPACTED: Self = Self::Protocol(Code::OutOfRange, COMPACTED);
-    pub(super) const NO_LEADER: Self = Self::Protocol(Code::Unavailable, NO_LEADER);
 
     pub(super) const fn invalid(text: &'static str) -> Self {
         Self::Protocol(Code::InvalidArgument, text)
@@ -57,14 +56,12 @@ impl Failure {
         error.into()
     }
 
-    /// Converts the error that ends a stream. Clients resume a stream elsewhere after any UNAVAILABLE, except for "no
-    /// leader", which is reserved for those that asked for it.
+    /// Converts the error that ends a stream. Clients resume a stream elsewhere only after UNAVAILABLE.
     pub(super) fn for_stream(error: Error) -> Self {
-        match error.reason {
-            Reason::NoLeader | Reason::Bootstrapping | Reason::Overloaded => {
-                Self::Protocol(Code::Unavailable, TIMED_OUT)
-            }
-            _ => error.into(),
+        if error.reason == Reason::Overloaded {
+            Self::Protocol(Code::Unavailable, TIMED_OUT)
+        } else {
+            error.into()
         }
     }
 
@@ -122,9 +119,12 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         Reason::DiskFull | Reason::QuotaExceeded => {
             (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
         }
-        Reason::NoLeader | Reason::Bootstrapping => (Code::Unavailable, NO_LEADER),
+        // Clients treat this error as final, so it is reserved for those that asked for it.
+        Reason::NoLeader if error.detail == Some(Detail::LeaderRequired) => (Code::Unavailable, NO_LEADER),
         Reason::LeaderChanged => (Code::Unavailable, "etcdserver: leader changed"),
-        Reason::OutcomeUnknown | Reason::NodeLagging => (Code::Unavailable, TIMED_OUT),
+        Reason::NoLeader | Reason::Bootstrapping | Reason::OutcomeUnknown | Reason::NodeLagging => {
+            (Code::Unavailable, TIMED_OUT)
+        }
         Reason::ShuttingDown => (Code::Unavailable, "etcdserver: server stopped"),
         Reason::InvalidRequest
         | Reason::KeyTooLarge

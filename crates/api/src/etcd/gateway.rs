@@ -24,9 +24,8 @@ use tonic::{Code, Status};
 use super::error::{Failure, status};
 use super::grpc::not_offered;
 use super::output::{Encoded, Output};
-use super::{Kind, METHODS, Method, Responses, requires_leader};
+use super::{Kind, METHODS, Method, Responses};
 use crate::call::{Admit, Audience, Call};
-use crate::grpc::deadline;
 use crate::grpc::transport::{Messages, PREFIX_BYTES, read_ahead};
 use crate::http::body::{self, BodyLimit};
 use crate::http::{foreign_origin, is_foreign, protect_from_browsers, respond};
@@ -73,7 +72,7 @@ pub(super) fn strip_prefix(path: &str) -> Option<&str> {
 pub(super) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'static, Served> {
     let served = match route(&request) {
         Ok(method) => {
-            let timeout = deadline::timeout(request.headers());
+            let timeout = method.timeout(request.headers());
             let handler = move |call, parts, body| async move {
                 let response = exchange(method, call, parts, body).await;
                 Ok(response.unwrap_or_else(|failure| status_response(&failure.status())))
@@ -115,7 +114,7 @@ async fn exchange(
 ) -> Result<Response<Body>, Failure> {
     let descriptor = json::descriptor(method);
     let requests = read_requests(method, descriptor.input(), &mut call, &parts, body).await?;
-    let body = match method.call(call.clone(), requires_leader(&parts.headers), requests).await? {
+    let body = match method.call(call.clone(), requests).await? {
         Output::Message(Encoded(message)) => {
             let message = message.slice(PREFIX_BYTES..);
             Body::from(json::offload_write(&call, descriptor.output(), message, ["", ""]).await)

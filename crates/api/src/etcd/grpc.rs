@@ -23,9 +23,8 @@ use tonic::{Code, Status};
 
 use super::error::{Failure, status};
 use super::output::{Encoded, Output, Skeleton, chunk, prefix};
-use super::{Kind, METHODS, requires_leader};
+use super::{Kind, METHODS};
 use crate::call::{Admit, Audience, Call};
-use crate::grpc::deadline;
 use crate::grpc::transport::{read_ahead, read_message, split_messages};
 use crate::{Served, Session};
 
@@ -41,8 +40,7 @@ pub(super) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'stat
         let admit = Admit { label: "other", audience: Audience::Public, is_stream: false, extra_bytes: 0 };
         return session.exchange(admit, None, request, error_response, |_, _, _| ready(Err(error))).boxed();
     };
-    let (timeout, requires_leader) =
-        (deadline::timeout(request.headers()), requires_leader(request.headers()));
+    let timeout = method.timeout(request.headers());
     let handler = move |mut call: Call, parts, body| async move {
         let (request, max_bytes) = if method.kind == Kind::Bidirectional {
             let body = read_ahead(body, call.context.reservation().clone());
@@ -50,7 +48,7 @@ pub(super) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'stat
         } else {
             read_message(&mut call, method.limit, parts, body).await?
         };
-        let output = method.call(call, requires_leader, split_messages(request, max_bytes)?).await;
+        let output = method.call(call, split_messages(request, max_bytes)?).await;
         Ok(output.and_then(respond).unwrap_or_else(|failure| failure.status().into_http()))
     };
     let render = if method.kind == Kind::Bidirectional { stream_error_response } else { error_response };

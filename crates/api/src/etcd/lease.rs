@@ -1,6 +1,6 @@
 //! The Lease service. TTLs are whole seconds, and ids are signed: both APIs use the same 64 bits.
 
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{StreamExt, TryStreamExt};
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_service::{KeptAlive, Reply};
 use lograft_types::LeaseId;
@@ -45,20 +45,11 @@ pub(super) async fn revoke(
 pub(super) async fn keep_alive(
     call: Call,
     requests: Messages<pb::LeaseKeepAliveRequest>,
-    requires_leader: bool,
 ) -> Result<Responses<pb::LeaseKeepAliveResponse>, Failure> {
     let leases = requests.map_ok(|request| LeaseId::new(request.id.cast_unsigned())).boxed();
     let renewals =
         call.service().keep_alive_stream(&call.context, leases).await.map_err(Failure::for_stream)?;
-    let responses = stream::try_unfold((call, renewals), move |(call, mut renewals)| async move {
-        let renewal = tokio::select! {
-            biased;
-            () = call.service().handle().feed().leader_lost(), if requires_leader => return Err(Failure::NO_LEADER),
-            renewal = renewals.try_next() => renewal.map_err(Failure::for_stream)?,
-        };
-        Ok(renewal.map(|renewal| (kept_alive(renewal), (call, renewals))))
-    });
-    Ok(responses.boxed())
+    Ok(renewals.map_ok(kept_alive).map_err(Failure::for_stream).boxed())
 }
 
 fn kept_alive(reply: Reply<KeptAlive>) -> pb::LeaseKeepAliveResponse {

@@ -36,12 +36,16 @@ fn every_method_in_the_descriptors_has_a_row_that_matches_it() {
 #[test]
 fn a_rejection_by_the_port_lets_clients_retry_elsewhere() {
     let error = Error::rejected(lograft_service::Reason::Bootstrapping, "bootstrapping");
-    let rejection = |path| {
-        let status = tonic::Status::from_header_map(grpc::rejection(path, &error).headers()).unwrap();
+    let rejection = |path: &str, hasleader| {
+        let request =
+            Request::post(path).header("content-type", "application/grpc").header("hasleader", hasleader);
+        let response = error_response(&request.body(()).unwrap(), &error);
+        let status = tonic::Status::from_header_map(response.headers()).unwrap();
         assert_eq!(status.code(), tonic::Code::Unavailable, "{path}");
         status.message().to_owned()
     };
-    assert_eq!(rejection("/etcdserverpb.KV/Range"), "etcdserver: no leader");
-    assert_eq!(rejection("/etcdserverpb.KV/Put"), "there is no connection available");
-    assert_eq!(rejection("/etcdserverpb.Watch/Watch"), "etcdserver: request timed out");
+    assert_eq!(rejection("/etcdserverpb.KV/Range", ""), "etcdserver: request timed out");
+    assert_eq!(rejection("/etcdserverpb.KV/Put", ""), "there is no connection available");
+    assert_eq!(rejection("/etcdserverpb.Watch/Watch", ""), "etcdserver: request timed out");
+    METHODS.iter().for_each(|method| assert_eq!(rejection(method.path, "true"), "etcdserver: no leader"));
 }

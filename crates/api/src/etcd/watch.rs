@@ -10,7 +10,7 @@ use lograft_proto::etcd::etcdserverpb::watch_create_request::FilterType;
 use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft_proto::etcd::mvccpb::event::EventType;
 use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
-use lograft_service::{Error, Reason, WatchCommand, WatchRefusal, WatchUpdate};
+use lograft_service::{Error, WatchCommand, WatchRefusal, WatchUpdate};
 use lograft_types::Revision;
 
 use super::error::{Failure, status};
@@ -31,15 +31,9 @@ struct AcceptsFragments(bool);
 pub(super) async fn watch(
     call: Call,
     requests: Messages<pb::WatchRequest>,
-    requires_leader: bool,
 ) -> Result<Responses<pb::WatchResponse>, Failure> {
     let commands = requests.try_filter_map(|request| ready(Ok(request.request_union.map(command))));
-    let updates = call.service().watch_set(&call.context, commands.boxed(), requires_leader);
-    let updates = updates.map_err(|error| match error.reason {
-        // Only a stream that requires a leader ends with this reason.
-        Reason::NoLeader => Failure::NO_LEADER,
-        _ => Failure::for_stream(error),
-    });
+    let updates = call.service().watch_set(&call.context, commands.boxed()).map_err(Failure::for_stream);
     Ok(updates.map_ok(|(at, update)| stream::iter(responses(at, update)).map(Ok)).try_flatten().boxed())
 }
 

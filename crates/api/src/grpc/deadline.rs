@@ -12,7 +12,12 @@ const MAX_MARGIN: Duration = Duration::from_millis(250);
 
 /// Returns how long the node may work on a request; `None` if the `grpc-timeout` header is missing or malformed.
 pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
-    parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?).map(without_margin)
+    client_timeout(headers).map(without_margin)
+}
+
+/// Returns how long the client waits; `None` if the `grpc-timeout` header is missing or malformed.
+pub(crate) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
+    parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?)
 }
 
 /// Returns the client's timeout minus a margin of one fifth (at most 250 ms). The margin lets the response arrive

@@ -32,6 +32,7 @@ async fn try_to_disable(service: &Service) -> Result<(), Error> {
         authorization: None,
         size_bytes: 0,
         timeout: None,
+        requires_leader: false,
         trace: None,
     };
     let context = service.admit(&Admission::new(service.limits()).connect(Remote::default()), head).await?;

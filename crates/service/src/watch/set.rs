@@ -91,7 +91,6 @@ struct WatchSet<T> {
     context: RequestContext,
     /// `None` once the client has closed its side. The watches continue.
     commands: Option<BoxStream<'static, Result<WatchCommand<T>, Error>>>,
-    requires_leader: bool,
     group: Arc<WakeGroup>,
     /// By the id of their subscription.
     members: BTreeMap<u64, Member<T>>,
@@ -125,20 +124,16 @@ struct Member<T> {
 impl Service {
     /// Serves a stream of watches. A watch never receives a diff: it gets exact events, or ends as compacted.
     ///
-    /// The stream ends with its first error, after which the client can resume its watches on any node. With
-    /// `requires_leader`, it fails with [`Reason::NoLeader`] once the node has had no leader for three election
-    /// timeouts.
+    /// The stream ends with its first error, after which the client can resume its watches on any node.
     pub fn watch_set<T: Clone + Send + 'static>(
         &self,
         context: &RequestContext,
         commands: BoxStream<'static, Result<WatchCommand<T>, Error>>,
-        requires_leader: bool,
     ) -> BoxStream<'static, Result<Update<T>, Error>> {
         let set = WatchSet {
             service: self.clone(),
             context: context.next_step(),
             commands: Some(commands),
-            requires_leader,
             group: Arc::default(),
             members: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
@@ -172,9 +167,6 @@ impl<T: Clone + Send> WatchSet<T> {
             tokio::select! {
                 biased;
                 () = feed.closed() => return Err(FeedError::Closed.into()),
-                () = feed.leader_lost(), if self.requires_leader => {
-                    return Err(Error::new(Reason::NoLeader, "watch canceled: the node has no leader"));
-                }
                 result = self.step() => result?,
             }
         }
