@@ -49,3 +49,13 @@ fn a_rejection_by_the_port_lets_clients_retry_elsewhere() {
     assert_eq!(rejection("/etcdserverpb.Watch/Watch", ""), "etcdserver: request timed out");
     METHODS.iter().for_each(|method| assert_eq!(rejection(method.path, "true"), "etcdserver: no leader"));
 }
+
+#[test]
+fn only_a_write_that_was_not_applied_fails_with_too_many_requests() {
+    let message = |outcome| {
+        let error = Error::new(Reason::Overloaded, "").with_outcome(outcome);
+        Failure::for_write(error).status().message().to_owned()
+    };
+    assert_eq!(message(lograft_service::WriteOutcome::NotApplied), "etcdserver: too many requests");
+    assert_eq!(message(lograft_service::WriteOutcome::Unknown), "etcdserver: request timed out");
+}
