@@ -131,3 +131,33 @@ async fn any_user_may_discover_the_cluster_but_not_operate_it_or_lock_foreign_ke
     let foreign: pb::LeaseTimeToLiveResponse = ann.call("Lease/LeaseTimeToLive", request).await.unwrap();
     assert_eq!(foreign.ttl, -1);
 }
+
+#[tokio::test]
+async fn a_watch_without_a_valid_token_is_canceled_and_reveals_nothing() {
+    let cluster = Cluster::start(1, &[]).await;
+    cluster.enable_auth().await;
+    for (token, reason) in [
+        ("AbCdEf.42", "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"),
+        ("", "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"),
+    ] {
+        let (requests, mut responses) =
+            cluster.nodes[0].with("token", token).stream("Watch/Watch").await.unwrap();
+        // The second range is empty, which only an authenticated client is told.
+        for range_end in ["c", "a"] {
+            let create =
+                pb::WatchCreateRequest { key: bytes("b"), range_end: bytes(range_end), ..Default::default() };
+            requests
+                .send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+                .unwrap();
+            let expected = pb::WatchResponse {
+                header: Some(pb::ResponseHeader::default()),
+                watch_id: -1,
+                created: true,
+                canceled: true,
+                cancel_reason: reason.to_owned(),
+                ..Default::default()
+            };
+            assert_eq!(next::<pb::WatchResponse>(&mut responses).await.unwrap(), expected);
+        }
+    }
+}

@@ -1,6 +1,7 @@
 //! Request handling shared by gRPC and HTTP: admission, reading the body, and metrics.
 
 use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -8,17 +9,22 @@ use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{Request, Response};
 use bytes::{Bytes, BytesMut};
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, stream};
 use lograft_actor::traces::TRACEPARENT;
 use lograft_node::Limits;
 use lograft_service::{Error, MethodPolicy, Reason, RequestContext, RequestHead, Service};
+use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::code_name;
+use crate::grpc::transport::Messages;
 use crate::{FrontEnd, Served, Session, etcd};
 
 /// The memory overhead of a header map entry, in addition to its name and value.
 const HEADER_OVERHEAD_BYTES: usize = 128;
+
+/// What a message of a stream counts towards the allowance of an unauthenticated client, in addition to its size.
+const MESSAGE_OVERHEAD_BYTES: usize = 32;
 
 /// Which clients may call a method, and on which listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +134,23 @@ impl Call {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> {
         lograft_service::offload(&self.context, bytes, work)
+    }
+
+    /// Yields the messages of a client stream. Each counts against the task's budget, so that a flood of them yields to
+    /// other tasks, and against the allowance of an unauthenticated client.
+    pub(crate) fn metered(&self, mut messages: Messages<Bytes>) -> Messages<Bytes> {
+        let (call, mut total_bytes) = (self.clone(), 0_usize);
+        let metered = stream::poll_fn(move |context| {
+            let budget = ready!(poll_proceed(context));
+            let message = ready!(messages.poll_next_unpin(context));
+            budget.made_progress();
+            Poll::Ready(message.map(|message| {
+                let message = message?;
+                total_bytes = total_bytes.saturating_add(MESSAGE_OVERHEAD_BYTES + message.len());
+                call.service().check_allowance(&call.context, total_bytes).map(|()| message)
+            }))
+        });
+        metered.boxed()
     }
 
     /// Reads a whole request body within `--request-timeout`. The memory reservation grows with the bytes received, not

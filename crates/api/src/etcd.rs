@@ -172,6 +172,12 @@ pub(crate) fn error_response<B>(request: &Request<B>, error: &Error) -> Response
     }
 }
 
+/// Returns the gRPC path of each method, with its paths in the gateway.
+#[cfg(test)]
+pub(crate) fn paths() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
+    METHODS.iter().map(|method| (method.path, method.gateway))
+}
+
 pub(crate) fn metric_labels() -> impl Iterator<Item = &'static str> {
     METHODS.iter().map(|method| method.label)
 }

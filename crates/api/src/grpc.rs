@@ -190,6 +190,11 @@ pub(crate) fn is_method(path: &str) -> bool {
     METHODS.iter().any(|method| method.path == path)
 }
 
+#[cfg(test)]
+pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
+    METHODS.iter().map(|method| method.path)
+}
+
 pub(crate) fn metric_labels() -> impl Iterator<Item = &'static str> {
     METHODS.iter().map(|method| method.label)
 }

@@ -152,6 +152,11 @@ impl Route {
     }
 }
 
+#[cfg(test)]
+pub(crate) fn paths() -> impl Iterator<Item = (Method, &'static str)> {
+    ROUTES.iter().map(|route| (route.method.clone(), route.path))
+}
+
 pub(crate) fn router() -> Router {
     let paths = ROUTES.chunk_by(|one, next| one.path == next.path);
     let router = paths.fold(Router::new(), |router, routes| {

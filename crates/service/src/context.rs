@@ -11,10 +11,11 @@ use tokio::time::{Instant, timeout_at};
 use crate::admission::{Account, RequestKind};
 use crate::authorizer::Permission;
 use crate::principal::Principal;
-use crate::{Connection, Error, Reservation, Service, WriteOutcome};
+use crate::{Connection, Error, Reason, Reservation, Service, WriteOutcome};
 
-/// The largest request body that is read from an unauthenticated client. Requests up to this size are decoded before
-/// they are denied, so that the error has a precise write outcome and the audit log names the keys.
+/// How much of a request is read from an unauthenticated client, as received and after decompression. Requests up to
+/// this size are decoded before they are denied, so that the error has a precise write outcome and the audit log names
+/// the keys.
 const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 16 * KIB;
 
 /// The admission policy of an API method. There is no default: each front end must declare it for every method.
@@ -65,8 +66,10 @@ pub struct RequestContext {
     /// The user that the request authenticated as when it arrived. If the token is later removed while a stream is
     /// open, the audit log records the denial under this name.
     pub(crate) admitted_user: Option<Arc<str>>,
-    /// The authentication error, if authentication failed.
+    /// The authentication error, if authentication failed and the method needs it.
     unauthenticated: Option<Box<Error>>,
+    /// Whether authentication failed, even if the method is public.
+    is_restricted: bool,
 }
 
 impl Service {
@@ -75,7 +78,7 @@ impl Service {
     /// An unauthenticated request is admitted with memory from a separate pool. The operation itself denies it later.
     ///
     /// # Errors
-    /// Fails with [`crate::Reason::Overloaded`] if no memory can be reserved, or with [`Error::leader_required`].
+    /// Fails with [`Reason::Overloaded`] if no memory can be reserved, or with [`Error::leader_required`].
     pub async fn admit(
         &self,
         connection: &Arc<Connection>,
@@ -116,6 +119,7 @@ impl Service {
         let identity = self.0.authorizer.authenticate(&principal, remote);
         let is_anonymous =
             remote.is_observer || identity.denial.is_some() || is_public && identity.user.is_none();
+        let is_restricted = identity.denial.is_some();
         let denial = identity.denial.filter(|_| !is_public);
         let kind = if is_stream { RequestKind::Stream } else { RequestKind::Unary };
         let account = Account { tenant: identity.tenant, is_anonymous, kind };
@@ -132,6 +136,7 @@ impl Service {
             trace: head.trace.clone(),
             audit_line: self.0.audit.is_logged().then(|| format!("{} {}", head.line.0, head.line.1).into()),
             admitted_user: identity.user,
+            is_restricted,
             // This error reports an unknown write outcome, because it is used to reject a large body without decoding
             // it. That body could be a retry of a write that was applied while the credential was still valid.
             unauthenticated: denial
@@ -167,6 +172,7 @@ impl Service {
             admitted_user: identity.user.or_else(|| stream.admitted_user.clone()),
             // No majority has confirmed a denial, so the operation must not be denied early.
             unauthenticated: None,
+            is_restricted: false,
         })
     }
 
@@ -186,18 +192,34 @@ impl Service {
     /// Grows the request's memory reservation to cover `total_bytes` of its body, as received or after decompression.
     ///
     /// # Errors
-    /// Fails if no memory can be reserved ([`crate::Reason::Overloaded`]), or an unauthenticated client sends a large
+    /// Fails if no memory can be reserved ([`Reason::Overloaded`]), or an unauthenticated client sends a large
     /// body.
     pub fn receive(&self, context: &RequestContext, total_bytes: usize) -> Result<(), Error> {
-        match &context.unauthenticated {
-            Some(error) if total_bytes > MAX_UNAUTHENTICATED_BODY_BYTES => match error.outcome {
-                Some(WriteOutcome::Unknown) => Err(self.0.audit.denied(context, (**error).clone(), None)),
-                // Reject the request, but do not audit it as a denial: the node could not reach a majority to confirm
-                // that the credential is invalid.
-                Some(WriteOutcome::NotApplied) | None => Err((**error).clone()),
-            },
-            Some(_) | None => context.reservation.cover_body(total_bytes),
+        self.check_allowance(context, total_bytes)?;
+        context.reservation.cover_body(total_bytes)
+    }
+
+    /// Checks that `total_bytes` of a request, or of all messages of a stream, may be read.
+    ///
+    /// # Errors
+    /// Fails if the client is not authenticated, and has sent more than 16 KiB.
+    pub fn check_allowance(&self, context: &RequestContext, total_bytes: usize) -> Result<(), Error> {
+        if !context.is_restricted || total_bytes <= MAX_UNAUTHENTICATED_BODY_BYTES {
+            return Ok(());
         }
+        self.require_authentication(context)?;
+        let message =
+            format!("an unauthenticated request is limited to {MAX_UNAUTHENTICATED_BODY_BYTES} bytes");
+        Err(Error::rejected(Reason::RequestTooLarge, message))
+    }
+
+    /// Fails if authentication failed when the request was admitted.
+    ///
+    /// # Errors
+    /// The denial, which is audited. Or [`Reason::NoLeader`], if no majority confirmed that the credential is invalid.
+    pub fn require_authentication(&self, context: &RequestContext) -> Result<(), Error> {
+        let Some(error) = context.unauthenticated.as_deref().cloned() else { return Ok(()) };
+        Err(if error.reason == Reason::NoLeader { error } else { self.0.audit.denied(context, error, None) })
     }
 }
 

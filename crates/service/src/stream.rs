@@ -15,7 +15,7 @@ use lograft_types::Reason;
 use tokio::task::AbortHandle;
 
 use crate::authorizer::{Freshness, Permission};
-use crate::{Error, RequestContext, Service};
+use crate::{Error, RequestContext, Service, WriteOutcome};
 
 /// The permission that a stream needs for as long as it lasts.
 pub(crate) enum StreamPermission {
@@ -41,6 +41,8 @@ impl Service {
     /// # Errors
     /// Fails if the client is not authenticated, or the node has just started and no leader responds in time.
     pub async fn authorize_stream(&self, context: &RequestContext) -> Result<(), Error> {
+        // No request of the stream is executed.
+        self.require_authentication(context).map_err(|error| error.with_outcome(WriteOutcome::NotApplied))?;
         let freshness =
             if self.0.node.has_caught_up() { Freshness::ConfirmDenial } else { Freshness::Confirmed };
         self.0.authorizer.authorize(context, Permission::Authenticated, freshness).await

@@ -14,10 +14,10 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::error::REASON;
-use super::output::prefix;
 use super::{gateway, is_etcd};
 use crate::Session;
 use crate::fuzzing::{keeps_to, run};
+use crate::grpc::transport::prefix;
 
 /// The most requests sent from one input.
 const MAX_REQUESTS: usize = 8;

@@ -145,8 +145,7 @@ async fn read_requests(
         )),
     };
     if method.kind == Kind::Bidirectional {
-        let body = read_ahead(body, call.context.reservation().clone());
-        return Ok(documents::split(body, JSON_FACTOR * max_bytes, parse));
+        return Ok(call.metered(documents::split(read_ahead(call, body), JSON_FACTOR * max_bytes, parse)));
     }
     let text = body::read(call, BodyLimit::Bytes(JSON_FACTOR * max_bytes), parts, body).await?;
     let message = call.offload(text.len(), move || parse(&text)).await?;

@@ -22,10 +22,10 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
 use super::error::{Failure, status};
-use super::output::{Encoded, Output, Skeleton, chunk, prefix};
+use super::output::{Encoded, Output, Skeleton, chunk};
 use super::{Kind, METHODS};
 use crate::call::{Admit, Audience, Call};
-use crate::grpc::transport::{read_ahead, read_message, split_messages};
+use crate::grpc::transport::{prefix, read_message, read_messages, split_messages};
 use crate::{Served, Session};
 
 /// The field numbers of `TxnResponse.responses`, `ResponseOp.response_range` and `ResponseOp.response_txn`.
@@ -42,13 +42,13 @@ pub(super) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'stat
     };
     let timeout = method.timeout(request.headers());
     let handler = move |mut call: Call, parts, body| async move {
-        let (request, max_bytes) = if method.kind == Kind::Bidirectional {
-            let body = read_ahead(body, call.context.reservation().clone());
-            (Request::from_parts(parts, body), method.limit.bytes(call.limits()))
+        let messages = if method.kind == Kind::Bidirectional {
+            read_messages(&call, method.limit, parts, body)?
         } else {
-            read_message(&mut call, method.limit, parts, body).await?
+            let (request, max_bytes) = read_message(&mut call, method.limit, parts, body).await?;
+            split_messages(request, max_bytes)?
         };
-        let output = method.call(call, split_messages(request, max_bytes)?).await;
+        let output = method.call(call, messages).await;
         Ok(output.and_then(respond).unwrap_or_else(|failure| failure.status().into_http()))
     };
     let render = if method.kind == Kind::Bidirectional { stream_error_response } else { error_response };

@@ -8,7 +8,7 @@ use lograft_service::Scan;
 use prost::Message;
 
 use super::{Responses, key_value};
-use crate::grpc::transport::PREFIX_BYTES;
+use crate::grpc::transport::{PREFIX_BYTES, prefix};
 
 /// The response of a call.
 pub(super) enum Output {
@@ -39,12 +39,6 @@ impl Encoded {
         message.encode_raw(&mut framed);
         Self(framed.into())
     }
-}
-
-/// Returns gRPC's prefix for an uncompressed message.
-pub(super) const fn prefix(length: u32) -> [u8; PREFIX_BYTES] {
-    let [a, b, c, d] = length.to_be_bytes();
-    [0, a, b, c, d]
 }
 
 impl Output {

@@ -10,8 +10,9 @@ use lograft_proto::etcd::etcdserverpb::watch_create_request::FilterType;
 use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft_proto::etcd::mvccpb::event::EventType;
 use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
-use lograft_service::{Error, WatchCommand, WatchRefusal, WatchUpdate};
+use lograft_service::{Error, Reason, WatchCommand, WatchRefusal, WatchUpdate};
 use lograft_types::Revision;
+use tokio::time::{Instant, timeout_at};
 
 use super::error::{Failure, status};
 use super::{Responses, header, key_range, key_value};
@@ -33,8 +34,50 @@ pub(super) async fn watch(
     requests: Messages<pb::WatchRequest>,
 ) -> Result<Responses<pb::WatchResponse>, Failure> {
     let commands = requests.try_filter_map(|request| ready(Ok(request.request_union.map(command))));
+    if let Err(error) = call.service().require_authentication(&call.context) {
+        return refuse_all(&call, commands.boxed(), error);
+    }
     let updates = call.service().watch_set(&call.context, commands.boxed()).map_err(Failure::for_stream);
     Ok(updates.map_ok(|(at, update)| stream::iter(responses(at, update)).map(Ok)).try_flatten().boxed())
+}
+
+/// Serves a client that is not authenticated. As in etcd, each watch is canceled with the denial, on which clients get
+/// a new token. The stream fails after `--request-timeout`, so that it cannot stay idle.
+fn refuse_all(
+    call: &Call,
+    commands: Messages<WatchCommand<AcceptsFragments>>,
+    error: Error,
+) -> Result<Responses<pb::WatchResponse>, Failure> {
+    if error.reason == Reason::NoLeader {
+        return Err(error.into());
+    }
+    // The header is empty, because the revision and the ids are only for users.
+    let refusal = refusal(Some(pb::ResponseHeader::default()), cancel_reason(&error));
+    let deadline = Instant::now() + call.context.capped_timeout(None);
+    let refusals =
+        stream::try_unfold((commands, refusal, error), move |(mut commands, refusal, error)| async move {
+            loop {
+                match timeout_at(deadline, commands.try_next()).await.map_err(|_| error.clone())?? {
+                    Some(WatchCommand::Create { .. }) => {
+                        return Ok(Some((refusal.clone(), (commands, refusal, error))));
+                    }
+                    Some(WatchCommand::Cancel(_) | WatchCommand::Progress) => {}
+                    None => return Ok(None),
+                }
+            }
+        });
+    Ok(refusals.map_err(Failure::for_stream).boxed())
+}
+
+fn refusal(header: Option<pb::ResponseHeader>, cancel_reason: String) -> pb::WatchResponse {
+    pb::WatchResponse {
+        header,
+        watch_id: NO_WATCH,
+        created: true,
+        canceled: true,
+        cancel_reason,
+        ..Default::default()
+    }
 }
 
 fn command(request: RequestUnion) -> WatchCommand<AcceptsFragments> {
@@ -81,8 +124,8 @@ fn responses(at: Header, update: WatchUpdate<AcceptsFragments>) -> Vec<pb::Watch
             return responses;
         }
         WatchUpdate::Created(id) => pb::WatchResponse { created: true, ..of(id) },
-        WatchUpdate::Refused(refusal) => {
-            let cancel_reason = match refusal {
+        WatchUpdate::Refused(cause) => {
+            let cancel_reason = match cause {
                 WatchRefusal::InvalidStart => Failure::COMPACTED.status().message().to_owned(),
                 WatchRefusal::EmptyRange => "mvcc: watcher range is empty".to_owned(),
                 WatchRefusal::DuplicateId => {
@@ -90,7 +133,7 @@ fn responses(at: Header, update: WatchUpdate<AcceptsFragments>) -> Vec<pb::Watch
                 }
                 WatchRefusal::Error(error) => cancel_reason(&error),
             };
-            pb::WatchResponse { created: true, canceled: true, cancel_reason, ..of(NO_WATCH) }
+            refusal(header(at), cancel_reason)
         }
         WatchUpdate::Progress(id) => of(id.unwrap_or(NO_WATCH)),
         WatchUpdate::Canceled(id) => pb::WatchResponse { canceled: true, ..of(id) },

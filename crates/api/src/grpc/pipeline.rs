@@ -400,6 +400,13 @@ fn decode<Req: Message + Default>(
     nesting: Option<&'static Nesting>,
 ) -> Result<Req, Error> {
     SizeLimit::Request.check(encoded.len(), SizeLimit::Request.bytes(call.limits()))?;
+    decode_guarded(encoded, nesting)
+}
+
+pub(super) fn decode_guarded<Req: Message + Default>(
+    encoded: &[u8],
+    nesting: Option<&'static Nesting>,
+) -> Result<Req, Error> {
     nesting.map_or(Ok(()), |nesting| nesting.check(encoded))?;
     Req::decode(encoded).map_err(|error| unreadable(&error))
 }

@@ -22,9 +22,10 @@ use http_body_util::StreamBody;
 use lograft_actor::tasks::spawn;
 use lograft_actor::tenants::PoolPermit;
 use lograft_node::limits::KIB;
-use lograft_service::{Error, Reason, Reservation};
+use lograft_service::{Error, Reason};
 use prost::Message;
 use tokio::sync::{mpsc, watch};
+use tokio::task::coop::consume_budget;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, EncodeBuf};
 use tonic::codegen::Service;
@@ -97,7 +98,7 @@ impl Incoming {
         let method = self.method;
         self.exchange(0, move |mut call, parts, body| async move {
             let (request, max_bytes) = read_message(&mut call, method.limit, parts, body).await?;
-            let request = decode(method, request, max_bytes)?.try_next().await?;
+            let request = decode(method, split_messages(request, max_bytes)?).try_next().await?;
             Ok(stream_response(
                 handler(call, request.expect("the body should have exactly one message")).await?,
             ))
@@ -115,8 +116,7 @@ impl Incoming {
     {
         let method = self.method;
         self.exchange(0, move |call, parts, body| async move {
-            let request = Request::from_parts(parts, read_ahead(body, call.context.reservation().clone()));
-            let requests = decode(method, request, method.limit.bytes(call.limits()))?;
+            let requests = decode(method, read_messages(&call, method.limit, parts, body)?);
             Ok(stream_response(handler(call, requests).await?))
         })
     }
@@ -128,6 +128,7 @@ impl Incoming {
             let (for_frames, for_pauses) =
                 (call.context.reservation().clone(), call.context.reservation().clone());
             let body = read_ahead_with(
+                &call,
                 body,
                 move |bytes| for_frames.reserve_for_pipeline(bytes),
                 move || for_pauses.cover_unread_input(),
@@ -149,11 +150,13 @@ impl Incoming {
     }
 
     pub(super) fn reflection(self) -> impl Future<Output = Served> + Send {
-        self.exchange(REFLECTION_BYTES, |call, parts, body| async move {
-            let body =
-                Body::from_stream(body.into_data_stream().take_until(tokio::time::sleep(REFLECTION_TIMEOUT)));
-            let request = Request::from_parts(parts, read_ahead(body, call.context.reservation().clone()));
-            Ok(call_standard_service(&call, request).await)
+        let method = self.method;
+        self.exchange(REFLECTION_BYTES, move |call, parts, body| async move {
+            let messages = read_messages(&call, method.limit, parts.clone(), body)?
+                .take_until(tokio::time::sleep(REFLECTION_TIMEOUT))
+                .map_ok(|message| Bytes::from([&prefix(length(message.len())), &message[..]].concat()));
+            let body = Body::from_stream(messages.map_err(|error| status(&error)));
+            Ok(call_standard_service(&call, Request::from_parts(parts, body)).await)
         })
     }
 
@@ -203,14 +206,30 @@ pub(super) fn unsupported_encoding() -> Error {
     Error::rejected(Reason::UnsupportedEncoding, "unsupported grpc-encoding: use gzip or identity")
 }
 
-fn decode<Req: Message + Default + 'static>(
-    method: &Method,
-    request: Request<Body>,
-    max_bytes: usize,
-) -> Result<Messages<Req>, Error> {
-    let (codec, encoding) = (Codec::<Req, ()>::new(method), encoding(request.headers())?);
-    let messages = Streaming::new_request(codec, request.into_body(), encoding, Some(max_bytes));
-    Ok(messages.map_err(|status| from_status(&status)).boxed())
+fn decode<Req: Message + Default + 'static>(method: &Method, messages: Messages<Bytes>) -> Messages<Req> {
+    let nesting = method.nesting;
+    messages.map(move |message| pipeline::decode_guarded(&message?, nesting)).boxed()
+}
+
+/// Returns the messages of a client stream, decompressed and still encoded.
+pub(crate) fn read_messages(
+    call: &Call,
+    limit: SizeLimit,
+    parts: Parts,
+    body: Body,
+) -> Result<Messages<Bytes>, Error> {
+    let request = Request::from_parts(parts, read_ahead(call, body));
+    Ok(call.metered(split_messages(request, limit.bytes(call.limits()))?))
+}
+
+/// Returns gRPC's prefix for an uncompressed message.
+pub(crate) const fn prefix(length: u32) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = length.to_be_bytes();
+    [0, a, b, c, d]
+}
+
+fn length(bytes: usize) -> u32 {
+    u32::try_from(bytes).expect("a message in memory should be below 4 GiB")
 }
 
 /// Splits a request body into its messages and decompresses them, without decoding them.
@@ -343,9 +362,11 @@ fn split_prefix(bytes: &[u8]) -> Option<(bool, usize, &[u8])> {
 ///
 /// If the client stops reading responses, the handler stops reading requests. Those requests would then queue up in the
 /// HTTP library, outside any memory limit. So this function moves them to its own queue, and reserves memory for every
-/// queued frame except the first. It fails the stream if no memory is available.
-pub(crate) fn read_ahead(body: Body, reservation: Reservation) -> Body {
-    read_ahead_with(body, move |bytes| reservation.reserve_queued(bytes), || std::future::ready(()))
+/// queued frame except the first. It fails the stream if no memory is available, or an unauthenticated client exceeds
+/// its allowance.
+pub(crate) fn read_ahead(call: &Call, body: Body) -> Body {
+    let reservation = call.context.reservation().clone();
+    read_ahead_with(call, body, move |bytes| reservation.reserve_queued(bytes), || std::future::ready(()))
 }
 
 /// Like [`read_ahead`], with the memory that `reserve` grants.
@@ -353,15 +374,18 @@ pub(crate) fn read_ahead(body: Body, reservation: Reservation) -> Body {
 /// Whenever the HTTP library has no more frames, reading stops until the queue is empty or `pause` completes. Flow
 /// control holds the client back meanwhile.
 fn read_ahead_with<P: Future<Output = ()> + Send>(
+    call: &Call,
     body: Body,
     reserve: impl Fn(usize) -> Result<PoolPermit, Error> + Send + 'static,
     pause: impl Fn() -> P + Send + 'static,
 ) -> Body {
     let (queue, frames) = mpsc::unbounded_channel();
+    let (call, mut total_bytes) = (call.clone(), 0_usize);
     spawn(async move {
         // Each queued frame holds a receiver of `backlog`, which is therefore closed while the queue is empty.
         let (mut body, backlog) = (body.into_data_stream(), watch::Sender::new(()));
         loop {
+            consume_budget().await;
             let frame = match body.next().now_or_never() {
                 Some(frame) => frame,
                 None => {
@@ -379,6 +403,8 @@ fn read_ahead_with<P: Future<Output = ()> + Send>(
             };
             let Some(frame) = frame else { return };
             let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
+                total_bytes = total_bytes.saturating_add(bytes.len());
+                call.service().check_allowance(&call.context, total_bytes).map_err(|error| status(&error))?;
                 let reserve = || reserve(FRAME_OVERHEAD_BYTES + bytes.len());
                 let memory = (!backlog.is_closed()).then(reserve).transpose();
                 // Copy the frame: a slice would keep the HTTP library's whole buffer alive.

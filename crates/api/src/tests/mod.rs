@@ -3,6 +3,7 @@
 mod audit;
 mod auth;
 mod backup;
+mod floods;
 mod history;
 mod keys;
 mod lease;

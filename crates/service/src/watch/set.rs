@@ -125,6 +125,8 @@ impl Service {
     /// Serves a stream of watches. A watch never receives a diff: it gets exact events, or ends as compacted.
     ///
     /// The stream ends with its first error, after which the client can resume its watches on any node.
+    ///
+    /// The caller must have checked [`Self::require_authentication`].
     pub fn watch_set<T: Clone + Send + 'static>(
         &self,
         context: &RequestContext,
