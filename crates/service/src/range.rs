@@ -4,21 +4,24 @@
 //! read again in chunks as the client receives it, so that it takes constant memory however large it is. Only a sorted
 //! range is collected as a whole, and its values are still shared with the store.
 
-use std::sync::Arc;
+use std::cmp::max_by_key;
+use std::sync::{Arc, Weak};
 use std::vec;
 
 use bytes::Bytes;
 use lograft_actor::tenants::PoolPermit;
-use lograft_kv::{Compacted, KeyRange, KeyValue, Op, OpEffect, Page, Selection, Sort, Store, Txn, TxnEffect};
+use lograft_kv::{
+    Compacted, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Store, Txn, TxnEffect, Usage,
+};
 use lograft_node::Consistency;
 use lograft_node::limits::{KIB, MIB};
-use lograft_types::Revision;
+use lograft_types::{Reason, Revision};
 
 use crate::admission::Work;
 use crate::authorizer::Permission;
 use crate::history::View;
 use crate::kv::PAIR_OVERHEAD_BYTES;
-use crate::offload::{offload, past_cost_bytes, search};
+use crate::offload::{offload, search};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The size of the keys and values in a chunk, and in all results that are returned at once. A single larger pair is a
@@ -30,6 +33,16 @@ const CHUNK_KEYS: u32 = 2048;
 
 /// A transaction fails once its sorted results hold this much memory. It can reserve that memory only at the end.
 const MAX_HELD_BYTES: usize = 64 * MIB;
+
+/// How many keys a read-only transaction may visit, not counting its most expensive range. Sorting that many takes
+/// about a second.
+const MAX_VISITED_KEYS: u64 = 1_000_000;
+
+/// The cost of visiting a key and copying a small value, as a number of bytes to process.
+const VISIT_BYTES: u64 = 256;
+
+/// Comparing this many bytes of values counts as visiting one key.
+const COMPARED_BYTES: u64 = 1024;
 
 /// Returns the size of a pair in the caller's wire format.
 pub type Measure = fn(&KeyValue) -> usize;
@@ -155,6 +168,8 @@ fn response_bytes(pairs: &[KeyValue]) -> usize {
 struct Reader {
     store: Store,
     measure: Measure,
+    /// Dangles once the request has been dropped.
+    request: Weak<()>,
     /// The size of the pairs that are returned at once.
     inline_bytes: usize,
     /// The memory that the sorted results so far hold.
@@ -169,6 +184,8 @@ enum Unreadable {
     Future,
     /// The earlier results hold too much memory.
     TooLarge,
+    /// The client has disconnected.
+    Abandoned,
 }
 
 impl Reader {
@@ -191,6 +208,9 @@ impl Reader {
             (selection.range.clone(), selection.revision.unwrap_or(self.store.revision()));
         if revision > self.store.revision() {
             return Err(Unreadable::Future);
+        }
+        if self.request.strong_count() == 0 {
+            return Err(Unreadable::Abandoned);
         }
         if self.held_bytes > MAX_HELD_BYTES {
             return Err(Unreadable::TooLarge);
@@ -227,24 +247,54 @@ impl Reader {
     }
 }
 
-/// The cost of the ranges that a transaction may visit, as a number of bytes to process.
-fn cost_bytes(store: &Store, txn: &Txn) -> usize {
-    let compared = txn.compare.iter().map(|compare| past_cost_bytes(store, &compare.keys.range()));
-    let read = txn.success.iter().chain(&txn.failure).map(|operation| match operation {
-        Op::List(selection) if selection.is_plain_count() && selection.revision.is_none() => 0,
-        Op::List(selection) => past_cost_bytes(store, &selection.range),
-        Op::Txn(inner) => cost_bytes(store, inner),
-        Op::Get { .. } | Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => 0,
-    });
-    compared.chain(read).fold(0, usize::saturating_add)
+/// Upper bounds on the keys that a transaction visits: in total, and in its most expensive range.
+#[derive(Clone, Copy, Default)]
+struct Visits {
+    total: u64,
+    largest: u64,
+}
+
+impl Visits {
+    fn estimate(store: &Store, txn: &Txn) -> Self {
+        let scan = |range: &KeyRange, compares_values: bool| {
+            let Usage { keys, bytes } = store.usage(range);
+            keys + if compares_values { bytes / COMPARED_BYTES } else { 0 }
+        };
+        let compared = txn.compare.iter().map(|compare| {
+            Self::one(scan(&compare.keys.range(), matches!(compare.operand, Operand::Value(_))))
+        });
+        let read = |operation: &Op| match operation {
+            Op::List(list) if list.revision.is_some_and(|revision| revision < store.revision()) => {
+                Self::one(scan(&list.range, list.sort == Sort::Value) + store.tombstones_in(&list.range))
+            }
+            Op::List(list) if list.is_plain_count() => Self::one(1),
+            Op::List(list) if list.sort == Sort::Key && !list.has_bounds() => {
+                Self::one(scan(&list.range, false).min(list.limit.into()))
+            }
+            Op::List(list) => Self::one(scan(&list.range, list.sort == Sort::Value)),
+            Op::Txn(inner) => Self::estimate(store, inner),
+            Op::Get { .. } | Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => Self::one(1),
+        };
+        let branch = |operations: &[Op]| operations.iter().map(read).fold(Self::default(), Self::and);
+        let longer = max_by_key(branch(&txn.success), branch(&txn.failure), |visits| visits.total);
+        compared.fold(longer, Self::and)
+    }
+
+    const fn one(keys: u64) -> Self {
+        Self { total: keys, largest: keys }
+    }
+
+    fn and(self, other: Self) -> Self {
+        Self { total: self.total + other.total, largest: self.largest.max(other.largest) }
+    }
 }
 
 impl Service {
     /// Executes a read-only transaction whose Lists are [complete](Selection::is_complete). No result is cut short.
     ///
     /// # Errors
-    /// Fails if the transaction is invalid, permission for any branch is denied, a revision was compacted or does not
-    /// exist yet, or no leader responds in time.
+    /// Fails if the transaction is invalid or would visit too many keys, permission for any branch is denied, a
+    /// revision was compacted or does not exist yet, or no leader responds in time.
     ///
     /// # Panics
     /// If the transaction may change something.
@@ -260,13 +310,24 @@ impl Service {
         let work = Arc::new(context.reservation.reserve_work(Work::Read, context.deadline).await?);
         let (header, store) = self.0.node.view(context, consistency).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?;
-        let cost_bytes = cost_bytes(&store, &txn);
-        let mut reader = Reader { store, measure, inline_bytes: 0, held_bytes: 0, large: Vec::new() };
+        let Visits { total, largest } = Visits::estimate(&store, &txn);
+        if total - largest > MAX_VISITED_KEYS {
+            let message = format!(
+                "the transaction would visit {total} keys, the limit is {MAX_VISITED_KEYS} besides its largest range: \
+                 read fewer ranges at a time"
+            );
+            return Err(Error::new(Reason::TxnTooLarge, message));
+        }
+        let (cost_bytes, alive) = (usize::try_from(total * VISIT_BYTES).unwrap_or(usize::MAX), Arc::new(()));
+        let request = Arc::downgrade(&alive);
+        let mut reader =
+            Reader { store, measure, request, inline_bytes: 0, held_bytes: 0, large: Vec::new() };
         let (effect, reader) = search(context, cost_bytes, move || (reader.txn(txn), reader)).await?;
         let Reader { store, inline_bytes, held_bytes, large, .. } = reader;
         let effect = match effect {
             Ok(effect) => effect,
             Err(Unreadable::Future) => return Err(Error::future_revision(store.revision())),
+            Err(Unreadable::Abandoned) => unreachable!("the request should be alive"),
             Err(Unreadable::TooLarge) => {
                 return Err(Error::overloaded("the memory limit for sorted ranges", MAX_HELD_BYTES));
             }
@@ -286,5 +347,23 @@ impl Service {
         };
         let scans = large.into_iter().map(|large| large.map(scan)).collect();
         Ok(Reply { header, value: Read { effect, scans } })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_stops_once_its_request_is_dropped() {
+        let read = |request| {
+            let (store, measure) = (Store::new(), KeyValue::size_bytes);
+            let mut reader =
+                Reader { store, measure, request, inline_bytes: 0, held_bytes: 0, large: Vec::new() };
+            reader.txn(Txn { success: vec![Op::Get { key: "k".into() }], ..Txn::default() })
+        };
+        let alive = Arc::new(());
+        assert!(read(Arc::downgrade(&alive)).is_ok());
+        assert!(matches!(read(Weak::new()), Err(Unreadable::Abandoned)));
     }
 }
