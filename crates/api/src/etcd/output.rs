@@ -8,7 +8,7 @@ use lograft_service::Scan;
 use prost::Message;
 
 use super::{Responses, key_value};
-use crate::grpc::transport::{PREFIX_BYTES, prefix};
+use crate::grpc::transport::frame;
 
 /// The response of a call.
 pub(super) enum Output {
@@ -33,11 +33,7 @@ pub(super) struct Encoded(pub(super) Bytes);
 
 impl Encoded {
     fn new(message: &impl Message) -> Self {
-        let length = message.encoded_len();
-        let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
-        framed.extend(prefix(u32::try_from(length).expect("a message in memory should be below 4 GiB")));
-        message.encode_raw(&mut framed);
-        Self(framed.into())
+        Self(frame(message))
     }
 }
 

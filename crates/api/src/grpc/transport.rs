@@ -45,7 +45,7 @@ pub(crate) const PREFIX_BYTES: usize = 5;
 /// tonic's buffers start at this size. Its default of 8 KiB is far more than most messages need.
 const BUFFER_BYTES: usize = 512;
 
-/// A stream's messages are batched up to this size, as in tonic's default.
+/// The threshold at which tonic's codecs yield, as in its default.
 const BATCH_BYTES: usize = 32 * KIB;
 
 /// The memory overhead of a queued client stream frame, in addition to its payload.
@@ -265,35 +265,20 @@ impl tonic::codec::Decoder for RawDecoder {
 
 /// Frames the messages of a response stream. tonic's encoder would keep its largest buffer until the stream ends, so
 /// every idle watch would hold memory that no reservation covers.
-fn stream_response<Resp: Message + 'static>(mut messages: Messages<Resp>) -> Response<Body> {
-    let (mut end, mut has_ended) = (None, false);
-    let frames = stream::poll_fn(move |context| {
-        let mut batch = Vec::new();
-        while end.is_none() && batch.len() < BATCH_BYTES {
-            match messages.poll_next_unpin(context) {
-                Poll::Ready(Some(Ok(message))) => {
-                    let length = message.encoded_len();
-                    batch.reserve_exact(PREFIX_BYTES + length);
-                    batch.push(0);
-                    batch.extend(
-                        u32::try_from(length).expect("a message length should fit in u32").to_be_bytes(),
-                    );
-                    message.encode_raw(&mut batch);
-                }
-                Poll::Ready(Some(Err(error))) => end = Some(status(&error)),
-                Poll::Ready(None) => end = Some(Status::ok("")),
-                Poll::Pending => break,
-            }
-        }
-        if !batch.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(Bytes::from(batch)))));
-        }
-        let Some(status) = &end else { return Poll::Pending };
-        let mut trailers = HeaderMap::new();
-        let is_first = !std::mem::replace(&mut has_ended, true);
-        Poll::Ready(is_first.then(|| status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
-    });
-    grpc_response(Body::new(StreamBody::new(frames)))
+///
+/// Messages are not batched: the stream must be polled only when the client can receive. Otherwise it could be left in
+/// the middle of an operation, with whatever that holds.
+fn stream_response<Resp: Message + 'static>(messages: Messages<Resp>) -> Response<Body> {
+    framed_response(messages.map_ok(|message| frame(&message)).boxed())
+}
+
+/// Encodes a message with its prefix.
+pub(crate) fn frame(message: &impl Message) -> Bytes {
+    let bytes = message.encoded_len();
+    let mut framed = Vec::with_capacity(PREFIX_BYTES + bytes);
+    framed.extend(prefix(length(bytes)));
+    message.encode_raw(&mut framed);
+    framed.into()
 }
 
 /// Sends messages that already have their prefixes, and then the status.
