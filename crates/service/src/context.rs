@@ -263,11 +263,6 @@ impl RequestContext {
         Ok(())
     }
 
-    /// Reserves memory for the next part of a response that is sent in parts, waiting without a deadline.
-    pub async fn reserve_part(&self, bytes: usize) {
-        self.reservation.attach(self.await_response_permit(bytes).await);
-    }
-
     /// Reserves memory for a response, waiting without a deadline. Memory is eventually freed, because responses that
     /// clients leave unread time out.
     pub(crate) async fn await_response_permit(&self, bytes: usize) -> crate::ResponsePermit {

@@ -36,6 +36,7 @@ mod metrics;
 mod monitor;
 mod node;
 mod offload;
+mod parked;
 mod pipeline;
 mod principal;
 mod range;

@@ -10,7 +10,7 @@ use lograft_kv::{Access, Store};
 use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, RequestError, ResponseBody};
 use tokio::time::{Instant, sleep};
 
-use crate::{Error, RequestContext};
+use crate::{Error, Reason, RequestContext};
 
 /// The timeout of the read barrier that confirms that this node is up to date.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,6 +21,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The pause between two attempts of a restarted node to catch up with the leader.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
+
+/// The pause before a stream retries reading the store of a busy node.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -124,5 +127,17 @@ impl Node {
         let response = self.request(context, ClientRequest::View { consistency }).await?;
         let ResponseBody::Viewed(store) = response.body else { return Err(Error::unexpected_response()) };
         Ok((response.header, *store))
+    }
+
+    /// Returns a clone of the local store, for a stream to continue with. Waits while the node is overloaded or is
+    /// loading a snapshot.
+    pub(crate) async fn await_view(&self, context: &RequestContext) -> Result<Store, Error> {
+        loop {
+            match self.view(&context.next_step(), Consistency::Serializable).await {
+                Ok((_, store)) => return Ok(store),
+                Err(error) if error.reason == Reason::ShuttingDown => return Err(error),
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
     }
 }

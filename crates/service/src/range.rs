@@ -1,15 +1,18 @@
 //! Reads of any size: ranges without a page limit, alone or in a read-only transaction.
 //!
 //! A read works on one view of the store. Small results are returned at once. A large one is measured first, and then
-//! read again in chunks as the client receives it, so that it takes constant memory however large it is. Only a sorted
-//! range is collected as a whole, and its values are still shared with the store.
+//! read again in chunks as the client receives it, so that it takes constant memory however large it is. Only the keys
+//! of a sorted range are collected as a whole.
+//!
+//! While the client does not read, a large result holds neither the view nor a permit for work. It continues from the
+//! history, and fails if that no longer has the revision.
 
 use std::cmp::max_by_key;
+use std::fmt;
 use std::sync::{Arc, Weak};
-use std::vec;
 
 use bytes::Bytes;
-use lograft_actor::tenants::PoolPermit;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_kv::{
     Compacted, KeyRange, KeyValue, Op, OpEffect, Operand, Page, Selection, Sort, Store, Txn, TxnEffect, Usage,
 };
@@ -21,7 +24,9 @@ use crate::admission::Work;
 use crate::authorizer::Permission;
 use crate::history::View;
 use crate::kv::PAIR_OVERHEAD_BYTES;
-use crate::offload::{offload, search};
+use crate::offload::{Slot, is_large, search};
+use crate::parked::Parked;
+use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The size of the keys and values in a chunk, and in all results that are returned at once. A single larger pair is a
@@ -48,7 +53,6 @@ const COMPARED_BYTES: u64 = 1024;
 pub type Measure = fn(&KeyValue) -> usize;
 
 /// The result of [`Service::read`].
-#[derive(Debug)]
 pub struct Read {
     /// The results. Every read is an [`OpEffect::Listed`] with an exact count.
     pub effect: TxnEffect,
@@ -56,107 +60,156 @@ pub struct Read {
     pub scans: Vec<Option<Scan>>,
 }
 
-/// The pairs of a large result. Until it is dropped, it keeps the state that it reads in memory.
-#[derive(Debug)]
+impl fmt::Debug for Read {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Read").field("effect", &self.effect).finish_non_exhaustive()
+    }
+}
+
+/// The pairs of a large result.
 pub struct Scan {
     /// The total size of the pairs, by the caller's [`Measure`].
     pub encoded_bytes: usize,
-    /// `None` after the last chunk.
-    chunks: Option<Chunks>,
-    context: RequestContext,
-    _work: Arc<PoolPermit>,
+    /// The pairs, each chunk with memory reserved for its encoding. The stream ends with an error if the revision is
+    /// compacted while the client pauses, the caller loses the permission, or the node stops.
+    pub chunks: BoxStream<'static, Result<Vec<KeyValue>, Error>>,
 }
 
-/// The chunks of a result.
+/// The position of a read in its result.
 #[derive(Clone, Debug)]
-enum Chunks {
-    /// The selection shrinks with each chunk. `more` is whether pairs follow the last chunk.
-    InKeyOrder {
-        store: Box<Store>,
-        selection: Selection,
-        revision: Revision,
-        more: bool,
-    },
-    Sorted {
-        pairs: vec::IntoIter<KeyValue>,
-        more: bool,
-    },
+struct Cursor {
+    /// In key order, it shrinks with each chunk.
+    selection: Selection,
+    revision: Revision,
+    /// Unless the result is in key order: its pairs without their values, and how many of them were read.
+    sorted: Option<(Arc<[KeyValue]>, usize)>,
+    /// Whether pairs follow the last chunk in key order, or the last of the sorted pairs.
+    more: bool,
 }
 
-impl Chunks {
+impl Cursor {
     fn new(store: &Store, selection: Selection, revision: Revision) -> Result<Self, Compacted> {
         if selection.sort == Sort::Key {
-            return Ok(Self::InKeyOrder { store: Box::new(store.clone()), selection, revision, more: true });
+            return Ok(Self { selection, revision, sorted: None, more: true });
         }
-        let Page { items, more, .. } = store.page_at(&selection, revision)?;
-        Ok(Self::Sorted { pairs: items.into_iter(), more })
+        let Page { items, more, .. } =
+            store.page_at(&Selection { keys_only: true, ..selection.clone() }, revision)?;
+        Ok(Self { selection, revision, sorted: Some((items.into(), 0)), more })
     }
 
     /// Returns the next chunk; an empty one at the end.
-    fn next(&mut self) -> Result<Vec<KeyValue>, Compacted> {
-        match self {
-            Self::InKeyOrder { selection, more, .. } if selection.limit == 0 || !*more => Ok(Vec::new()),
-            Self::InKeyOrder { store, selection, revision, more } => {
-                let limit = selection.limit.min(CHUNK_KEYS);
-                let page = store
-                    .page_at(&Selection { limit, max_bytes: CHUNK_BYTES, ..selection.clone() }, *revision)?;
-                if let Some(last) = page.items.last() {
-                    selection.range = selection.range.and(&match selection.reverse {
-                        true => KeyRange { end: Some(last.key.clone()), ..KeyRange::default() },
-                        false => KeyRange::after(&Bytes::new(), &last.key),
-                    });
+    fn next(&mut self, store: &Store) -> Result<Vec<KeyValue>, Compacted> {
+        if self.is_done() {
+            return Ok(Vec::new());
+        }
+        let Self { selection, revision, sorted, more } = self;
+        if let Some((pairs, read)) = sorted {
+            let (mut chunk, mut bytes) = (Vec::new(), 0);
+            for mut pair in pairs[*read..].iter().take(CHUNK_KEYS as usize).cloned() {
+                if !selection.keys_only {
+                    let stored = if *revision == store.revision() {
+                        store.get(&pair.key).cloned()
+                    } else {
+                        store.get_at(&pair.key, *revision)?
+                    };
+                    pair.stored = stored.ok_or(Compacted)?.to_versioned();
                 }
-                selection.limit -= page.items.len() as u32;
-                *more = page.more;
-                Ok(page.items)
+                bytes += pair.size_bytes();
+                if bytes > CHUNK_BYTES && !chunk.is_empty() {
+                    break;
+                }
+                chunk.push(pair);
             }
-            Self::Sorted { pairs, .. } => {
-                let mut bytes = 0;
-                let fitting = pairs.as_slice().iter().take(CHUNK_KEYS as usize).take_while(|pair| {
-                    bytes += pair.size_bytes();
-                    bytes <= CHUNK_BYTES
-                });
-                let count = fitting.count().max(1);
-                Ok(pairs.take(count).collect())
-            }
+            *read += chunk.len();
+            return Ok(chunk);
         }
+        let limit = selection.limit.min(CHUNK_KEYS);
+        let page =
+            store.page_at(&Selection { limit, max_bytes: CHUNK_BYTES, ..selection.clone() }, *revision)?;
+        if let Some(last) = page.items.last() {
+            // Copy the key: a slice would keep the whole chunk in memory.
+            let key = Bytes::copy_from_slice(&last.key);
+            selection.range = selection.range.and(&match selection.reverse {
+                true => KeyRange { end: Some(key), ..KeyRange::default() },
+                false => KeyRange::after(&Bytes::new(), &key),
+            });
+        }
+        selection.limit -= page.items.len() as u32;
+        *more = page.more;
+        Ok(page.items)
     }
 
-    /// Whether reading a chunk may visit any number of keys that it does not return.
-    fn skips_keys(&self) -> bool {
-        matches!(self, Self::InKeyOrder { store, selection, revision, .. } if selection.has_bounds() || *revision < store.revision())
+    fn is_done(&self) -> bool {
+        self.sorted
+            .as_ref()
+            .map_or(self.selection.limit == 0 || !self.more, |(pairs, read)| *read == pairs.len())
     }
 
-    /// After the last chunk: whether the limit cut the result short.
-    const fn more(&self) -> bool {
-        let (Self::InKeyOrder { more, .. } | Self::Sorted { more, .. }) = self;
-        *more
+    /// The cost of the next chunk. With a filter or in the past, it may visit any number of keys that it omits.
+    fn cost_bytes(&self, store: &Store) -> usize {
+        if self.selection.has_bounds() || self.revision < store.revision() { usize::MAX } else { 0 }
     }
 
-    /// The memory that the remaining chunks hold, in addition to the state that they share.
+    /// The memory that the cursor holds.
     fn held_bytes(&self) -> usize {
-        match self {
-            Self::InKeyOrder { .. } => 0,
-            Self::Sorted { pairs, .. } => {
-                pairs.as_slice().iter().map(|pair| PAIR_OVERHEAD_BYTES + pair.key.len()).sum()
-            }
-        }
+        self.sorted.as_ref().map_or(0, |(pairs, _)| response_bytes(pairs))
     }
 }
 
-impl Scan {
-    /// Returns the next chunk, once memory is reserved for its encoding; `None` at the end.
-    pub async fn next(&mut self) -> Option<Vec<KeyValue>> {
-        // The whole result was read once already, and the view does not change.
-        let mut chunks = self.chunks.take()?;
-        let cost_bytes = if chunks.skips_keys() { usize::MAX } else { 0 };
-        let (pairs, chunks) = offload(&self.context, cost_bytes, move || (chunks.next(), chunks)).await;
-        let pairs = pairs.ok().filter(|pairs| !pairs.is_empty())?;
-        self.chunks = Some(chunks);
-        self.context.reserve_part(response_bytes(&pairs)).await;
+/// Reads the chunks of a [`Scan`].
+struct Scanner {
+    service: Service,
+    context: RequestContext,
+    cursor: Cursor,
+    /// Shared by the scans of one transaction.
+    view: Parked<Store>,
+}
+
+impl Scanner {
+    /// Returns the next chunk; `None` at the end.
+    async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, Error> {
         // Let other requests run between the chunks for a fast client.
         tokio::task::yield_now().await;
-        Some(pairs)
+        let mut bytes = CHUNK_BYTES + PAIR_OVERHEAD_BYTES * CHUNK_KEYS as usize;
+        while !self.cursor.is_done() {
+            // Reserve first, so that no chunk is in memory during a wait.
+            let permit = self.context.await_response_permit(bytes).await;
+            let (pairs, cursor) = self.read().await?;
+            bytes = response_bytes(&pairs);
+            if let Some(permit) = self.context.reservation.grow(permit, bytes) {
+                self.context.reservation.attach(permit);
+                self.cursor = cursor;
+                return Ok(Some(pairs).filter(|pairs| !pairs.is_empty()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the next chunk, and the cursor after it.
+    async fn read(&self) -> Result<(Vec<KeyValue>, Cursor), Error> {
+        let view = async || match self.view.take() {
+            Some(store) => Ok(store),
+            None => self.service.0.node.await_view(&self.context).await,
+        };
+        let (mut store, mut cursor, mut slot) = (view().await?, self.cursor.clone(), None);
+        if is_large(cursor.cost_bytes(&store)) {
+            self.view.put(store);
+            slot = Some(Slot::acquire(self.context.reservation.tenant()).await);
+            store = view().await?;
+        }
+        let read = move || (cursor.next(&store), cursor, store);
+        let (pairs, cursor, store) = match slot {
+            Some(slot) => slot.run(read).await,
+            None => read(),
+        };
+        self.view.put(store);
+        let compacted = |Compacted| {
+            let revision = cursor.revision;
+            let message =
+                format!("revision {revision} was compacted while the client paused: read the range again");
+            Error::new(Reason::Compacted, message)
+        };
+        Ok((pairs.map_err(compacted)?, cursor))
     }
 }
 
@@ -174,8 +227,8 @@ struct Reader {
     inline_bytes: usize,
     /// The memory that the sorted results so far hold.
     held_bytes: usize,
-    /// The chunks and the encoded size of each result, if it is large.
-    large: Vec<Option<(Chunks, usize)>>,
+    /// The start and the encoded size of each result, if it is large.
+    large: Vec<Option<(Cursor, usize)>>,
 }
 
 /// The reason why a range cannot be read.
@@ -224,12 +277,12 @@ impl Reader {
             self.large.push(None);
             return Ok(Page { count, ..Page::default() });
         }
-        let start = Chunks::new(&self.store, Selection { is_complete: false, ..selection }, revision)?;
-        let mut chunks = start.clone();
-        let items = chunks.next()?;
+        let start = Cursor::new(&self.store, Selection { is_complete: false, ..selection }, revision)?;
+        let mut cursor = start.clone();
+        let items = cursor.next(&self.store)?;
         let (mut encoded_bytes, mut is_large) = (items.iter().map(self.measure).sum::<usize>(), false);
         loop {
-            let rest = chunks.next()?;
+            let rest = cursor.next(&self.store)?;
             if rest.is_empty() {
                 break;
             }
@@ -239,11 +292,11 @@ impl Reader {
         if is_large || self.inline_bytes > CHUNK_BYTES && !items.is_empty() {
             self.held_bytes += start.held_bytes();
             self.large.push(Some((start, encoded_bytes)));
-            return Ok(Page { items: Vec::new(), more: chunks.more(), count });
+            return Ok(Page { items: Vec::new(), more: cursor.more, count });
         }
         self.inline_bytes += response_bytes(&items);
         self.large.push(None);
-        Ok(Page { items, more: chunks.more(), count })
+        Ok(Page { items, more: cursor.more, count })
     }
 }
 
@@ -307,7 +360,7 @@ impl Service {
     ) -> Result<Reply<Read>, Error> {
         validate::txn(&mut txn, self.limits())?;
         self.deny_unauthenticated(context)?;
-        let work = Arc::new(context.reservation.reserve_work(Work::Read, context.deadline).await?);
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store) = self.0.node.view(context, consistency).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?;
         let Visits { total, largest } = Visits::estimate(&store, &txn);
@@ -336,16 +389,18 @@ impl Service {
                 return Err(View { header, store, range }.compacted(context, revision, &problem).await);
             }
         };
-        drop(store);
+        let view = large.iter().any(Option::is_some).then(|| Parked::new(store));
         context.reservation.cover_body(held_bytes)?;
         context.reserve_response(inline_bytes).await?;
-        let scan = |(chunks, encoded_bytes)| Scan {
-            encoded_bytes,
-            chunks: Some(chunks),
-            context: context.clone(),
-            _work: Arc::clone(&work),
+        let scan = |((cursor, encoded_bytes), view): ((Cursor, usize), _)| {
+            let permission = StreamPermission::Read(cursor.selection.range.clone());
+            let scanner = Scanner { service: self.clone(), context: context.next_step(), cursor, view };
+            let chunks = stream::try_unfold(scanner, |mut scanner| async {
+                Ok(scanner.next().await?.map(|pairs| (pairs, scanner)))
+            });
+            Scan { encoded_bytes, chunks: self.while_authorized(context, permission, chunks.boxed()) }
         };
-        let scans = large.into_iter().map(|large| large.map(scan)).collect();
+        let scans = large.into_iter().map(|large| large.zip(view.clone()).map(scan)).collect();
         Ok(Reply { header, value: Read { effect, scans } })
     }
 }

@@ -9,8 +9,11 @@ use lograft_actor::RequestOptions;
 use lograft_actor::change_feed::LeaderState;
 use lograft_actor::tenants::{PoolPermit, Tenant};
 use lograft_actor::testing::{CLUSTER, Script, node};
-use lograft_kv::{AccessChange, Attachment, Command, EventFilter, KeyPermission, KeyRange, Role};
-use lograft_node::{ClientRequest, MemberStatus, RequestError};
+use lograft_kv::{
+    AccessChange, Attachment, Command, EventFilter, KeyPermission, KeyRange, KeyValue, Op, Role, Selection,
+    Sort, Txn, UserRef,
+};
+use lograft_node::{ClientRequest, Consistency, MemberStatus, RequestError};
 use lograft_types::{LeaseId, Revision};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
@@ -340,4 +343,78 @@ async fn a_request_that_requires_a_leader_waits_for_a_failover() {
     timeout(Duration::from_millis(100), &mut admitted).await.expect_err("the request waits");
     feed.set_leader(LeaderState::Known);
     admitted.await;
+}
+
+/// The size of the values of [`Fixture::fill`]. Two of them exceed a chunk of a range, and five a fragment of a watch.
+const LARGE_BYTES: usize = 500_000;
+
+impl Fixture {
+    /// Applies a command as root, bypassing the service. Returns the revision.
+    async fn apply(&self, command: Command) -> Revision {
+        let command = Command::Authenticated(UserRef::User("root".to_owned()), Box::new(command));
+        let response =
+            self.service.handle().request(ClientRequest::Write(command), RequestOptions::default());
+        response.await.unwrap().header.revision
+    }
+
+    /// Sets the keys `0` to `9` to large values that consist of `byte`. Returns the last revision.
+    async fn fill(&self, byte: u8) -> Revision {
+        for key in 0..10 {
+            let (key, value) = (key.to_string().into(), vec![byte; LARGE_BYTES].into());
+            self.apply(Command::Set { key, value, if_mod_revision: None }).await;
+        }
+        self.service.handle().feed().present().revision
+    }
+
+    /// Starts to read all keys as ann, and receives the first chunk.
+    async fn start_scan(&self, sort: Sort) -> BoxStream<'static, Result<Vec<KeyValue>, Error>> {
+        let txn = Txn {
+            success: vec![Op::List(Selection { sort, ..Selection::all(KeyRange::default()) })],
+            ..Txn::default()
+        };
+        let context = self.context("ann").await;
+        let read = self.service.read(&context, txn, Consistency::Linearizable, KeyValue::size_bytes).await;
+        let mut chunks = read.unwrap().value.scans.pop().flatten().expect("the result is large").chunks;
+        assert_eq!(chunks.try_next().await.unwrap().map(|pairs| pairs.len()), Some(1));
+        chunks
+    }
+}
+
+/// Advances the paused clock, as for a client that does not read.
+async fn pause() {
+    sleep(Duration::from_secs(1)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_keeps_its_view_only_while_it_is_read_and_then_continues_from_the_history() {
+    for sort in [Sort::Key, Sort::ModRevision] {
+        for (pauses, compacts) in [(false, true), (true, false), (true, true)] {
+            let fixture = Fixture::with_auth().await;
+            fixture.fill(1).await;
+            let chunks = fixture.start_scan(sort).await;
+            let revision = fixture.fill(2).await;
+            if compacts {
+                fixture.apply(Command::Compact { revision }).await;
+            }
+            if pauses {
+                pause().await;
+            }
+            let rest = chunks.try_concat().await.map_err(|error| error.reason);
+            let values = rest.map(|pairs| pairs.iter().map(|pair| pair.stored.value[0]).collect::<Vec<_>>());
+            assert_eq!(values, if pauses && compacts { Err(Reason::Compacted) } else { Ok(vec![1; 9]) });
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unread_range_holds_no_permit_for_work_and_ends_with_its_user() {
+    let fixture = Fixture::with_auth().await;
+    fixture.fill(1).await;
+    let context = fixture.context("ann").await;
+    let permits = exhaust(&context, Work::Read).await.len();
+    let mut chunks = fixture.start_scan(Sort::Key).await;
+    assert_eq!(exhaust(&context, Work::Read).await.len(), permits);
+    fixture.apply(Command::Access(AccessChange::RemoveUser { name: "ann".to_owned() })).await;
+    pause().await;
+    assert_eq!(chunks.try_next().await.unwrap_err().reason, Reason::Unauthenticated);
 }

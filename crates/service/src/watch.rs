@@ -16,7 +16,7 @@ use lograft_node::limits::KIB;
 use lograft_node::{Consistency, Header};
 use lograft_types::{Reason, Revision};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::authorizer::{Freshness, Permission};
 use crate::offload::{KEY_BYTES, Slot, is_large, offload, past_cost_bytes};
@@ -29,9 +29,6 @@ const POLL_COST_BYTES: usize = KIB;
 /// How long a watch that has caught up accumulates changes before its next batch. Without this delay, a thousand
 /// watches of a busy key would cost more CPU time than the writes.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The pause before a watch retries reading the store of a busy node.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Where a watch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -314,29 +311,15 @@ impl Watch {
     async fn read_behind(&mut self) -> Result<Option<ChangeBatch>, Error> {
         let (before, batch_bytes) =
             (self.subscription.watcher.position(), self.service.limits().watch_response_bytes);
-        let mut slot = None;
-        let store = loop {
-            match self.service.0.node.view(&self.context.next_step(), Consistency::Serializable).await {
-                Ok((_, store))
-                    if slot.is_some()
-                        || !is_large(past_cost_bytes(&store, self.subscription.watcher.range())) =>
-                {
-                    break store;
-                }
-                // Drop the store clone before waiting for a worker thread, because the clone keeps old values in
-                // memory.
-                Ok(view) => {
-                    drop(view);
-                    slot = Some(Slot::acquire(self.subscription.tenant()).await);
-                }
-                Err(error) if error.reason == Reason::ShuttingDown => return Err(FeedError::Closed.into()),
-                // The node is overloaded or is loading a snapshot, so retry after a pause.
-                Err(_) => {
-                    slot = None;
-                    sleep(RETRY_PAUSE).await;
-                }
-            }
-        };
+        let view =
+            async || self.service.0.node.await_view(&self.context).await.map_err(|_| FeedError::Closed);
+        let (mut store, mut slot) = (view().await?, None);
+        if is_large(past_cost_bytes(&store, self.subscription.watcher.range())) {
+            // The view keeps old values in memory, so drop it while waiting for a worker thread.
+            drop(store);
+            slot = Some(Slot::acquire(self.subscription.tenant()).await);
+            store = view().await?;
+        }
         let mut watcher = self.subscription.watcher.clone();
         let read = move || {
             let batch = match watcher.read(&store, batch_bytes) {

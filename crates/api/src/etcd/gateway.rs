@@ -120,8 +120,8 @@ async fn exchange(
             Body::from(json::offload_write(&call, descriptor.output(), message, ["", ""]).await)
         }
         Output::Large { skeleton, scans } => {
-            let text = json::write_large(call, descriptor.output(), skeleton, scans).await;
-            Body::from_stream(text.map(Ok::<_, Infallible>))
+            // The status is sent first, so a later error aborts the response.
+            Body::from_stream(json::write_large(call, descriptor.output(), skeleton, scans).await)
         }
         Output::Stream(messages) => return stream_response(call, descriptor.output(), messages).await,
     };

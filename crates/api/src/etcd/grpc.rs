@@ -105,7 +105,7 @@ fn respond(output: Output) -> Result<Response<Body>, Failure> {
             let length = u32::try_from(parts.length)
                 .map_err(|_| Failure::Protocol(Code::ResourceExhausted, too_large))?;
             parts.prepend(&prefix(length));
-            with_trailers(parts.into_stream().map(Ok))
+            with_trailers(parts.into_stream().err_into())
         }
     };
     let mut response = Response::new(body);
@@ -188,14 +188,11 @@ impl Parts {
         self.length += more.length;
     }
 
-    fn into_stream(self) -> impl Stream<Item = Bytes> {
+    fn into_stream(self) -> impl Stream<Item = Result<Bytes, Error>> {
         let runs = stream::iter(self.runs).flat_map(|(known, scan)| {
-            let pairs = stream::unfold(scan, |scan| async {
-                let mut scan = scan?;
-                Some((chunk(&scan.next().await?).encode_to_vec(), Some(scan)))
-            });
-            stream::iter([known]).chain(pairs)
+            let chunks = stream::iter(scan).flat_map(|scan| scan.chunks);
+            stream::iter([Ok(known)]).chain(chunks.map_ok(|pairs| chunk(&pairs).encode_to_vec()))
         });
-        runs.filter(|bytes| ready(!bytes.is_empty())).map(Bytes::from)
+        runs.try_filter(|bytes| ready(!bytes.is_empty())).map_ok(Bytes::from)
     }
 }

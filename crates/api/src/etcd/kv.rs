@@ -1,8 +1,7 @@
 //! The KV service: Range, Put, DeleteRange, Txn and Compact.
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use lograft_kv::{
     Attachment, Compare, CompareTarget, KeyValue, Op, OpEffect, Operand, Ordering, Page, Revisions,
     Selection, Sort, Txn, TxnEffect,
@@ -40,12 +39,10 @@ pub(super) async fn range_stream(
 ) -> Result<Responses<pb::RangeStreamResponse>, Failure> {
     let consistency = consistency(request.serializable);
     let (last, Read { mut scans, .. }) = read_one(&call, read_operation(request)?, consistency).await?;
-    let chunks = stream::unfold(scans.pop().flatten(), |scan| async {
-        let mut scan = scan?;
-        Some((chunk(&scan.next().await?), Some(scan)))
-    });
-    let responses = chunks.chain(stream::iter([last]));
-    Ok(responses.map(|range| Ok(pb::RangeStreamResponse { range_response: Some(range) })).boxed())
+    let chunks =
+        stream::iter(scans.pop().flatten()).flat_map(|scan| scan.chunks).map_ok(|pairs| chunk(&pairs));
+    let responses = chunks.err_into().chain(stream::iter([Ok(last)]));
+    Ok(responses.map_ok(|range| pb::RangeStreamResponse { range_response: Some(range) }).boxed())
 }
 
 async fn read_one(

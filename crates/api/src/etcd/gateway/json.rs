@@ -83,7 +83,7 @@ pub(super) async fn write_large(
     descriptor: MessageDescriptor,
     skeleton: Skeleton,
     scans: Vec<Option<Scan>>,
-) -> impl Stream<Item = Bytes> {
+) -> impl Stream<Item = Result<Bytes, Error>> {
     let marked = {
         let mut has_scan = scans.iter().map(Option::is_some);
         match skeleton {
@@ -101,7 +101,7 @@ pub(super) async fn write_large(
     let mut scans = scans.into_iter().flatten();
     let runs = str::from_utf8(&text).expect("JSON is UTF-8").split(MARKER);
     let runs: Vec<_> = runs.map(|run| (text.slice_ref(run.as_bytes()), scans.next())).collect();
-    stream::iter(runs).flat_map(move |(run, scan)| stream::iter([run]).chain(pairs(call.clone(), scan)))
+    stream::iter(runs).flat_map(move |(run, scan)| stream::iter([Ok(run)]).chain(pairs(call.clone(), scan)))
 }
 
 fn mark_range(range: &mut pb::RangeResponse, has_scan: &mut impl Iterator<Item = bool>) {
@@ -121,12 +121,13 @@ fn mark_txn(txn: &mut pb::TxnResponse, has_scan: &mut impl Iterator<Item = bool>
 }
 
 /// Returns the pairs of a scan as the elements of a JSON array, without its brackets.
-fn pairs(call: Call, scan: Option<Scan>) -> impl Stream<Item = Bytes> {
-    stream::unfold((call, scan, true), |(call, scan, is_first)| async move {
-        let mut scan = scan?;
-        let message = Bytes::from(chunk(&scan.next().await?).encode_to_vec());
-        let text = call.offload(message.len(), move || elements(message, is_first)).await;
-        Some((text, (call, Some(scan), false)))
+fn pairs(call: Call, scan: Option<Scan>) -> impl Stream<Item = Result<Bytes, Error>> {
+    stream::iter(scan).flat_map(|scan| scan.chunks).enumerate().then(move |(position, pairs)| {
+        let call = call.clone();
+        async move {
+            let message = Bytes::from(chunk(&pairs?).encode_to_vec());
+            Ok(call.offload(message.len(), move || elements(message, position == 0)).await)
+        }
     })
 }
 
