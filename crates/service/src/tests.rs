@@ -418,3 +418,24 @@ async fn an_unread_range_holds_no_permit_for_work_and_ends_with_its_user() {
     pause().await;
     assert_eq!(chunks.try_next().await.unwrap_err().reason, Reason::Unauthenticated);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unread_undo_releases_its_view_and_its_slot_and_continues_from_the_history() {
+    for compacts in [false, true] {
+        let fixture = Fixture::with_auth().await;
+        let (from, revision) = (fixture.fill(1).await, fixture.fill(2).await);
+        let undo =
+            Undo { range: KeyRange::default(), since: Since::Revision(from), to: None, dry_run: false };
+        let mut responses = fixture.service.undo(&fixture.context("ann").await, undo).await.unwrap();
+        assert_eq!(responses.try_next().await.unwrap().unwrap().total_keys, 10);
+        let first = responses.try_next().await.unwrap().unwrap().keys.len();
+        pause().await;
+        assert_eq!(fixture.service.0.undos.used(), 0);
+        if compacts {
+            fixture.apply(Command::Compact { revision }).await;
+        }
+        let rest = responses.map_ok(|response| response.keys).try_concat().await;
+        let expected = if compacts { Err(Reason::Compacted) } else { Ok(10 - first) };
+        assert_eq!(rest.map(|keys| keys.len()).map_err(|error| error.reason), expected);
+    }
+}

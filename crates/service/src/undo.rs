@@ -1,8 +1,9 @@
 //! Undo: reverts the changes of a period with ordinary, conditional transactions.
 //!
-//! The plan is computed from one view of the store, which the stream holds until it ends. So the undo's own writes
-//! cannot evict values that it still needs. The plan is not held in memory: it is checked as a whole before the first
-//! write, and then computed again one transaction at a time.
+//! The plan is computed from one view of the store, which the stream holds for as long as its client keeps reading. So
+//! the undo's own writes cannot evict values that it still needs. After a pause, it continues from the history. The
+//! plan is not held in memory: it is checked as a whole before the first write, and then computed again one transaction
+//! at a time.
 
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use lograft_types::{LeaseId, Reason, Revision};
 use crate::authorizer::Permission;
 use crate::history::{Since, View};
 use crate::kv::PAIR_OVERHEAD_BYTES;
+use crate::parked::Parked;
 use crate::stream::StreamPermission;
 use crate::{Error, RequestContext, Service, WriteOutcome, validate};
 
@@ -277,9 +279,7 @@ impl Service {
         let Undo { range, since, to, dry_run } = request;
         validate::range(&range, self.limits())?;
         self.deny_unauthenticated(context)?;
-        let slot = self.0.undos.wait(context.reservation.tenant(), 1, context.deadline).await;
-        let slot = slot
-            .ok_or_else(|| Error::overloaded("the quota of concurrent undos per user", UNDOS_PER_TENANT))?;
+        let slot = self.undo_slot(context).await?;
         let mut view = self.view_range(context, range, Consistency::Linearizable).await?;
         let (from, to) = view.period(context, since, to).await?;
         view.narrow(from, to);
@@ -300,14 +300,19 @@ impl Service {
             service,
             context,
             range: view.range.clone(),
-            view,
+            remaining: view.range,
+            view: Parked::new((view.store, slot)),
             plan,
             progress,
             dry_run,
             reported: 0,
             passes: if is_atomic { ATOMIC_PASSES } else { PASSES },
-            _slot: slot,
         })
+    }
+
+    async fn undo_slot(&self, context: &RequestContext) -> Result<PoolPermit, Error> {
+        let slot = self.0.undos.wait(context.reservation.tenant(), 1, context.deadline).await;
+        slot.ok_or_else(|| Error::overloaded("the quota of concurrent undos per user", UNDOS_PER_TENANT))
     }
 }
 
@@ -316,8 +321,10 @@ struct Run {
     service: Service,
     context: RequestContext,
     range: KeyRange,
-    /// The view that the plan is computed from. Its range is the part of `range` that the current pass has not reached.
-    view: View,
+    /// The part of `range` that the current pass has not reached.
+    remaining: KeyRange,
+    /// The view that the plan is computed from, and the permit to hold it.
+    view: Parked<(Store, PoolPermit)>,
     plan: Plan,
     /// The last response, without its keys.
     progress: UndoProgress,
@@ -326,7 +333,6 @@ struct Run {
     reported: u64,
     /// The current pass over the range, and the later ones.
     passes: &'static [Pass],
-    _slot: PoolPermit,
 }
 
 impl Run {
@@ -335,27 +341,42 @@ impl Run {
         while self.reported < self.progress.total_keys
             && let Some((&pass, later)) = self.passes.split_first()
         {
+            let (view, slot) = self.take_view().await.map_err(|error| self.interrupted(error))?;
             let (context, plan) = (self.context.next_step(), self.plan.clone());
             let read = move |store: &Store, range: &KeyRange| plan.next_steps(store, range, pass);
-            let steps = self.view.read(&context, self.plan.from, self.view.scan_cost_bytes(), read).await;
+            let steps = view.read(&context, self.plan.from, view.scan_cost_bytes(), read).await;
             let mut steps = steps.map_err(|error| self.interrupted(error))?;
+            self.view.put((view.store, slot));
             let Some(last) = steps.last() else {
                 self.passes = later;
-                self.view.range = self.range.clone();
+                self.remaining = self.range.clone();
                 continue;
             };
-            self.view.range = self.range.and(&KeyRange::after(&Bytes::new(), &last.report.key));
+            self.remaining = self.range.and(&KeyRange::after(&Bytes::new(), &last.report.key));
             let bytes = steps.iter().map(|step| step.report.key.len() + PAIR_OVERHEAD_BYTES).sum();
             let permit = context.await_response_permit(bytes).await;
+            // Only the client's delays cost the view, not those of the write.
+            let view = self.view.take();
             if !self.dry_run {
                 self.write(&mut steps).await.map_err(|error| self.interrupted(error))?;
             }
+            view.into_iter().for_each(|view| self.view.put(view));
             self.context.reservation.attach(permit);
             self.reported += steps.len() as u64;
             let keys = steps.into_iter().map(|step| step.report).collect();
             return Ok(Some(UndoProgress { keys, ..self.progress.clone() }));
         }
         Ok(None)
+    }
+
+    /// Returns the view of the remaining range. If the client has paused, it is a new one with the undo's own writes.
+    async fn take_view(&self) -> Result<(View, PoolPermit), Error> {
+        let (context, range) = (self.context.next_step(), self.remaining.clone());
+        if let Some((store, slot)) = self.view.take() {
+            return Ok((View { header: self.progress.header, store, range }, slot));
+        }
+        let slot = self.service.undo_slot(&context).await?;
+        Ok((self.service.view_range(&context, range, Consistency::Linearizable).await?, slot))
     }
 
     /// Writes the steps in one transaction, and marks those that were skipped after all.
