@@ -290,9 +290,9 @@ async fn a_watch_set_that_waits_for_memory_ends_when_the_node_stops_or_loses_its
     }
 }
 
-fn watch_all() -> WatchCommand<()> {
+fn watch_all(start: Option<Revision>) -> WatchCommand<()> {
     let (range, filter) = (KeyRange::default(), EventFilter::ALL);
-    WatchCommand::Create { id: None, range, start: None, filter, progress: false, tag: () }
+    WatchCommand::Create { id: None, range, start, filter, progress: false, tag: () }
 }
 
 /// Waits for the error that ends a stream.
@@ -317,7 +317,7 @@ async fn a_lagging_node_ends_and_refuses_every_call_that_follows_its_state() {
         let keep_alives = service.keep_alive_stream(context, stream::pending().boxed());
         join_all([
             end(stream::once(watch).try_flatten().boxed()).boxed(),
-            end(service.watch_set(context, stream::iter([Ok(watch_all())]).boxed())).boxed(),
+            end(service.watch_set(context, stream::iter([Ok(watch_all(None))]).boxed())).boxed(),
             end(stream::once(keep_alives).try_flatten().boxed()).boxed(),
             end(service.observe(context, "lock".into())).boxed(),
             service.campaign(context, b"lock", waiter, "".into()).map(Result::unwrap_err).boxed(),
@@ -438,4 +438,33 @@ async fn an_unread_undo_releases_its_view_and_its_slot_and_continues_from_the_hi
         let expected = if compacts { Err(Reason::Compacted) } else { Ok(10 - first) };
         assert_eq!(rest.map(|keys| keys.len()).map_err(|error| error.reason), expected);
     }
+}
+
+type Updates = BoxStream<'static, Result<WatchUpdate<()>, Error>>;
+
+impl Fixture {
+    /// Watches all keys as ann, from a revision on.
+    async fn watch_from(&self, start: Revision) -> Updates {
+        let commands = stream::iter([Ok(watch_all(Some(start)))]).boxed();
+        let updates = self.service.watch_set(&self.context("ann").await, commands);
+        let mut updates = updates.map_ok(|(_, update)| update).boxed();
+        assert!(matches!(updates.try_next().await, Ok(Some(WatchUpdate::Created(_)))));
+        updates
+    }
+}
+
+#[tokio::test]
+async fn a_watch_from_before_a_restore_is_sent_to_the_revision_of_the_restore() {
+    let fixture = Fixture::with_auth().await;
+    let (old, revision) = (fixture.fill(1).await, Revision::new(1 << 40));
+    let bump = ClientRequest::Write(Command::Bump { revision });
+    fixture.service.handle().request(bump, RequestOptions::default()).await.unwrap();
+    let update = fixture.watch_from(old).await.try_next().await;
+    assert!(
+        matches!(update, Ok(Some(WatchUpdate::Compacted(_, oldest))) if oldest == revision),
+        "{update:?}"
+    );
+    let mut updates = fixture.watch_from(revision).await;
+    fixture.apply(Command::Delete { key: "0".into(), if_mod_revision: None }).await;
+    assert!(matches!(updates.try_next().await, Ok(Some(WatchUpdate::Events(..)))));
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::change_feed::{ChangeFeed, FeedError, WakeGroup};
 use lograft_actor::tenants::PoolPermit;
-use lograft_kv::{Change, EventFilter, HistoryRead, KeyRange, Position};
+use lograft_kv::{Change, EventFilter, HistoryRead, HistoryStatus, KeyRange, Position};
 use lograft_node::limits::KIB;
 use lograft_node::{Consistency, Header};
 use lograft_types::{Reason, Revision};
@@ -244,7 +244,10 @@ impl<T: Clone + Send> WatchSet<T> {
     ) -> Result<(), Error> {
         let memory = self.context.reservation.reserve_queued(WATCH_BYTES + range.size_bytes())?;
         self.service.0.node.catch_up_for(Consistency::Serializable).await;
-        let (context, from) = (self.context.next_step(), start.map_or(WatchStart::Now, WatchStart::Revision));
+        // The revision of a restore has no events, so a watch from it needs nothing that was lost.
+        let restored = self.feed().history().restored;
+        let first = start.map(|start| if start == restored { start.next() } else { start });
+        let (context, from) = (self.context.next_step(), first.map_or(WatchStart::Now, WatchStart::Revision));
         let watch = self.service.open_watch(&context, range, from, options, Some(&self.group)).await?;
         let id = id.unwrap_or_else(|| {
             let id = (self.next_id..).find(|id| !self.subscriptions.contains_key(id)).unwrap_or_default();
@@ -345,8 +348,9 @@ impl<T: Clone + Send> WatchSet<T> {
             Ok(batch) => member.partial.extend(batch.into_iter().flat_map(|batch| batch.changes)),
             Err(error) if is_transient(&error) => return Err(error),
             Err(Error { detail: Some(Detail::OldestRevision(oldest)), .. }) => {
-                // The revision of an explicit compaction can itself be watched; an evicted one cannot.
-                let is_watchable = member.after.next() < oldest && oldest == self.feed().history().compacted;
+                // The revision of an explicit compaction or a restore can itself be watched; an evicted one cannot.
+                let HistoryStatus { compacted, restored, .. } = self.service.handle().feed().history();
+                let is_watchable = member.after.next() < oldest && [compacted, restored].contains(&oldest);
                 self.end(
                     subscription,
                     WatchUpdate::Compacted(id, if is_watchable { oldest } else { oldest.next() }),
