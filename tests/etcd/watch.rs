@@ -265,7 +265,7 @@ async fn a_waiting_watch_survives_a_compaction_at_the_current_revision() {
     watches.create(watch("quiet", 0)).await;
     watches.create(watch("busy", 0)).await;
     for _ in 0..20 {
-        // The second event waits for the next batch, so the compaction may come before the watch has read it.
+        // The compaction may come before the watch has read the second event.
         let revisions = [etcd.put("busy", "1", 0).await.unwrap(), etcd.put("busy", "2", 0).await.unwrap()];
         etcd.compact(etcd.put("unwatched", "", 0).await.unwrap()).await.unwrap();
         assert_eq!(
@@ -311,4 +311,19 @@ async fn a_watch_whose_permission_is_revoked_ends_and_the_others_continue() {
 
     cluster.change_auth(Change::RemoveUser("ann".into())).await;
     assert_fails(next(&mut watches.responses).await, Code::Unauthenticated, "etcdserver: invalid auth token");
+}
+
+#[tokio::test]
+async fn a_caught_up_watch_receives_one_response_per_revision() {
+    let cluster = Cluster::start(1, &[]).await;
+    let etcd = &cluster.nodes[0];
+    let mut watches = Watches::open(etcd).await;
+    watches.create(watch("k", 0)).await;
+    let mut revisions = join_all((0..50).map(|_| etcd.apply([put("k1", "v"), put("k2", "v")]))).await;
+    revisions.sort_unstable();
+    let received = watches.drain().await.into_iter().map(|response| (revision(&response), events(&response)));
+    let expected = revisions.into_iter().map(|revision| {
+        (revision, ["k1", "k2"].map(|key| (EventType::Put, key.to_owned(), revision)).into())
+    });
+    assert_eq!(received.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
 }

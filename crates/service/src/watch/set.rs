@@ -17,7 +17,7 @@ use lograft_types::{Reason, Revision};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
-use super::{BATCH_INTERVAL, POLL_COST_BYTES, Watch, WatchOptions, WatchStart};
+use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart};
 use crate::offload::KEY_BYTES;
 use crate::stream::StreamPermission;
 use crate::{Detail, Error, RequestContext, ResponsePermit, Service};
@@ -102,8 +102,6 @@ struct WatchSet<T> {
     /// The memory that the first member in `awake` has waited for.
     spare: ResponsePermit,
     is_progress_wanted: bool,
-    /// The earliest time at which woken watches are read.
-    next_round: Instant,
     next_periodic_progress: Instant,
 }
 
@@ -113,6 +111,8 @@ struct Member<T> {
     watch: Watch,
     /// The revision after which the watch starts.
     after: Revision,
+    /// The node's revision when the watch was created. As in etcd, only revisions up to it may share a response.
+    created_at: Revision,
     /// The start revision, if the client gave one. As in etcd, there is no progress until it exists.
     start: Option<Revision>,
     /// The events that were read but not queued yet: the start of a large revision.
@@ -144,7 +144,6 @@ impl Service {
             outbox: VecDeque::new(),
             spare: ResponsePermit::default(),
             is_progress_wanted: false,
-            next_round: Instant::now(),
             next_periodic_progress: Instant::now() + self.0.timing.watch_progress,
         };
         let updates =
@@ -177,13 +176,10 @@ impl<T: Clone + Send> WatchSet<T> {
     /// Waits for a command, a change or the time of periodic progress, and queues the responses.
     async fn step(&mut self) -> Result<(), Error> {
         let is_urgent = self.is_progress_wanted || !self.awake.is_empty();
-        let (group, next_round) = (&self.group, self.next_round);
+        let group = &self.group;
         let woken = async {
             if !is_urgent {
                 group.woken().await;
-                if next_round > Instant::now() {
-                    sleep_until(next_round).await;
-                }
             }
         };
         let commands = &mut self.commands;
@@ -262,7 +258,17 @@ impl<T: Clone + Send> WatchSet<T> {
         self.subscriptions.insert(id, subscription);
         self.members.insert(
             subscription,
-            Member { id, tag, watch, after, start, partial: Vec::new(), had_events: false, _memory: memory },
+            Member {
+                id,
+                tag,
+                watch,
+                after,
+                created_at: present.revision,
+                start,
+                partial: Vec::new(),
+                had_events: false,
+                _memory: memory,
+            },
         );
         let compacted = self.feed().history().compacted;
         if start.is_some_and(|start| start < compacted) {
@@ -386,10 +392,19 @@ impl<T: Clone + Send> WatchSet<T> {
             return Ok(usize::MAX);
         };
         member.had_events = true;
-        let events = WatchUpdate::Events(id, member.tag.clone(), std::mem::take(&mut member.partial));
-        self.outbox
-            .push_back(((Header { revision: position.complete, ..self.feed().present() }, events), permit));
-        self.next_round = Instant::now() + BATCH_INTERVAL;
+        let (changes, present) =
+            (std::mem::take(&mut member.partial), self.service.handle().feed().present());
+        let shares_response =
+            |one: &Change, next: &Change| next.revision <= member.created_at.max(one.revision);
+        for changes in changes.chunk_by(shares_response) {
+            let header = Header { revision: changes[changes.len() - 1].revision, ..present };
+            let events = WatchUpdate::Events(id, member.tag.clone(), changes.to_vec());
+            self.outbox.push_back(((header, events), ResponsePermit::default()));
+            member.watch.subscription.queue.spend(POLL_COST_BYTES);
+        }
+        // The last response holds the memory of all.
+        let ((header, _), held) = self.outbox.back_mut().expect("a response should have been queued");
+        (header.revision, *held) = (position.complete, permit);
         self.awake.rotate_left(1);
         Ok(work_bytes)
     }
