@@ -281,3 +281,28 @@ async fn a_bare_token_authenticates_and_permissions_apply() {
     assert_eq!(put(&ann, "b").await, (403, error(7, "etcdserver: permission denied")));
     assert_eq!(put("stale.1", "a").await, (401, error(16, "etcdserver: invalid auth token")));
 }
+
+#[tokio::test]
+async fn a_large_revision_is_one_line_of_a_watch() {
+    let cluster = Cluster::start(1, &[]).await;
+    let (etcd, value) = (&cluster.nodes[0], "v".repeat(1 << 19));
+    for key in 0..9 {
+        etcd.put(&format!("k/{key}"), &value, 0).await.unwrap();
+    }
+    let deleted = etcd.apply([crate::kv::delete("k/")]).await;
+    let later = etcd.put("k/later", "", 0).await.unwrap();
+    let [key, range_end] = ["k/", "k0"].map(|bound| BASE64_STANDARD.encode(bound));
+    let create = json!({ "key": key, "range_end": range_end, "start_revision": deleted, "prev_kv": true });
+    let mut watch = start(etcd, "/v3/watch", "", &json!({ "create_request": create }).to_string()).await;
+    assert_eq!(watch.message().await["result"]["created"], true);
+    let mut line = Vec::new();
+    while line.last() != Some(&b'\n') {
+        line.extend(watch.chunk().await);
+    }
+    let result = serde_json::from_slice::<Value>(&line).unwrap()["result"].take();
+    assert_eq!(result["header"]["revision"], deleted.to_string());
+    let events = result["events"].as_array().unwrap();
+    assert_eq!(events.len(), 9);
+    assert!(events.iter().all(|event| event["prev_kv"]["value"] == BASE64_STANDARD.encode(&value)));
+    assert_eq!(watch.message().await["result"]["header"]["revision"], later.to_string());
+}

@@ -251,19 +251,13 @@ impl Input {
         Ok(Output::stream(handler(call, self.only().await?).await?))
     }
 
-    async fn bidirectional<Req, Resp, F>(
+    async fn bidirectional<Req: Message + Default + 'static, F: Future<Output = Result<Output, Failure>>>(
         self,
         call: Call,
         handler: fn(Call, Messages<Req>) -> F,
-    ) -> Result<Output, Failure>
-    where
-        Req: Message + Default + 'static,
-        Resp: Message + 'static,
-        F: Future<Output = Result<Responses<Resp>, Failure>>,
-    {
+    ) -> Result<Output, Failure> {
         let Self { messages, nesting } = self;
-        let requests = messages.map(move |message| decode(nesting, message?)).boxed();
-        Ok(Output::stream(handler(call, requests).await?))
+        handler(call, messages.map(move |message| decode(nesting, message?)).boxed()).await
     }
 }
 

@@ -24,7 +24,7 @@ use crate::selection::KeyRange;
 use crate::store::Store;
 use crate::stored_value::StoredValue;
 
-/// The events of a revision are split across batches only if they exceed this many bytes.
+/// By default, the events of a revision are split across batches only if they exceed this many bytes.
 ///
 /// 3 MiB, as for a page of a List: gRPC clients accept 4 MiB by default.
 const MAX_FRAGMENT_BYTES: usize = 3 << 20;
@@ -86,6 +86,8 @@ pub struct Watcher {
     next_op: u32,
     /// Whether the next batch must instruct the client to discard its copy.
     starts_over: bool,
+    /// The events of a revision are split across batches only if they exceed this many bytes.
+    fragment_bytes: usize,
 }
 
 /// A subrange of the watched keys, with the revision up to which it is synced.
@@ -136,7 +138,20 @@ impl Watcher {
     pub fn new(range: KeyRange, filter: EventFilter, position: Position) -> Self {
         let Position { complete, newest, next_op } = position;
         let parts = VecDeque::from([Part { range: range.clone(), known: complete }]);
-        Self { range, filter, parts, newest, next_op, starts_over: complete == UNKNOWN }
+        Self {
+            range,
+            filter,
+            parts,
+            newest,
+            next_op,
+            starts_over: complete == UNKNOWN,
+            fragment_bytes: MAX_FRAGMENT_BYTES,
+        }
+    }
+
+    /// Sets the size above which the events of a revision are split across batches, in bytes. The default is 3 MiB.
+    pub const fn set_fragment_bytes(&mut self, bytes: usize) {
+        self.fragment_bytes = bytes;
     }
 
     /// The keys that are watched.
@@ -151,7 +166,10 @@ impl Watcher {
 
     /// Moves the watcher to a position. The default position sends the full range again.
     pub fn seek(&mut self, position: Position) {
-        *self = Self::new(self.range.clone(), self.filter, position);
+        *self = Self {
+            fragment_bytes: self.fragment_bytes,
+            ..Self::new(self.range.clone(), self.filter, position)
+        };
     }
 
     /// Advances a synced watcher to `revision`. The caller guarantees that its range has not changed in between.
@@ -230,7 +248,7 @@ impl Watcher {
             if self.filter.includes(record.is_delete) {
                 let change = self.event(store, revision, record)?;
                 *size_bytes += change.encoded_bytes();
-                if *size_bytes > MAX_FRAGMENT_BYTES && !changes.is_empty() {
+                if *size_bytes > self.fragment_bytes && !changes.is_empty() {
                     return Ok(Some(op));
                 }
                 changes.push(change);

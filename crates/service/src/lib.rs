@@ -76,6 +76,7 @@ pub use offload::offload;
 pub use principal::Remote;
 pub use range::{Measure, Read, Scan};
 pub use undo::{Undo, UndoAction, UndoKey, UndoProgress};
+pub use watch::large_revision::{Fragment, MeasureEvent};
 pub use watch::set::{WatchCommand, WatchRefusal, WatchUpdate};
 pub use watch::{WatchBatch, WatchOptions, WatchStart};
 

@@ -10,8 +10,8 @@ use lograft_actor::change_feed::LeaderState;
 use lograft_actor::tenants::{PoolPermit, Tenant};
 use lograft_actor::testing::{CLUSTER, Script, node};
 use lograft_kv::{
-    AccessChange, Attachment, Command, EventFilter, KeyPermission, KeyRange, KeyValue, Op, Role, Selection,
-    Sort, Txn, UserRef,
+    AccessChange, Attachment, Change, Command, EventFilter, KeyPermission, KeyRange, KeyValue, Op, Role,
+    Selection, Sort, Txn, UserRef,
 };
 use lograft_node::{ClientRequest, Consistency, MemberStatus, RequestError};
 use lograft_types::{LeaseId, Revision};
@@ -273,7 +273,8 @@ async fn a_watch_set_that_waits_for_memory_ends_when_the_node_stops_or_loses_its
             progress: false,
             tag: (),
         };
-        let mut updates = fixture.service.watch_set(&context, stream::iter([Ok(create)]).boxed());
+        let mut updates =
+            fixture.service.watch_set(&context, stream::iter([Ok(create)]).boxed(), Change::encoded_bytes);
         assert!(matches!(updates.next().await, Some(Ok((_, WatchUpdate::Created(_))))));
         // The set may yield to other tasks before it reaches the wait.
         for _ in 0..10 {
@@ -317,7 +318,12 @@ async fn a_lagging_node_ends_and_refuses_every_call_that_follows_its_state() {
         let keep_alives = service.keep_alive_stream(context, stream::pending().boxed());
         join_all([
             end(stream::once(watch).try_flatten().boxed()).boxed(),
-            end(service.watch_set(context, stream::iter([Ok(watch_all(None))]).boxed())).boxed(),
+            end(service.watch_set(
+                context,
+                stream::iter([Ok(watch_all(None))]).boxed(),
+                Change::encoded_bytes,
+            ))
+            .boxed(),
             end(stream::once(keep_alives).try_flatten().boxed()).boxed(),
             end(service.observe(context, "lock".into())).boxed(),
             service.campaign(context, b"lock", waiter, "".into()).map(Result::unwrap_err).boxed(),
@@ -446,7 +452,7 @@ impl Fixture {
     /// Watches all keys as ann, from a revision on.
     async fn watch_from(&self, start: Revision) -> Updates {
         let commands = stream::iter([Ok(watch_all(Some(start)))]).boxed();
-        let updates = self.service.watch_set(&self.context("ann").await, commands);
+        let updates = self.service.watch_set(&self.context("ann").await, commands, Change::encoded_bytes);
         let mut updates = updates.map_ok(|(_, update)| update).boxed();
         assert!(matches!(updates.try_next().await, Ok(Some(WatchUpdate::Created(_)))));
         updates
@@ -467,4 +473,38 @@ async fn a_watch_from_before_a_restore_is_sent_to_the_revision_of_the_restore() 
     let mut updates = fixture.watch_from(revision).await;
     fixture.apply(Command::Delete { key: "0".into(), if_mod_revision: None }).await;
     assert!(matches!(updates.try_next().await, Ok(Some(WatchUpdate::Events(..)))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_revision_is_read_from_the_history_one_fragment_at_a_time() {
+    // A compaction at the revision removes its previous values, and a later one the revision itself.
+    for compaction in [None, Some(0), Some(1)] {
+        let fixture = Fixture::with_auth().await;
+        fixture.fill(1).await;
+        let delete = Op::DeleteRange { range: KeyRange::default(), prev_kv: false };
+        let deleted = fixture.apply(Command::Txn(Txn { success: vec![delete], ..Txn::default() })).await;
+        let mut updates = fixture.watch_from(deleted).await;
+        let Ok(Some(WatchUpdate::LargeRevision(.., mut unsent_bytes))) = updates.try_next().await else {
+            panic!("the size comes first")
+        };
+        assert!(unsent_bytes > 10 * LARGE_BYTES && fixture.admission.reserved_bytes() < LARGE_BYTES);
+        fixture.fill(2).await;
+        if let Some(later) = compaction {
+            fixture.apply(Command::Compact { revision: Revision::new(deleted.get() + later) }).await;
+            pause().await;
+            // The feed drops the history from before a compaction when it next publishes.
+            fixture.fill(3).await;
+            assert_eq!(updates.try_next().await.unwrap_err().reason, Reason::NodeLagging);
+            continue;
+        }
+        for expected in [(4, true, false), (4, false, false), (2, false, true)] {
+            let Ok(Some(WatchUpdate::Fragment(.., fragment))) = updates.try_next().await else {
+                panic!("a fragment")
+            };
+            assert_eq!((fragment.changes.len(), fragment.is_first, fragment.is_last), expected);
+            unsent_bytes -= fragment.changes.iter().map(Change::encoded_bytes).sum::<usize>();
+        }
+        assert_eq!(unsent_bytes, 0);
+        assert!(matches!(updates.try_next().await, Ok(Some(WatchUpdate::Events(..)))));
+    }
 }

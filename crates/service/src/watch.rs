@@ -3,6 +3,7 @@
 //! A batch is built only when the client is ready to receive it. So the node keeps no queue for a slow client, only its
 //! position in the change history ([`lograft_kv::Watcher`]), and the next batch continues from there.
 
+pub(crate) mod large_revision;
 pub(crate) mod set;
 
 use std::sync::Arc;
@@ -95,7 +96,7 @@ impl Service {
         if !options.coalesce && position.is_exact() && position.complete < history.floor.max(history.restored)
         {
             // Fail the call rather than the stream, unless the evicted changes did not touch the range.
-            watch.read_behind().await?;
+            watch.read_behind(self.limits().watch_response_bytes).await?;
             watch.subscription.watcher.seek(position);
         }
         let batches = stream::unfold(Some(watch), |watch| async {
@@ -245,10 +246,12 @@ impl Watch {
                     self.is_caught_up = batch.position.complete >= self.feed().present().revision;
                     batch
                 }
-                HistoryRead::Behind => match self.read_behind().await? {
-                    Some(batch) => batch,
-                    None => continue,
-                },
+                HistoryRead::Behind => {
+                    match self.read_behind(self.service.limits().watch_response_bytes).await? {
+                        Some(batch) => batch,
+                        None => continue,
+                    }
+                }
                 HistoryRead::Unfinished => {
                     yield_now().await;
                     continue;
@@ -308,9 +311,8 @@ impl Watch {
     /// Reads the next batch from a view of the store, for a watch that the feed cannot serve. If the history lacks what
     /// the watch needs, scans the store for keys that changed since the watch's position, and returns the next batch of
     /// that coalesced diff.
-    async fn read_behind(&mut self) -> Result<Option<ChangeBatch>, Error> {
-        let (before, batch_bytes) =
-            (self.subscription.watcher.position(), self.service.limits().watch_response_bytes);
+    async fn read_behind(&mut self, batch_bytes: usize) -> Result<Option<ChangeBatch>, Error> {
+        let before = self.subscription.watcher.position();
         let view =
             async || self.service.0.node.await_view(&self.context).await.map_err(|_| FeedError::Closed);
         let (mut store, mut slot) = (view().await?, None);

@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 
 use super::error::{Failure, status};
 use super::grpc::not_offered;
-use super::output::{Encoded, Output};
+use super::output::{Encoded, Output, Piece};
 use super::{Kind, METHODS, Method, Responses};
 use crate::call::{Admit, Audience, Call};
 use crate::grpc::transport::{Messages, PREFIX_BYTES, read_ahead};
@@ -158,7 +158,7 @@ async fn read_requests(
 async fn stream_response(
     call: Call,
     descriptor: MessageDescriptor,
-    mut messages: Responses<Encoded>,
+    mut messages: Responses<Piece>,
 ) -> Result<Response<Body>, Failure> {
     let messages = match messages.next().await.transpose()? {
         Some(first) => stream::iter([Ok(first)]).chain(messages).boxed(),
@@ -167,16 +167,15 @@ async fn stream_response(
     let lines = stream::unfold(Some((call, descriptor, messages)), |state| async {
         let (call, descriptor, mut messages) = state?;
         Some(match messages.next().await? {
-            Ok(Encoded(message)) => {
-                let (message, around) = (message.slice(PREFIX_BYTES..), [r#"{"result":"#, "}\n"]);
-                let line = json::offload_write(&call, descriptor.clone(), message, around).await;
-                (line, Some((call, descriptor, messages)))
-            }
+            Ok(piece) => (
+                json::write_piece(&call, descriptor.clone(), piece).await,
+                Some((call, descriptor, messages)),
+            ),
             Err(failure) => (error_line(&failure.status()), None),
         })
     });
     let mut response = respond::stream(JSON, Body::from_stream(lines.map(Ok::<_, Infallible>)));
-    // Some clients parse each HTTP chunk as one document.
+    // Some clients parse each HTTP chunk as one document. Only a large revision takes several.
     response.extensions_mut().insert(WholeFrames);
     Ok(response)
 }

@@ -22,7 +22,7 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
 use super::error::{Failure, status};
-use super::output::{Encoded, Output, Skeleton, chunk};
+use super::output::{Encoded, Output, Piece, Skeleton, chunk};
 use super::{Kind, METHODS};
 use crate::call::{Admit, Audience, Call};
 use crate::grpc::transport::{prefix, read_message, read_messages, split_messages};
@@ -93,7 +93,7 @@ pub(super) fn not_offered(path: &str) -> Error {
 fn respond(output: Output) -> Result<Response<Body>, Failure> {
     let body = match output {
         Output::Message(Encoded(message)) => with_trailers(stream::iter([Ok(message)])),
-        Output::Stream(messages) => with_trailers(messages.map_ok(|Encoded(message)| message)),
+        Output::Stream(messages) => with_trailers(messages.map_ok(Piece::into_bytes)),
         Output::Large { skeleton, scans } => {
             let mut scans = scans.into_iter();
             let mut parts = match skeleton {

@@ -7,7 +7,8 @@ use lograft_types::LeaseId;
 use tonic::Code;
 
 use super::error::Failure;
-use super::{Responses, header};
+use super::header;
+use super::output::Output;
 use crate::call::Call;
 use crate::grpc::transport::Messages;
 
@@ -45,11 +46,11 @@ pub(super) async fn revoke(
 pub(super) async fn keep_alive(
     call: Call,
     requests: Messages<pb::LeaseKeepAliveRequest>,
-) -> Result<Responses<pb::LeaseKeepAliveResponse>, Failure> {
+) -> Result<Output, Failure> {
     let leases = requests.map_ok(|request| LeaseId::new(request.id.cast_unsigned())).boxed();
     let renewals =
         call.service().keep_alive_stream(&call.context, leases).await.map_err(Failure::for_stream)?;
-    Ok(renewals.map_ok(kept_alive).map_err(Failure::for_stream).boxed())
+    Ok(Output::stream(renewals.map_ok(kept_alive).map_err(Failure::for_stream).boxed()))
 }
 
 fn kept_alive(reply: Reply<KeptAlive>) -> pb::LeaseKeepAliveResponse {

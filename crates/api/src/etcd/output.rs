@@ -6,14 +6,16 @@ use lograft_kv::KeyValue;
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_service::Scan;
 use prost::Message;
+use tonic::Code;
 
+use super::error::Failure;
 use super::{Responses, key_value};
-use crate::grpc::transport::frame;
+use crate::grpc::transport::{frame, prefix};
 
 /// The response of a call.
 pub(super) enum Output {
     Message(Encoded),
-    Stream(Responses<Encoded>),
+    Stream(Responses<Piece>),
     /// A response whose largest lists of pairs are missing. `scans` has one entry for each `RangeResponse` in it, in
     /// depth-first order, with the pairs if they are missing.
     Large {
@@ -31,6 +33,37 @@ pub(super) enum Skeleton {
 /// An encoded message, with gRPC's length prefix.
 pub(super) struct Encoded(pub(super) Bytes);
 
+/// An item of a response stream.
+pub(super) enum Piece {
+    /// A whole message.
+    Message(Encoded),
+    /// A watch response without its events, which follow. The prefix has the length of the whole message.
+    Head(Encoded),
+    /// The next events of that response, encoded as a `WatchResponse` that has nothing else.
+    Events { events: Bytes, is_first: bool, is_last: bool },
+}
+
+impl Piece {
+    pub(super) fn message(message: &impl Message) -> Self {
+        Self::Message(Encoded::new(message))
+    }
+
+    /// Returns the start of a response whose events take `events_bytes`.
+    pub(super) fn head(response: &pb::WatchResponse, events_bytes: usize) -> Result<Self, Failure> {
+        let too_large = "the revision exceeds gRPC's limit of 4 GiB: create the watch with `fragment`";
+        let length = u32::try_from(response.encoded_len() + events_bytes)
+            .map_err(|_| Failure::Protocol(Code::ResourceExhausted, too_large))?;
+        Ok(Self::Head(Encoded([&prefix(length), &response.encode_to_vec()[..]].concat().into())))
+    }
+
+    /// Returns the bytes to send over gRPC.
+    pub(super) fn into_bytes(self) -> Bytes {
+        let (Self::Message(Encoded(bytes)) | Self::Head(Encoded(bytes)) | Self::Events { events: bytes, .. }) =
+            self;
+        bytes
+    }
+}
+
 impl Encoded {
     fn new(message: &impl Message) -> Self {
         Self(frame(message))
@@ -43,7 +76,7 @@ impl Output {
     }
 
     pub(super) fn stream<T: Message + 'static>(messages: Responses<T>) -> Self {
-        Self::Stream(messages.map_ok(|message| Encoded::new(&message)).boxed())
+        Self::Stream(messages.map_ok(|message| Piece::message(&message)).boxed())
     }
 
     pub(super) fn with_scans(skeleton: Skeleton, scans: Vec<Option<Scan>>) -> Self {

@@ -10,11 +10,13 @@ use lograft_proto::etcd::etcdserverpb::watch_create_request::FilterType;
 use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft_proto::etcd::mvccpb::event::EventType;
 use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
-use lograft_service::{Error, Reason, WatchCommand, WatchRefusal, WatchUpdate};
+use lograft_service::{Error, Fragment, Reason, WatchCommand, WatchRefusal, WatchUpdate};
 use lograft_types::Revision;
+use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::{Failure, status};
+use super::output::{Output, Piece};
 use super::{Responses, header, key_range, key_value};
 use crate::call::Call;
 use crate::grpc::transport::Messages;
@@ -22,23 +24,18 @@ use crate::grpc::transport::Messages;
 /// The watch id of a response that belongs to no watch, or to all.
 const NO_WATCH: i64 = -1;
 
-/// The size of a fragment, for a client that accepts them: etcd's default limit on a gRPC message.
-const FRAGMENT_BYTES: usize = 2 << 20;
-
 /// Whether the client of a watch accepts a revision in several responses.
 #[derive(Clone, Copy, Debug)]
 struct AcceptsFragments(bool);
 
-pub(super) async fn watch(
-    call: Call,
-    requests: Messages<pb::WatchRequest>,
-) -> Result<Responses<pb::WatchResponse>, Failure> {
+pub(super) async fn watch(call: Call, requests: Messages<pb::WatchRequest>) -> Result<Output, Failure> {
     let commands = requests.try_filter_map(|request| ready(Ok(request.request_union.map(command))));
     if let Err(error) = call.service().require_authentication(&call.context) {
-        return refuse_all(&call, commands.boxed(), error);
+        return refuse_all(&call, commands.boxed(), error).map(Output::stream);
     }
-    let updates = call.service().watch_set(&call.context, commands.boxed()).map_err(Failure::for_stream);
-    Ok(updates.map_ok(|(at, update)| stream::iter(responses(at, update)).map(Ok)).try_flatten().boxed())
+    let updates =
+        call.service().watch_set(&call.context, commands.boxed(), measure).map_err(Failure::for_stream);
+    Ok(Output::Stream(updates.try_filter_map(|(at, update)| ready(piece(at, update))).boxed()))
 }
 
 /// Serves a client that is not authenticated. As in etcd, each watch is canceled with the denial, on which clients get
@@ -105,23 +102,22 @@ fn command(request: RequestUnion) -> WatchCommand<AcceptsFragments> {
     }
 }
 
-fn responses(at: Header, update: WatchUpdate<AcceptsFragments>) -> Vec<pb::WatchResponse> {
+fn piece(at: Header, update: WatchUpdate<AcceptsFragments>) -> Result<Option<Piece>, Failure> {
     let of = |watch_id| pb::WatchResponse { header: header(at), watch_id, ..Default::default() };
-    vec![match update {
-        WatchUpdate::Events(id, AcceptsFragments(accepts), changes) => {
-            let mut responses = vec![of(id)];
-            let mut bytes = 0;
-            for change in &changes {
-                let last = responses.last_mut().expect("there is always a response to add to");
-                if accepts && bytes > 0 && bytes + change.encoded_bytes() > FRAGMENT_BYTES {
-                    (last.fragment, bytes) = (true, 0);
-                    responses.push(pb::WatchResponse { events: vec![event(change)], ..of(id) });
-                } else {
-                    last.events.push(event(change));
-                }
-                bytes += change.encoded_bytes();
-            }
-            return responses;
+    let events = |changes: Vec<Change>| changes.iter().map(event).collect();
+    Ok(Some(Piece::message(&match update {
+        WatchUpdate::Events(id, changes) => pb::WatchResponse { events: events(changes), ..of(id) },
+        WatchUpdate::LargeRevision(_, AcceptsFragments(true), _) => return Ok(None),
+        WatchUpdate::Fragment(id, AcceptsFragments(true), Fragment { changes, is_last, .. }) => {
+            pb::WatchResponse { events: events(changes), fragment: !is_last, ..of(id) }
+        }
+        WatchUpdate::LargeRevision(id, AcceptsFragments(false), bytes) => {
+            return Piece::head(&of(id), bytes).map(Some);
+        }
+        WatchUpdate::Fragment(_, AcceptsFragments(false), Fragment { changes, is_first, is_last }) => {
+            let events =
+                pb::WatchResponse { events: events(changes), ..Default::default() }.encode_to_vec().into();
+            return Ok(Some(Piece::Events { events, is_first, is_last }));
         }
         WatchUpdate::Created(id) => pb::WatchResponse { created: true, ..of(id) },
         WatchUpdate::Refused(cause) => {
@@ -150,7 +146,13 @@ fn responses(at: Header, update: WatchUpdate<AcceptsFragments>) -> Vec<pb::Watch
             cancel_reason: cancel_reason(&error),
             ..of(id)
         },
-    }]
+    })))
+}
+
+/// Returns the encoded size of an event within a `WatchResponse`.
+fn measure(change: &Change) -> usize {
+    let length = event(change).encoded_len();
+    1 + prost::length_delimiter_len(length) + length
 }
 
 /// Formats an error as Go prints a gRPC status, which is what clients compare the reason with.

@@ -17,6 +17,7 @@ use lograft_types::{Reason, Revision};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
+use super::large_revision::{FRAGMENT_BYTES, Fragment, LargeRevision, MeasureEvent};
 use super::{POLL_COST_BYTES, Watch, WatchOptions, WatchStart};
 use crate::offload::KEY_BYTES;
 use crate::stream::StreamPermission;
@@ -60,7 +61,12 @@ pub enum WatchUpdate<T> {
     /// A watch was not started.
     Refused(WatchRefusal),
     /// Whole revisions of a watch's events. The header's revision is the one up to which the watch is complete.
-    Events(i64, T, Vec<Change>),
+    Events(i64, Vec<Change>),
+    /// The header's revision has events of this measured size, which follow as fragments. No other response comes in
+    /// between.
+    LargeRevision(i64, T, usize),
+    /// The next events of a large revision.
+    Fragment(i64, T, Fragment),
     /// The watch, or for `None` every watch, has been sent all events up to the header's revision.
     Progress(Option<i64>),
     /// A watch was canceled by the client.
@@ -99,6 +105,9 @@ struct WatchSet<T> {
     /// The members that are not asleep in the change feed.
     awake: VecDeque<u64>,
     outbox: VecDeque<(Update<T>, ResponsePermit)>,
+    measure: MeasureEvent,
+    /// The revision to send after the outbox and before anything else, with the subscription of its watch.
+    large: Option<(u64, LargeRevision)>,
     /// The memory that the first member in `awake` has waited for.
     spare: ResponsePermit,
     is_progress_wanted: bool,
@@ -115,8 +124,6 @@ struct Member<T> {
     created_at: Revision,
     /// The start revision, if the client gave one. As in etcd, there is no progress until it exists.
     start: Option<Revision>,
-    /// The events that were read but not queued yet: the start of a large revision.
-    partial: Vec<Change>,
     had_events: bool,
     _memory: PoolPermit,
 }
@@ -131,6 +138,7 @@ impl Service {
         &self,
         context: &RequestContext,
         commands: BoxStream<'static, Result<WatchCommand<T>, Error>>,
+        measure: MeasureEvent,
     ) -> BoxStream<'static, Result<Update<T>, Error>> {
         let set = WatchSet {
             service: self.clone(),
@@ -142,6 +150,8 @@ impl Service {
             next_id: 0,
             awake: VecDeque::new(),
             outbox: VecDeque::new(),
+            measure,
+            large: None,
             spare: ResponsePermit::default(),
             is_progress_wanted: false,
             next_periodic_progress: Instant::now() + self.0.timing.watch_progress,
@@ -175,6 +185,9 @@ impl<T: Clone + Send> WatchSet<T> {
 
     /// Waits for a command, a change or the time of periodic progress, and queues the responses.
     async fn step(&mut self) -> Result<(), Error> {
+        if let Some((subscription, large)) = self.large.take() {
+            return self.queue_fragment(subscription, large).await;
+        }
         let is_urgent = self.is_progress_wanted || !self.awake.is_empty();
         let group = &self.group;
         let woken = async {
@@ -244,7 +257,8 @@ impl<T: Clone + Send> WatchSet<T> {
         let restored = self.feed().history().restored;
         let first = start.map(|start| if start == restored { start.next() } else { start });
         let (context, from) = (self.context.next_step(), first.map_or(WatchStart::Now, WatchStart::Revision));
-        let watch = self.service.open_watch(&context, range, from, options, Some(&self.group)).await?;
+        let mut watch = self.service.open_watch(&context, range, from, options, Some(&self.group)).await?;
+        watch.subscription.watcher.set_fragment_bytes(FRAGMENT_BYTES);
         let id = id.unwrap_or_else(|| {
             let id = (self.next_id..).find(|id| !self.subscriptions.contains_key(id)).unwrap_or_default();
             self.next_id = id + 1;
@@ -265,7 +279,6 @@ impl<T: Clone + Send> WatchSet<T> {
                 after,
                 created_at: present.revision,
                 start,
-                partial: Vec::new(),
                 had_events: false,
                 _memory: memory,
             },
@@ -311,6 +324,7 @@ impl<T: Clone + Send> WatchSet<T> {
             ROUND_BYTES + if self.is_progress_wanted { WATCH_BYTES * self.awake.len() } else { 0 };
         let mut work_bytes = 0;
         while work_bytes < max_bytes
+            && self.large.is_none()
             && let Some(subscription) = self.awake.pop_front()
         {
             work_bytes = work_bytes.saturating_add(self.read(subscription).await?);
@@ -338,7 +352,7 @@ impl<T: Clone + Send> WatchSet<T> {
         let (batch, work_bytes) = match read {
             HistoryRead::Nothing | HistoryRead::Early(_) => return Ok(POLL_COST_BYTES),
             HistoryRead::Unfinished => (Ok(None), batch_bytes),
-            HistoryRead::Behind => (member.watch.read_behind().await, batch_bytes),
+            HistoryRead::Behind => (member.watch.read_behind(batch_bytes).await, batch_bytes),
             HistoryRead::ChangeBatch(batch) => {
                 let work_bytes =
                     POLL_COST_BYTES + KEY_BYTES * batch.changes.len() + super::size_bytes(&batch.changes);
@@ -346,12 +360,18 @@ impl<T: Clone + Send> WatchSet<T> {
             }
         };
         member.watch.subscription.queue.spend(work_bytes);
+        let position = member.watch.subscription.watcher.position();
         let allowed = match batch {
+            Ok(batch) if !position.is_whole() => {
+                drop(batch);
+                let large = LargeRevision::measure(&mut member.watch, position.newest, self.measure).await;
+                large.map(|large| self.large = Some((subscription, large))).map(|()| None)
+            }
             Ok(batch) => member.watch.reauthorize().await.map(|()| batch),
             Err(error) => Err(error),
         };
-        match allowed {
-            Ok(batch) => member.partial.extend(batch.into_iter().flat_map(|batch| batch.changes)),
+        let changes = match allowed {
+            Ok(batch) => batch.map_or_else(Vec::new, |batch| batch.changes),
             Err(error) if is_transient(&error) => return Err(error),
             Err(Error { detail: Some(Detail::OldestRevision(oldest)), .. }) => {
                 // The revision of an explicit compaction or a restore can itself be watched; an evicted one cannot.
@@ -367,13 +387,12 @@ impl<T: Clone + Send> WatchSet<T> {
                 self.end(subscription, WatchUpdate::Failed(id, error));
                 return Ok(work_bytes);
             }
-        }
+        };
         self.awake.push_front(subscription);
-        let position = member.watch.subscription.watcher.position();
-        if !position.is_whole() || member.partial.is_empty() {
+        if changes.is_empty() {
             return Ok(work_bytes);
         }
-        let (bytes, reservation) = (super::size_bytes(&member.partial), &self.context.reservation);
+        let (bytes, reservation) = (super::size_bytes(&changes), &self.context.reservation);
         let spare = std::mem::take(&mut self.spare);
         // New events may have arrived during the wait for the spare permit. Sending them keeps the wait from repeating.
         let permit = if spare.is_empty() {
@@ -383,7 +402,8 @@ impl<T: Clone + Send> WatchSet<T> {
         };
         let Some(permit) = permit else {
             // Read the events again later, so that waiting streams do not keep them in memory.
-            let first = std::mem::take(&mut member.partial)[0].revision;
+            let first = changes[0].revision;
+            drop(changes);
             member.watch.subscription.watcher.seek(Position::at(Revision::new(first.get() - 1)));
             // Queued responses hold memory, so they must be sent before this stream can wait for more.
             if self.outbox.is_empty() {
@@ -392,13 +412,12 @@ impl<T: Clone + Send> WatchSet<T> {
             return Ok(usize::MAX);
         };
         member.had_events = true;
-        let (changes, present) =
-            (std::mem::take(&mut member.partial), self.service.handle().feed().present());
+        let present = self.service.handle().feed().present();
         let shares_response =
             |one: &Change, next: &Change| next.revision <= member.created_at.max(one.revision);
         for changes in changes.chunk_by(shares_response) {
             let header = Header { revision: changes[changes.len() - 1].revision, ..present };
-            let events = WatchUpdate::Events(id, member.tag.clone(), changes.to_vec());
+            let events = WatchUpdate::Events(id, changes.to_vec());
             self.outbox.push_back(((header, events), ResponsePermit::default()));
             member.watch.subscription.queue.spend(POLL_COST_BYTES);
         }
@@ -407,6 +426,22 @@ impl<T: Clone + Send> WatchSet<T> {
         (header.revision, *held) = (position.complete, permit);
         self.awake.rotate_left(1);
         Ok(work_bytes)
+    }
+
+    /// Queues the next response of a large revision, unless its watch was canceled before the first.
+    async fn queue_fragment(&mut self, subscription: u64, mut large: LargeRevision) -> Result<(), Error> {
+        let header = Header { revision: large.revision, ..self.feed().present() };
+        let Some(member) = self.members.get_mut(&subscription) else { return Ok(()) };
+        // The stream must not hold memory while it waits for more.
+        (member.had_events, self.spare) = (true, ResponsePermit::default());
+        let update = if std::mem::replace(&mut large.is_announced, true) {
+            WatchUpdate::Fragment(member.id, member.tag.clone(), large.next(&mut member.watch).await?)
+        } else {
+            WatchUpdate::LargeRevision(member.id, member.tag.clone(), large.unsent_bytes)
+        };
+        self.outbox.push_back(((header, update), ResponsePermit::default()));
+        self.large = (large.unsent_bytes > 0).then_some((subscription, large));
+        Ok(())
     }
 
     fn queue_periodic_progress(&mut self) {

@@ -16,7 +16,8 @@ use crate::call::Call;
 use crate::decode_guard;
 use crate::error::shorten;
 use crate::etcd::Method;
-use crate::etcd::output::{Skeleton, chunk};
+use crate::etcd::output::{Encoded, Piece, Skeleton, chunk};
+use crate::grpc::transport::PREFIX_BYTES;
 
 static DESCRIPTORS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR_SET).expect("the compiled protos should be valid"));
@@ -76,6 +77,24 @@ pub(super) async fn offload_write(
     call.offload(message.len(), move || write(descriptor, message, around)).await
 }
 
+/// Returns the JSON of an item of a stream. Each message is one line.
+pub(super) async fn write_piece(call: &Call, descriptor: MessageDescriptor, piece: Piece) -> Bytes {
+    const OPEN: &str = r#"{"result":"#;
+    match piece {
+        Piece::Message(Encoded(message)) => {
+            offload_write(call, descriptor, message.slice(PREFIX_BYTES..), [OPEN, "}\n"]).await
+        }
+        Piece::Head(Encoded(head)) => {
+            let text = write(descriptor, head.slice(PREFIX_BYTES..), [OPEN, ""]);
+            [&text[..text.len() - "}".len()], br#","events":["#].concat().into()
+        }
+        Piece::Events { events, is_first, is_last } => {
+            let around = [if is_first { "" } else { "," }, if is_last { "]}}\n" } else { "" }];
+            call.offload(events.len(), move || elements(descriptor, events, around)).await
+        }
+    }
+}
+
 /// Returns the JSON of a large response, piece by piece. The skeleton is converted with a marker in place of each
 /// scan, and the scan's pairs are read as the client receives them.
 pub(super) async fn write_large(
@@ -126,17 +145,17 @@ fn pairs(call: Call, scan: Option<Scan>) -> impl Stream<Item = Result<Bytes, Err
         let call = call.clone();
         async move {
             let message = Bytes::from(chunk(&pairs?).encode_to_vec());
-            Ok(call.offload(message.len(), move || elements(message, position == 0)).await)
+            let descriptor = DESCRIPTORS.get_message_by_name("etcdserverpb.RangeResponse");
+            let descriptor = descriptor.expect("the protos have a Range");
+            let around = [if position == 0 { "" } else { "," }, ""];
+            Ok(call.offload(message.len(), move || elements(descriptor, message, around)).await)
         }
     })
 }
 
-/// Converts a `RangeResponse` that has only pairs to a run of array elements.
-fn elements(chunk: Bytes, is_first: bool) -> Bytes {
-    let (open, close) = (r#"{"kvs":["#, "]}");
-    let descriptor = DESCRIPTORS.get_message_by_name("etcdserverpb.RangeResponse");
-    let mut text = Vec::from(write(descriptor.expect("the protos have a Range"), chunk, ["", ""]));
-    text.truncate(text.len() - close.len());
-    text.splice(..open.len(), (!is_first).then_some(b','));
-    text.into()
+/// Converts a message that has only a list to the elements of a JSON array, and puts them between two texts.
+fn elements(descriptor: MessageDescriptor, list: Bytes, [before, after]: [&str; 2]) -> Bytes {
+    let text = write(descriptor, list, ["", ""]);
+    let open = text.iter().position(|byte| *byte == b'[').expect("the list should have an element");
+    [before.as_bytes(), &text[open + 1..text.len() - "]}".len()], after.as_bytes()].concat().into()
 }
