@@ -20,6 +20,9 @@ const PART_BYTES: usize = 64 * KIB;
 /// connection's unread bytes, so that a client that stops reading eventually times out.
 const UNPOLLED_BYTES: usize = KIB;
 
+/// The default flow-control window of an HTTP/2 stream. A response of at most this size is sent even if it is not read.
+const DEFAULT_WINDOW_BYTES: usize = 65_535;
+
 /// A request body. Receiving its data resets the connection's HTTP/2 frame flood counter, so that a large upload is not
 /// throttled as a flood.
 #[derive(Debug)]
@@ -66,6 +69,10 @@ pub(crate) struct OutgoingBody {
     /// Set while the body waits to be polled. The HTTP library stops polling while the client's flow-control window is
     /// full, so a waiting body counts as not read by the client.
     unpolled: Option<Unread>,
+    /// The bytes of all frames so far.
+    total_bytes: usize,
+    /// The end of a large response, while it waits for the data to be written.
+    end: Option<Option<Frame<Bytes>>>,
 }
 
 impl OutgoingBody {
@@ -74,8 +81,17 @@ impl OutgoingBody {
         request: OpenRequest,
         reservation: Option<Reservation>,
     ) -> Self {
-        let unpolled = Some(request.0.unread(UNPOLLED_BYTES));
-        Self { body, rest: Bytes::new(), part_bytes: PART_BYTES, request, reservation, unpolled }
+        let unpolled = Some(request.0.count_unread(UNPOLLED_BYTES));
+        Self {
+            body,
+            rest: Bytes::new(),
+            part_bytes: PART_BYTES,
+            request,
+            reservation,
+            unpolled,
+            total_bytes: 0,
+            end: None,
+        }
     }
 
     /// Passes on each frame in one piece, so that it becomes one chunk of an HTTP/1.1 response.
@@ -93,12 +109,33 @@ impl OutgoingBody {
         let Some(value) = headers.values_mut().next() else { return };
         let sent = Sent {
             bytes: value.clone(),
-            _unread: self.request.0.unread(size_bytes),
+            _unread: self.request.0.count_unread(size_bytes),
             _held: self.reservation.clone().map(|reservation| (ResponsePermit::default(), reservation)),
         };
         *value = HeaderValue::from_maybe_shared(Bytes::from_owner(sent)).expect("the value is unchanged");
         // HPACK never indexes a sensitive value. Its table would keep the reservation for the life of the connection.
         value.set_sensitive(true);
+    }
+
+    /// Whether the end of the response must wait until its data is written. The HTTP library cannot reset a stream
+    /// whose response it has received in full.
+    const fn is_large(&self) -> bool {
+        self.total_bytes > DEFAULT_WINDOW_BYTES
+    }
+
+    /// Returns [`Self::end`]: the trailers, or `None`.
+    fn poll_end(&mut self, context: &Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+        if self.is_large() {
+            self.request.0.on_read.register(context.waker());
+            if self.request.0.unread.total() > 0 {
+                return Poll::Pending;
+            }
+        }
+        let mut end = self.end.take().flatten();
+        if let Some(trailers) = end.as_mut().and_then(Frame::trailers_mut) {
+            self.hold_until_written(trailers);
+        }
+        Poll::Ready(end)
     }
 }
 
@@ -111,27 +148,24 @@ impl Body for OutgoingBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         self.unpolled = None;
-        if self.rest.is_empty() {
-            let bytes =
-                match ready!(Pin::new(&mut self.body).poll_frame(context)).transpose()?.map(Frame::into_data)
-                {
-                    Some(Ok(bytes)) => bytes,
-                    Some(Err(mut frame)) => {
-                        if let Some(trailers) = frame.trailers_mut() {
-                            self.hold_until_written(trailers);
-                        }
-                        return Poll::Ready(Some(Ok(frame)));
-                    }
-                    None => return Poll::Ready(None),
-                };
-            let usage = &self.request.0;
-            let held = self.reservation.as_ref().map(|reservation| {
-                usage.reset_flood_counter();
-                (reservation.take_response_permit(bytes.len()), reservation.clone())
-            });
-            self.rest = Bytes::from_owner(Sent { _unread: usage.unread(bytes.len()), _held: held, bytes });
+        if self.rest.is_empty() && self.end.is_none() {
+            match ready!(Pin::new(&mut self.body).poll_frame(context)).transpose()?.map(Frame::into_data) {
+                Some(Ok(bytes)) => {
+                    let held = self.reservation.as_ref().map(|reservation| {
+                        self.request.0.connection.reset_flood_counter();
+                        (reservation.take_response_permit(bytes.len()), reservation.clone())
+                    });
+                    self.total_bytes = self.total_bytes.saturating_add(bytes.len());
+                    let unread = self.request.0.count_unread(bytes.len());
+                    self.rest = Bytes::from_owner(Sent { _unread: unread, _held: held, bytes });
+                }
+                end => self.end = Some(end.and_then(Result::err)),
+            }
         }
-        self.unpolled = Some(self.request.0.unread(UNPOLLED_BYTES));
+        if self.end.is_some() {
+            return self.poll_end(context).map(|end| end.map(Ok));
+        }
+        self.unpolled = Some(self.request.0.count_unread(UNPOLLED_BYTES));
         let bytes = self.rest.len().min(self.part_bytes);
         let part =
             if bytes == self.rest.len() { std::mem::take(&mut self.rest) } else { self.rest.split_to(bytes) };
@@ -139,7 +173,7 @@ impl Body for OutgoingBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream()
+        self.rest.is_empty() && self.body.is_end_stream() && !self.is_large()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -171,13 +205,15 @@ impl<B: AsRef<[u8]>> AsRef<[u8]> for Sent<B> {
 mod tests {
     use std::future::poll_fn;
 
+    use futures_util::FutureExt;
+
     use super::*;
 
     #[tokio::test]
     async fn a_long_response_is_handed_over_in_parts_and_is_unread_until_all_are_dropped() {
         let (usage, mut left) = (Arc::new(ConnectionUsage::default()), 2 * PART_BYTES + 1);
         let mut body = OutgoingBody::new(vec![7; left].into(), usage.begin(), None);
-        assert!(usage.unread_bytes() > 0, "before the first poll");
+        assert!(usage.unread.total() > 0, "before the first poll");
         let mut parts = Vec::new();
         while left > 0 {
             assert_eq!(body.size_hint().exact(), Some(left as u64));
@@ -188,11 +224,12 @@ mod tests {
             left -= part.len();
             parts.push(part);
         }
-        assert!(body.is_end_stream());
-        drop(body);
-        assert_eq!(usage.unread_bytes(), 2 * PART_BYTES + 1);
+        let mut end = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
+        assert!((&mut end).now_or_never().is_none(), "the end waits until the data is written");
+        assert_eq!(usage.unread.total(), 2 * PART_BYTES + 1);
         drop(parts);
-        assert_eq!(usage.unread_bytes(), 0);
+        assert!(end.await.is_none());
+        assert_eq!(usage.unread.total(), 0);
     }
 
     #[tokio::test]
@@ -206,9 +243,9 @@ mod tests {
         let sent = frame.expect("a frame").expect("it is in memory").into_trailers().expect("trailers");
         assert_eq!(sent, trailers);
         drop(body);
-        assert!(usage.unread_bytes() > 0);
+        assert!(usage.unread.total() > 0);
         drop(sent);
-        assert_eq!(usage.unread_bytes(), 0);
+        assert_eq!(usage.unread.total(), 0);
     }
 
     /// A body that has only trailers.

@@ -8,7 +8,8 @@
 //! | over HTTP/2, without a request | gracefully, after [`Timeouts::idle`], even if it answers pings |
 //! | of a client | gracefully, after [`Timeouts::age`]; open watches continue |
 //! | whose certificate has expired, or whose CA is no longer trusted | gracefully; by force after [`Timeouts::close_grace`] |
-//! | with an unread response | after one to two times [`Timeouts::unread`] |
+//! | over HTTP/1.1, with an unread response | after one to two times [`Timeouts::unread`] |
+//! | over HTTP/2, with unread bytes that [resetting their stream](super::streams) does not free | after two to three times [`Timeouts::unread`] |
 //!
 //! The time limit of a request's body is `--request-timeout`.
 
@@ -24,7 +25,7 @@ use std::time::Duration;
 use axum::BoxError;
 use axum::http::Version;
 use futures_util::future::{BoxFuture, OptionFuture};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use lograft_actor::Activity;
 use lograft_api::Session;
@@ -40,6 +41,7 @@ use super::frames::Frames;
 use super::handshakes::Handshakes;
 use super::paced_stream::PacedStream;
 use super::requests::{Handler, Target};
+use super::streams::StreamExecutor;
 use super::usage::ConnectionUsage;
 use super::{Audience, Port, Routes};
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
@@ -111,11 +113,11 @@ const MAX_LATE_FRAMES: usize = 16 << 10;
 /// 64 KiB adds up to 625 MiB if ten thousand clients stop reading their watches. The library's default is 400 KiB.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
-type Http = auto::Builder<TokioExecutor>;
+type Http = auto::Builder<StreamExecutor>;
 
 /// Builds a server for HTTP/1.1 and HTTP/2, which it distinguishes by a connection's first bytes.
-fn http(max_streams: u32) -> Http {
-    let mut http = auto::Builder::new(TokioExecutor::new());
+fn http(max_streams: u32, usage: &Arc<ConnectionUsage>, unread_timeout: Duration) -> Http {
+    let mut http = auto::Builder::new(StreamExecutor { usage: Arc::clone(usage), unread_timeout });
     // Keep the HTTP library's buffer small. Admission control counts response bytes only until they enter that buffer.
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(2 * MAX_HEAD_BYTES);
     http.http2()
@@ -190,7 +192,7 @@ async fn serve_stream(
 ) {
     let timeouts = port.timeouts;
     let usage = Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled)));
-    let mut http = http(port.audience.max_streams());
+    let mut http = http(port.audience.max_streams(), &usage, timeouts.unread);
     http.http1().header_read_timeout(HEAD.min(timeouts.idle));
     let mut preface = Preface::new(&port, Arc::clone(&usage));
     let (spoken, leaving) = (Arc::clone(&preface.spoken), Arc::new(AtomicBool::new(false)));
@@ -246,7 +248,8 @@ async fn serve_stream(
                 }
             }
             _ = periods.tick() => {
-                if usage.next_period() {
+                let allowed_periods = usize::from(spoken.get() == Some(&Version::HTTP_2));
+                if usage.unread.next_period() > allowed_periods {
                     debug!("closing connection: the client is not reading its responses");
                     return;
                 }
@@ -314,11 +317,12 @@ impl IdleTime {
 
 /// Rejects a connection: answers each request with `error`, and closes the connection after [`TURN_AWAY`].
 pub(super) async fn turn_away(stream: Stream, error: Error) {
-    let http = http(1);
+    let usage = Arc::default();
+    let http = http(1, &usage, TURN_AWAY);
     let served = serve_http(
         &http,
         stream,
-        Handler { target: Target::Reject(error), usage: Arc::default(), is_closing: Arc::default() },
+        Handler { target: Target::Reject(error), usage, is_closing: Arc::default() },
     );
     // A timeout needs no handling: a client that has sent no request in time is disconnected without a response.
     let _ = timeout(TURN_AWAY, served).await;
@@ -329,7 +333,7 @@ fn serve_http(
     http: &Http,
     stream: Box<dyn Duplex>,
     served: Handler,
-) -> auto::Connection<'_, TokioIo<Box<dyn Duplex>>, Handler, TokioExecutor> {
+) -> auto::Connection<'_, TokioIo<Box<dyn Duplex>>, Handler, StreamExecutor> {
     http.serve_connection(TokioIo::new(stream), served)
 }
 

@@ -23,6 +23,7 @@ mod handshakes;
 pub(crate) mod hosts;
 mod paced_stream;
 mod requests;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod usage;

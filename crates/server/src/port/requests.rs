@@ -126,10 +126,10 @@ impl Future for Responding {
         let request = self.request.take().expect("a future must not be polled after completion");
         let is_admitted = self.is_admitted || reservation.is_some();
         if is_admitted {
-            request.0.reset_flood_counter();
+            request.0.connection.reset_flood_counter();
         } else {
-            request.0.count_frames(WAITING_FRAMES);
-            if request.0.unread_bytes() > MAX_UNRESERVED_BYTES {
+            request.0.connection.count_frames(WAITING_FRAMES);
+            if request.0.connection.unread.total() > MAX_UNRESERVED_BYTES {
                 *response.body_mut() = Body::empty();
                 response.headers_mut().remove(axum::http::header::CONTENT_LENGTH);
             }

@@ -1,9 +1,10 @@
 //! Per-connection activity counters, which drive timeouts and throttling.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use futures_util::task::AtomicWaker;
 use lograft_actor::rate_limited_log::RateLimitedLog;
 use tracing::warn;
 
@@ -17,22 +18,38 @@ pub(crate) struct ConnectionUsage {
     begun: AtomicUsize,
     /// The HTTP/2 frames received since the connection last did useful work, such as delivering a request body.
     idle_frames: AtomicUsize,
-    /// The response bytes that the client has not read yet. Time is divided into periods of the unread-response
-    /// timeout, and the two counters are used in alternate periods. If the older counter is not 0 at the end of a
-    /// period, the client has stalled.
-    unread_bytes: [AtomicUsize; 2],
+    /// The responses of all requests.
+    pub(super) unread: UnreadBytes,
+    /// The request that began last.
+    started: Mutex<Weak<RequestUsage>>,
+}
+
+/// Response bytes that the client has not read yet, by the period of time in which they were produced.
+#[derive(Debug, Default)]
+pub(super) struct UnreadBytes {
+    bytes: [AtomicUsize; 3],
     period: AtomicUsize,
+}
+
+/// The counters of one request.
+#[derive(Debug)]
+pub(super) struct RequestUsage {
+    pub(super) connection: Arc<ConnectionUsage>,
+    pub(super) unread: UnreadBytes,
+    /// Woken whenever bytes have been read.
+    pub(super) on_read: AtomicWaker,
 }
 
 /// A guard that counts a request as open, from the arrival of its headers until its response body is dropped.
 #[derive(Debug)]
-pub(super) struct OpenRequest(pub(super) Arc<ConnectionUsage>);
+pub(super) struct OpenRequest(pub(super) Arc<RequestUsage>);
 
 /// A guard that counts response bytes as not yet read by the client, until it is dropped.
 #[derive(Debug)]
 pub(super) struct Unread {
-    usage: Arc<ConnectionUsage>,
-    parity: usize,
+    request: Arc<RequestUsage>,
+    /// The counters that hold the bytes: the request's, and the connection's.
+    slots: [usize; 2],
     bytes: usize,
 }
 
@@ -44,7 +61,15 @@ impl ConnectionUsage {
     pub(super) fn begin(self: &Arc<Self>) -> OpenRequest {
         self.begun.fetch_add(1, Ordering::Relaxed);
         self.open.fetch_add(1, Ordering::Relaxed);
-        OpenRequest(Arc::clone(self))
+        let (connection, unread, on_read) = (Arc::clone(self), UnreadBytes::default(), AtomicWaker::new());
+        let request = Arc::new(RequestUsage { connection, unread, on_read });
+        *self.started.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&request);
+        OpenRequest(request)
+    }
+
+    /// Returns the request that began last, unless it has ended.
+    pub(super) fn last_request(&self) -> Option<Arc<RequestUsage>> {
+        self.started.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
     }
 
     /// Returns the number of open requests, and the total number ever started.
@@ -73,35 +98,52 @@ impl ConnectionUsage {
             .record(|others| warn!(others, from = ?self.from, "throttling connection: HTTP/2 frame flood"));
         true
     }
+}
 
-    pub(super) fn unread(self: &Arc<Self>, bytes: usize) -> Unread {
-        let parity = self.period.load(Ordering::Relaxed) % 2;
-        self.unread_bytes[parity].fetch_add(bytes, Ordering::Relaxed);
-        Unread { usage: Arc::clone(self), parity, bytes }
+impl UnreadBytes {
+    /// Counts bytes in the current period, and returns its slot.
+    fn add(&self, bytes: usize) -> usize {
+        let slot = self.period.load(Ordering::Relaxed) % self.bytes.len();
+        self.bytes[slot].fetch_add(bytes, Ordering::Relaxed);
+        slot
     }
 
-    pub(super) fn unread_bytes(&self) -> usize {
-        self.unread_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+    pub(super) fn total(&self) -> usize {
+        self.bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
     }
 
-    /// Starts the next timeout period. Returns whether the client has left response bytes unread for a whole period.
-    pub(super) fn next_period(&self) -> bool {
+    /// Starts the next period. Returns for how many whole periods the oldest bytes have been unread: 0, 1 or 2.
+    pub(super) fn next_period(&self) -> usize {
         let next = self.period.load(Ordering::Relaxed) + 1;
-        // Read the previous period's counter first, because the next period reuses that counter.
-        let is_stale = self.unread_bytes[next % 2].load(Ordering::Relaxed) > 0;
+        // Read the counters first, because the next period reuses the oldest.
+        let has_age =
+            |age: &usize| self.bytes[(next + 2 - age) % self.bytes.len()].load(Ordering::Relaxed) > 0;
+        let age = [2, 1].into_iter().find(has_age).unwrap_or(0);
         self.period.store(next, Ordering::Relaxed);
-        is_stale
+        age
+    }
+}
+
+impl RequestUsage {
+    pub(super) fn count_unread(self: &Arc<Self>, bytes: usize) -> Unread {
+        let slots = [self.unread.add(bytes), self.connection.unread.add(bytes)];
+        Unread { request: Arc::clone(self), slots, bytes }
     }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.0.open.fetch_sub(1, Ordering::Relaxed);
+        self.0.connection.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Drop for Unread {
     fn drop(&mut self) {
-        self.usage.unread_bytes[self.parity].fetch_sub(self.bytes, Ordering::Relaxed);
+        for (unread, slot) in
+            [&self.request.unread, &self.request.connection.unread].into_iter().zip(self.slots)
+        {
+            unread.bytes[slot].fetch_sub(self.bytes, Ordering::Relaxed);
+        }
+        self.request.on_read.wake();
     }
 }

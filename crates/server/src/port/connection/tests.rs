@@ -342,7 +342,7 @@ async fn lists_wait_for_reserved_memory_and_all_reading_clients_are_served() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_blocks_only_itself_and_loses_its_connection() {
+async fn a_client_that_does_not_read_blocks_only_itself_and_loses_its_stream() {
     let limits = Limits { max_pending_bytes: 16 * MIB, request_timeout_ms: 300, ..Limits::default() };
     let port = filled(limits, Timeouts { unread: 4 * SHORT, ..LONG }).await;
     let deaf = port.channel().await;
@@ -378,8 +378,7 @@ async fn a_client_that_does_not_read_blocks_only_itself_and_loses_its_connection
         }
         Ok::<_, usize>(bytes)
     };
-    let broken =
-        timeout(TIMEOUT, read).await.expect("the connection closes").expect_err("the connection is closed");
+    let broken = timeout(TIMEOUT, read).await.expect("the stream ends").expect_err("the stream is reset");
     assert!(broken < 3 * MIB, "{broken}");
 }
 
@@ -396,4 +395,42 @@ async fn a_write_that_is_to_return_a_large_value_is_refused_before_it_is_applied
     let refused = unread.iter().filter(|response| response.headers().contains_key("grpc-status")).count();
     assert!((1..16).contains(&refused), "{refused}");
     assert_eq!(writes(&port), 3 + 16 - refused, "a write that was refused reached the node");
+}
+
+#[tokio::test]
+async fn an_unread_response_ends_only_its_own_stream() {
+    let port = Port::open_with(Limits::default(), 9, Timeouts { unread: 4 * SHORT, ..LONG }).await;
+    // All but the last part of this response fits into the window, so the HTTP library takes the whole of it.
+    KvClient::new(port.channel().await).set(set("large", "v".repeat(100_000))).await.unwrap();
+    let (client, mut connection) =
+        h2::client::handshake(TcpStream::connect(port.address).await.unwrap()).await.unwrap();
+    connection.set_target_window_size(MIB as u32);
+    tokio::spawn(connection);
+    let open = async |method: &str, message: Vec<u8>| {
+        let request = http::Request::post(format!("http://localhost/lograft.v1.Kv/{method}"));
+        let request = request.header("content-type", "application/grpc").body(()).unwrap();
+        let (response, mut body) =
+            client.clone().ready().await.unwrap().send_request(request, false).unwrap();
+        body.send_data(message.into(), true).unwrap();
+        response.await.unwrap().into_body()
+    };
+    let watch =
+        |key: &str| framed(&v1::WatchRequest { key: key.to_owned(), initial: true, ..Default::default() });
+    let mut quiet = open("Watch", watch("quiet")).await;
+    quiet.data().await.unwrap().unwrap();
+    let get = framed(&v1::GetRequest { key: "large".to_owned(), ..Default::default() });
+    for (method, message) in [("Watch", watch("large")), ("Get", get)] {
+        // The data is taken, but the window is not released.
+        let mut unread = open(method, message).await;
+        let reset = async {
+            loop {
+                if let Err(error) = unread.data().await.expect("the response is incomplete") {
+                    return error;
+                }
+            }
+        };
+        assert_eq!(timeout(TIMEOUT, reset).await.unwrap().reason(), Some(h2::Reason::CANCEL), "{method}");
+    }
+    KvClient::new(port.channel().await).set(set("quiet", "v")).await.unwrap();
+    quiet.data().await.unwrap().expect("the other stream continues");
 }

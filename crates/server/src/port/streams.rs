@@ -1,0 +1,45 @@
+//! Runs the HTTP/2 streams of a connection, and resets one whose client does not read.
+//!
+//! The HTTP library does not poll a response body while its flow-control window is full, so the body cannot time out by
+//! itself. Ending the stream's task makes the library send `RST_STREAM` and drop what it has buffered.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::debug;
+
+use super::usage::ConnectionUsage;
+
+/// The executor of one connection's streams.
+#[derive(Clone, Debug)]
+pub(super) struct StreamExecutor {
+    pub(super) usage: Arc<ConnectionUsage>,
+    /// A stream is reset after its response has been unread for one to one and a half times this long.
+    pub(super) unread_timeout: Duration,
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
+    fn execute(&self, stream: F) {
+        // The library starts a stream's task right after it has passed the stream's request to the service.
+        let (request, period) = (self.usage.last_request(), self.unread_timeout / 2);
+        let (mut stream, mut timer) = (Box::pin(stream), None);
+        tokio::spawn(poll_fn(move |context| {
+            if stream.as_mut().poll(context).is_ready() {
+                return Poll::Ready(());
+            }
+            // Most streams never wait with unread bytes, and so never need the timer.
+            while let Some(request) = request.as_ref().filter(|request| request.unread.total() > 0) {
+                ready!(timer.get_or_insert_with(|| Box::pin(sleep(period))).as_mut().poll(context));
+                timer = None;
+                if request.unread.next_period() == 2 {
+                    debug!("resetting stream: the client is not reading its response");
+                    return Poll::Ready(());
+                }
+            }
+            Poll::Pending
+        }));
+    }
+}
