@@ -23,7 +23,7 @@ Examples:
   lograft history app/limit --diff --limit 3     what its last three changes did
   lograft history --prefix app/ --since 1h       the changes of the last hour, including deletions
   lograft history --revision 812 --values        what revision 812 wrote
-  lograft history keep 1GiB                      keep more history
+  lograft history keep 1GiB                      set a fixed limit for the history
   lograft history -- keep                        the changes of a key named keep
 
 Times are in UTC. The user is \"-\" if auth was disabled, or if a lease expired.";
@@ -31,10 +31,10 @@ Times are in UTC. The user is \"-\" if auth was disabled, or if a lease expired.
 const KEEP_NOTES: &str = "\
 Examples:
   lograft history keep            show the size of the history, and how far back it reaches
-  lograft history keep 1GiB       set the limit for the whole cluster; every node needs this much memory
-  lograft history keep default    a quarter of the size of all keys and values, and at least 32 MiB
+  lograft history keep 1GiB       set a hard limit for the whole cluster; every node needs this much memory
+  lograft history keep default    at least 256 MiB for the last ten minutes, and 32 MiB for older changes
 
-At the limit, large old values are dropped first, then the oldest revisions.";
+At the limit, the prefix that uses the most loses its oldest changes first.";
 
 pub const DIFF_NOTES: &str = "\
 Examples:

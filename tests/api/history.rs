@@ -342,7 +342,7 @@ async fn a_compaction_keeps_its_revision_and_discards_what_that_deleted() {
         let page: v1::ChangesResponse = client.ok("History/Changes", "").await;
         assert_eq!(page.compacted_through, 3);
         let status: v1::HistoryStatusResponse = client.ok("History/Status", "").await;
-        assert_eq!((status.oldest_revision, status.compacted_revision), (3, 4));
+        assert_eq!((status.oldest_revision, status.compacted_revision), (4, 4));
 
         let watch: v1::WatchResponse =
             client.ok("Kv/Watch", "from_revision:4 prev_kv:true no_coalesce:true").await;
@@ -377,7 +377,7 @@ async fn a_flood_of_large_values_evicts_only_its_own_history() {
         assert!((1..=1 << 20).contains(&status.size_bytes) && status.oldest_time_ms > 0, "{status:?}");
         client.write("History/SetLimit", "").await;
         let status: v1::HistoryStatusResponse = client.ok("History/Status", "").await;
-        assert_eq!((status.limit_bytes, status.default_limit), (32 << 20, true));
+        assert_eq!((status.limit_bytes, status.default_limit), (288 << 20, true));
     }
 }
 

@@ -17,6 +17,9 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 /// The fields of a response that depend on the node or on the time, rather than on the stored data.
 const VOLATILE_FIELDS: [&str; 2] = ["header", "left_ms"];
 
+/// A response of 0.1.0, whose oldest revision could lack values, and the response of later versions.
+const CHANGED_RESPONSE: (&str, &str) = (r#""oldest_revision":2,"#, r#""oldest_revision":3,"#);
+
 /// Returns the directories that `scripts/fixtures` wrote, one for each version.
 fn versions() -> Vec<PathBuf> {
     let entries = fs::read_dir(FIXTURES).expect("the fixtures exist").map(|entry| entry.expect("an entry"));
@@ -64,6 +67,7 @@ async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
         pause().await;
     }
     let responses = fs::read_to_string(version.join("responses.txt")).expect("the responses exist");
+    let responses = responses.replace(CHANGED_RESPONSE.0, CHANGED_RESPONSE.1);
     for response in responses.strip_prefix("$ ").expect("a command").split("\n$ ") {
         let (command, recorded) = response.split_once('\n').expect("a command and its output");
         let (code, out, errors) = admin(command);

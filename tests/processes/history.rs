@@ -341,7 +341,7 @@ async fn changed_keys_and_expired_leases_are_reported_and_left_alone() {
 async fn an_undo_that_history_cannot_serve_changes_nothing() {
     let cluster = Cluster::start(3).await;
     let node = &cluster.nodes[0];
-    assert_contains(&ok(node, "history keep"), &["limit 32 MiB (default)"]);
+    assert_contains(&ok(node, "history keep"), &["limit 288 MiB (default)"]);
     assert_contains(&ok(node, "history keep 1MiB"), &["limit 1 MiB,"]);
     assert_eq!(json(&cluster.nodes[2], "history keep")["limit_bytes"], 1 << 20);
     let stored = store(&client(&cluster.nodes), &bulk(400, 8000)).await;

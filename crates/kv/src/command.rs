@@ -121,7 +121,8 @@ impl UserRef {
 }
 
 impl Command {
-    /// A command that changes nothing. A leader appends it to probe which members can write to their logs.
+    /// A command that changes no key. A leader appends it to probe which members can write to their logs, and to let an
+    /// idle store [evict](crate::Store::is_eviction_due) history.
     pub const NOOP: Self = Self::CompactTombstones { through: Revision::new(0) };
 
     /// Splits the command into its user, if any, and the inner command.

@@ -47,12 +47,9 @@ impl Key {
         }
     }
 
-    /// Returns the length of the key if it has its own allocation, and 0 if it is stored inline.
-    pub(crate) fn heap_bytes(&self) -> usize {
-        match &self.0 {
-            Storage::Inline { .. } => 0,
-            Storage::Shared(bytes) => bytes.len(),
-        }
+    /// Returns the length of a key if it needs its own allocation, and 0 if it is stored inline.
+    pub(crate) const fn heap_bytes(key: &[u8]) -> usize {
+        if key.len() > INLINE_BYTES { key.len() } else { 0 }
     }
 }
 

@@ -3,7 +3,7 @@
 //! past revisions ([`Store::get_at`]) and from which [`Watcher`] computes the events to send to a watch.
 //!
 //! Applying is deterministic (Raft §2): the same entries in the same order give the same map, the same revisions and
-//! the same [`Store::state_hash`] on every node. So nothing here depends on time, randomness, or a seeded iteration
+//! the same [`Store::state_hash`] on every node. So nothing here depends on a clock, randomness, or a seeded iteration
 //! order. An entry that cannot be decoded is an error that must stop the node: if one node skipped it and another did
 //! not, their maps would differ.
 //!
@@ -43,7 +43,8 @@ pub use access::{
 pub use command::{Command, CommandError, RequestId, UserRef};
 pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 pub use history::changeset::{Author, Metadata, Version};
-pub use history::{Compacted, HistoryStatus, MIN_DEFAULT_HISTORY_BYTES};
+pub use history::retention::{MIN_OLD_HISTORY_BYTES, MIN_RECENT_HISTORY_BYTES, RECENT_HISTORY_MS};
+pub use history::{Compacted, HistoryStatus};
 pub use json::time::{MAX_TIME_BYTES, with_time};
 pub use key::Key;
 pub use lease::{Attachment, Checkpoint, Label, Lease, RemainingTtl};

@@ -130,7 +130,7 @@ impl OwnedLine {
             Self::Lease(id, lease) => Line::Lease(*id, lease.clone()),
             Self::ExpiredRequests(user, revision) => Line::ExpiredRequests(*user, *revision),
             Self::Request(record) => Line::Request(record),
-            Self::History(settings) => Line::History(*settings),
+            Self::History(settings) => Line::History(settings.clone()),
             Self::Change(change) => Line::Change(change.borrowed()),
             Self::Pair(key, stored) => Line::Pair(key, stored),
         }
@@ -160,7 +160,11 @@ impl<'a> BorrowedLine<'a> {
             | Self::Tombstone(_, revision)
             | Self::ExpiredRequests(_, revision) => *revision,
             Self::Request(record) => record.revision,
-            Self::History(settings) => settings.compacted.max(settings.restored).max(settings.archived),
+            Self::History(settings) => settings
+                .compacted
+                .max(settings.restored)
+                .max(settings.archived)
+                .max(settings.retention.last_revision()),
             Self::Change(change) => change.revision,
             Self::Lease(_, lease) => lease.granted_revision,
             Self::LeaseClock(_) | Self::Access(_) => Revision::new(0),

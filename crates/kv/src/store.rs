@@ -25,6 +25,7 @@ use crate::auth_state::AuthState;
 use crate::effect::VersionedValue;
 use crate::history::History;
 use crate::history::changeset::Record;
+use crate::history::retention::DataSize;
 use crate::key::Key;
 use crate::lease::Lease;
 use crate::leases::Leases;
@@ -110,6 +111,10 @@ impl Store {
 
     pub(crate) const fn history(&self) -> &History {
         &self.history
+    }
+
+    const fn data_size(&self) -> DataSize {
+        DataSize { keys: self.len() as u64, line_bytes: self.size_bytes }
     }
 
     pub(crate) const fn tombstones(&self) -> &Tombstones {

@@ -70,11 +70,15 @@ impl Tombstones {
         self.size_bytes += tombstone_line_bytes(key, revision);
     }
 
+    pub(crate) const fn is_over_limit(&self) -> bool {
+        self.len() > MAX_TOMBSTONES || self.key_bytes > MAX_TOMBSTONES_BYTES
+    }
+
     /// Evicts the oldest tombstones up to revision `through` while a limit is exceeded, but at most `max_count`.
     /// Returns how many it evicted.
     pub(crate) fn trim(&mut self, through: Revision, max_count: usize) -> usize {
         let mut count = 0;
-        while (self.len() > MAX_TOMBSTONES || self.key_bytes > MAX_TOMBSTONES_BYTES)
+        while self.is_over_limit()
             && count < max_count
             && let Some((revision, key)) = self.oldest().filter(|(revision, _)| *revision <= through)
         {

@@ -283,6 +283,7 @@ impl Node {
         self.snapshots.tick(self.pending.now_ms(), self.config.tick_ms);
         effects.committed = self.applier.record_commit().or(effects.committed);
         self.expire_tombstones(effects);
+        self.expire_history(effects);
         self.operator_log.tick(view!(self));
     }
 

@@ -94,7 +94,7 @@ impl Service {
             "The current limit of the history.",
             history(|status| status.limit_bytes),
         );
-        let help = "The time since which the history is complete, in Unix time; 0 if it is empty.";
+        let help = "The time from which all values can be read, in Unix time; 0 before the first change.";
         gauge(
             "lograft_history_oldest_timestamp_seconds",
             help,

@@ -201,15 +201,15 @@ fn multiline_cell(text: &str) -> String {
 pub fn status(format: Format, answer: &v1::HistoryStatusResponse) -> String {
     let limit = size(answer.limit_bytes) + if answer.default_limit { " (default)" } else { "" };
     let time = (answer.oldest_time_ms > 0).then(|| date(answer.oldest_time_ms / 1000));
-    let (used, oldest) = (size(answer.size_bytes), answer.oldest_revision.max(answer.compacted_revision));
+    let (used, oldest) = (size(answer.size_bytes), answer.oldest_revision);
     match format {
         Format::Simple => {
-            let since = time.map_or(String::new(), |time| format!(", changes since {time}"));
+            let since = time.map_or(String::new(), |time| format!(", complete since {time}"));
             format!("size {used}, limit {limit}, oldest revision {oldest}{since}\n")
         }
         Format::Json => line(answer),
         Format::Table => table(
-            &["SIZE", "LIMIT", "OLDEST REVISION", "CHANGES SINCE"],
+            &["SIZE", "LIMIT", "OLDEST REVISION", "COMPLETE SINCE"],
             [[used, limit, oldest.to_string(), time.unwrap_or_default()]],
         ),
     }

@@ -559,7 +559,8 @@ pub(super) fn draw_selection(chance: &mut Chance, key: &Bytes) -> Selection {
 }
 
 pub(super) fn key_of(pos: u64) -> Bytes {
-    Bytes::from(format!("k{pos}"))
+    // The history divides its limit by the first word of the keys.
+    Bytes::from(format!("{}{pos}", ["k", "k", "ka"][pos as usize % 3]))
 }
 
 /// Records in the history that the outcome of this command is unknown.

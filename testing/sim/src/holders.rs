@@ -10,6 +10,7 @@ use lograft_kv::{Attachment, Command, Effect, Op, Txn};
 use lograft_node::{ClientRequest, ClientResponse, ClientToken, RequestError, ResponseBody};
 use lograft_types::LeaseId;
 
+use super::clients::key_of;
 use super::scenario::{ELECTION_US, Scenario};
 use super::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
@@ -92,7 +93,7 @@ impl Holders {
             return Some(ClientRequest::Write(Command::Grant { lease, ttl_ms, label: None }));
         }
         let lease = holder.lease;
-        let key = Bytes::from(format!("k{}", self.chance.below(self.keys)));
+        let key = key_of(self.chance.below(self.keys));
         let set = |attachment| Op::Set {
             key,
             value: Some(Bytes::from(format!("v{}", token.0))),

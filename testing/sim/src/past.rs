@@ -97,6 +97,10 @@ impl Reader<'_> {
         // No run fills the default limit.
         let oldest = self.store.oldest_revision(&KeyRange::default());
         ensure!(
+            status.oldest_revision == oldest,
+            "all values are readable from {oldest}, despite {status:?}"
+        );
+        ensure!(
             expected.was_limited || oldest == expected.compacted.max(Revision::EMPTY_STORE),
             "the history before revision {oldest} was evicted needlessly: {status:?}"
         );

@@ -190,8 +190,8 @@ async fn a_lagging_watch_gets_a_diff_or_a_compacted_error() {
     let gone = error(next(&mut strict).await);
     assert_eq!(gone.reason, Reason::Compacted);
     assert!(gone.message().starts_with("the changes after revision 1 have been compacted"), "{gone}");
-    let mut late = api.watch(v1::WatchRequest { no_coalesce: true, ..from(3) }).await.unwrap();
-    assert_eq!(reason(next(&mut late).await), Reason::Compacted);
+    let late = api.watch(v1::WatchRequest { no_coalesce: true, ..from(3) }).await;
+    assert_eq!(reason(late), Reason::Compacted);
 }
 
 #[tokio::test]

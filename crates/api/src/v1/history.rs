@@ -111,7 +111,7 @@ impl Call {
             size_bytes: status.size_bytes,
             limit_bytes: status.limit_bytes,
             default_limit: status.is_default_limit,
-            oldest_revision: status.floor.get(),
+            oldest_revision: status.oldest_revision.get(),
             oldest_time_ms: status.oldest_time_ms,
             compacted_revision: status.compacted.get(),
         })

@@ -4,7 +4,7 @@ use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, Revision};
+use lograft_types::{LeaseId, MAX_NAME_BYTES, Revision};
 
 use crate::effect::VersionedValue;
 use crate::key::Key;
@@ -20,6 +20,36 @@ const VALUE_BYTES: u64 = 112;
 
 /// The memory charged for a separate allocation, in addition to its length.
 const ALLOCATION_BYTES: u64 = 24;
+
+/// The memory charged for a changeset, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Size {
+    /// Everything but the values.
+    pub(super) record_bytes: u64,
+    /// The retained values.
+    pub(super) value_bytes: u64,
+}
+
+impl Size {
+    /// Returns the size of a changeset without records, whoever its author is.
+    pub(super) const fn for_longest_user() -> Self {
+        Self { record_bytes: allocated_bytes(MAX_NAME_BYTES), value_bytes: 0 }
+    }
+
+    /// Adds a record, with the value that it retains.
+    pub(super) fn add_record(&mut self, key: &[u8], stored: Option<&StoredValue>) {
+        self.record_bytes += RECORD_BYTES + allocated_bytes(Key::heap_bytes(key));
+        self.value_bytes += stored.map_or(0, |stored| VALUE_BYTES + stored.value().len() as u64);
+    }
+
+    pub(super) const fn total_bytes(self) -> u64 {
+        self.record_bytes + self.value_bytes
+    }
+}
+
+const fn allocated_bytes(len: usize) -> u64 {
+    if len == 0 { 0 } else { ALLOCATION_BYTES + len as u64 }
+}
 
 /// Who made the changes of a revision, and when.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -204,10 +234,16 @@ impl Changeset {
         }
     }
 
-    pub(super) fn records_mut(&mut self) -> &mut [Record] {
-        match &mut self.records {
+    /// Drops the retained values, and keeps their metadata.
+    pub(super) fn drop_values(&mut self) {
+        let records = match &mut self.records {
             Records::One(record) => slice::from_mut(record),
             Records::Many { records, .. } => Arc::make_mut(records),
+        };
+        for record in records {
+            if let Some(stored) = record.value() {
+                record.before = Before::Dropped(stored.metadata());
+            }
         }
     }
 
@@ -235,21 +271,11 @@ impl Changeset {
         }
     }
 
-    /// Returns the memory charged for the changeset, in bytes.
-    pub(super) fn size_bytes(&self) -> u64 {
-        self.metadata_bytes() + self.value_bytes()
-    }
-
-    /// Returns the memory charged for everything but the values, in bytes.
-    pub(super) fn metadata_bytes(&self) -> u64 {
-        let allocated = |len: usize| if len == 0 { 0 } else { ALLOCATION_BYTES + len as u64 };
-        let records = self.records().iter().map(|record| RECORD_BYTES + allocated(record.key.heap_bytes()));
-        allocated(self.author.user.as_ref().map_or(0, |user| user.len())) + records.sum::<u64>()
-    }
-
-    /// Returns the memory charged for the retained values, in bytes.
-    pub(super) fn value_bytes(&self) -> u64 {
-        let values = self.records().iter().filter_map(Record::value);
-        values.map(|stored| VALUE_BYTES + stored.value().len() as u64).sum()
+    /// Returns the memory charged for the changeset.
+    pub(super) fn size(&self) -> Size {
+        let user_bytes = allocated_bytes(self.author.user.as_ref().map_or(0, |user| user.len()));
+        let mut size = Size { record_bytes: user_bytes, value_bytes: 0 };
+        self.records().iter().for_each(|record| size.add_record(&record.key, record.value()));
+        size
     }
 }

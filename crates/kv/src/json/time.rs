@@ -1,7 +1,7 @@
 //! The leader's time in a log entry: `{"command":"SET","key":"k","value":"v","time_ms":1798761600000}`.
 //!
 //! The time is always the last field. It applies to its own entry and to the following entries that have none, so the
-//! leader adds it only to the first entry of each batch. The history records it; no command's result depends on it.
+//! leader adds it only to the first entry of each batch. The history records it, and measures its age by it.
 
 use std::borrow::Cow;
 

@@ -18,11 +18,12 @@ use twox_hash::XxHash3_128;
 
 use super::{append_metadata, append_number, append_pair, digits, metadata_bytes};
 use crate::history::changeset::{Author, Before, Changeset, Record};
+use crate::history::retention::Retention;
 use crate::json::Field;
 use crate::state_hash::with_number;
 
 /// The replicated settings and clock of the history. The line is omitted if all fields are 0.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct HistoryLine {
     /// The limit of the history in bytes; 0: the default.
@@ -38,31 +39,34 @@ pub(crate) struct HistoryLine {
     pub(crate) time_ms: u64,
     /// The time of the last revision that has left the log.
     pub(crate) floor_time_ms: u64,
+    /// Which revisions are recent. Omitted if all its fields are 0 or empty.
+    #[serde(default, skip_serializing_if = "Retention::is_default")]
+    pub(crate) retention: Retention,
 }
 
 impl HistoryLine {
-    /// Returns the line's fields in order; `None` if the line is omitted.
-    fn numbers(self) -> Option<[u64; 6]> {
-        (self != Self::default()).then_some([
-            self.limit_bytes,
-            self.compacted.get(),
-            self.restored.get(),
-            self.archived.get(),
-            self.time_ms,
-            self.floor_time_ms,
-        ])
+    /// Returns the line's numbers in order; `None` if the line is omitted.
+    fn numbers(&self) -> Option<impl Iterator<Item = u64>> {
+        let Self { limit_bytes, compacted, restored, archived, time_ms, floor_time_ms, retention } = self;
+        let fixed = [*limit_bytes, compacted.get(), restored.get(), archived.get(), *time_ms, *floor_time_ms];
+        let retention = retention.numbers().take(if retention.is_default() { 0 } else { usize::MAX });
+        (*self != Self::default()).then(|| fixed.into_iter().chain(retention))
     }
 
-    pub(crate) fn hash(self) -> u128 {
-        self.numbers().map_or(0, |numbers| XxHash3_128::oneshot(numbers.map(u64::to_le_bytes).as_flattened()))
+    pub(crate) fn hash(&self) -> u128 {
+        let bytes = self.numbers().map(|numbers| numbers.flat_map(u64::to_le_bytes).collect::<Vec<_>>());
+        bytes.map_or(0, |bytes| XxHash3_128::oneshot(&bytes))
     }
 
-    pub(crate) fn line_bytes(self) -> u64 {
-        let names =
+    pub(crate) fn line_bytes(&self) -> u64 {
+        let mut names =
             r#"{"history_limit_bytes":,"compacted":,"restored":,"archived":,"time_ms":,"floor_time_ms":}"#
                 .len()
                 + "\n".len();
-        self.numbers().map_or(0, |numbers| names as u64 + numbers.map(digits).iter().sum::<u64>())
+        if !self.retention.is_default() {
+            names += r#","retention":"#.len() + self.retention.syntax_bytes();
+        }
+        self.numbers().map_or(0, |numbers| names as u64 + numbers.map(digits).sum::<u64>())
     }
 }
 

@@ -19,6 +19,7 @@ use crate::access::owner_id;
 use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::history::changeset::{Before, Changeset, Metadata, Record};
+use crate::history::retention::DataSize;
 use crate::json::plain_key_of_set;
 use crate::json::time::split_time;
 use crate::lease::{Attachment, Lease};
@@ -32,6 +33,13 @@ use crate::txn::{MAX_RETURNED_BYTES, Op, Txn};
 /// How many surplus tombstones a command evicts, in addition to one per key that it changes. The limit keeps a small
 /// command cheap when the tombstones of a large deletion leave the history all at once.
 const TRIMMED_TOMBSTONES: usize = 16;
+
+/// How many records a command visits to evict history, in addition to those that make room for its own changes. The
+/// limit keeps a small command cheap when many revisions become old at once.
+const TRIMMED_RECORDS: usize = 256;
+
+/// How many records and tombstones [`Command::NOOP`] visits. That takes a few milliseconds.
+const TRIMMED_BY_NOOP: usize = 4096;
 
 /// An entry cannot be applied. The node must stop: if it skipped the entry, the replicas would diverge.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,7 +120,9 @@ impl Store {
     pub fn apply_decoded(&mut self, entry: DecodedEntry<'_>) -> Outcome {
         let DecodedEntry { index, payload, time_ms, command } = entry;
         self.advance(index);
-        self.history.settings.time_ms = time_ms.max(self.time_ms());
+        if time_ms > 0 {
+            self.history.set_time(time_ms);
+        }
         self.touched_keys = 0;
         let (user_ref, command) = match command {
             Command::Authenticated(user_ref, command) => (Some(user_ref), *command),
@@ -154,7 +164,13 @@ impl Store {
 
     /// Executes a command, unless it would exceed a quota of its user.
     fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
-        let next = self.revision.next();
+        let (next, before) = (self.revision.next(), self.data_size());
+        let max_trimmed = match command {
+            Command::CompactTombstones { .. } => (TRIMMED_BY_NOOP, TRIMMED_BY_NOOP),
+            // A new limit holds at once. The node applies this command on another thread.
+            Command::LimitHistory { .. } => (usize::MAX, TRIMMED_TOMBSTONES),
+            _ => (TRIMMED_RECORDS, TRIMMED_TOMBSTONES),
+        };
         let effect = match command {
             Command::Set { key, value, if_mod_revision } => {
                 match self.other_revision(&key, if_mod_revision) {
@@ -229,19 +245,22 @@ impl Store {
                 unreachable!("an Authenticated or Idempotent command was not unwrapped before execution")
             }
         };
-        self.record_changes(user);
+        self.record_changes(user, before, max_trimmed);
         Outcome { revision: self.revision, effect }
     }
 
     /// Moves the command's changes into the history, and enforces the limits of the history and the tombstones.
-    fn record_changes(&mut self, user: Option<&str>) {
+    /// `before` is the size of the data before the command.
+    fn record_changes(
+        &mut self,
+        user: Option<&str>,
+        before: DataSize,
+        (max_records, max_tombstones): (usize, usize),
+    ) {
         let changed = self.changes.len();
-        if changed > 0 {
-            let changeset = Changeset::new(self.history.author(user), &mut self.changes);
-            self.history.record(changeset, self.size_bytes);
-        }
-        let evicted = self.history.trim(self.size_bytes)
-            + self.tombstones.trim(self.history.floor(), changed + TRIMMED_TOMBSTONES);
+        let changeset = (changed > 0).then(|| Changeset::new(self.history.author(user), &mut self.changes));
+        let evicted = self.history.record(changeset, (before, self.data_size()), max_records)
+            + self.tombstones.trim(self.history.floor(), changed + max_tombstones);
         self.touched_keys = self.touched_keys.max(changed).max(evicted);
     }
 

@@ -156,7 +156,7 @@ fn history_lines<'a>(
     let changes = history.all_after(complete).flat_map(move |(revision, changeset)| {
         ChangeLine::from_op(revision, changeset, if revision == complete.next() { next_op } else { 0 })
     });
-    has_settings.then_some(Line::History(history.settings)).into_iter().chain(changes.map(Line::Change))
+    has_settings.then(|| Line::History(history.settings.clone())).into_iter().chain(changes.map(Line::Change))
 }
 
 /// Wraps an iterator of lines so that values are prefetched one group at a time.
@@ -375,7 +375,7 @@ impl StoreCheck {
         self.change_totals = (hash_sum.wrapping_add(change.hash()), line_bytes + change.line_bytes());
         let ChangeLine { revision, op, author, record } = change;
         if let Some(author) = author {
-            let (previous, settings) = (Revision::new(revision.get() - 1), self.store.history.settings);
+            let (previous, settings) = (Revision::new(revision.get() - 1), &self.store.history.settings);
             if let Some((last, earlier, _)) = &self.open {
                 // Outside the archive, only a restore skips revisions.
                 let follows =
@@ -427,7 +427,7 @@ impl StoreCheck {
         if let Some(found) = self.newest.filter(|found| *found > revision) {
             return Err(LineError::Revision { found, revision });
         }
-        let settings = self.store.history.settings;
+        let settings = self.store.history.settings.clone();
         if let Some((last, ..)) = self.open
             && last > settings.archived
             && ![last, settings.restored].contains(&revision)

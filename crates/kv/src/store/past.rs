@@ -95,7 +95,20 @@ impl<'a> Latest<'a> {
 impl Store {
     /// Returns the size and extent of the history. O(1).
     pub fn history_status(&self) -> HistoryStatus {
-        self.history.status(self.size_bytes)
+        self.history.status(self.data_size())
+    }
+
+    /// Whether the history would keep the values of a range if it were deleted now, so that the deletion could be undone.
+    /// Later writes can still evict them. Scans the range.
+    pub fn can_undo_delete(&self, range: &KeyRange) -> bool {
+        self.history.has_room_for_deletion(self.range(range), self.data_size())
+    }
+
+    /// Whether history or tombstones await eviction at a time, in milliseconds since the Unix epoch. Every command evicts
+    /// a bounded amount; without commands, the leader must propose [`Command::NOOP`](crate::Command::NOOP).
+    pub fn is_eviction_due(&self, time_ms: u64) -> bool {
+        self.history.is_eviction_due(self.data_size(), time_ms)
+            || self.tombstones.is_over_limit() && self.has_tombstones_until(self.revision)
     }
 
     /// Returns the revision from which to read the changes since a time, in milliseconds since the Unix epoch. Below
@@ -117,7 +130,8 @@ impl Store {
     pub fn oldest_revision(&self, range: &KeyRange) -> Revision {
         let floor = self.history.floor().max(self.history.settings.compacted);
         let is_dropped = |record: &Record| matches!(record.before, Before::Dropped(_));
-        let last_dropped = self.history.after(floor).rfind(|(_, changeset)| {
+        let mut incomplete = self.history.between(floor, self.history.oldest_revision());
+        let last_dropped = incomplete.rfind(|(_, changeset)| {
             changeset.positions_in(range).iter().any(|op| is_dropped(&changeset.records()[*op as usize]))
         });
         last_dropped.map_or(floor, |(revision, _)| revision)

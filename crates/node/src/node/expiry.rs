@@ -1,5 +1,5 @@
-//! Proposes time-driven entries: lease revocations, lease checkpoints and tombstone expiry. Also answers keep-alives
-//! and TTL queries.
+//! Proposes time-driven entries: lease revocations, lease checkpoints, and the expiry of tombstones and history. Also
+//! answers keep-alives and TTL queries.
 
 use std::collections::BTreeSet;
 
@@ -72,6 +72,14 @@ impl Node {
                 Some(index) => self.pending.apply_first(BTreeSet::from([waiter]), index),
                 None => self.pending.delay(waiter),
             },
+        }
+    }
+
+    /// Called every tick: proposes an entry with the current time if the store has history to evict, and no other entry
+    /// is on its way.
+    pub(super) fn expire_history(&mut self, effects: &mut Effects) {
+        if self.applied() == self.raft.last().index && self.store().is_eviction_due(self.wall_clock_ms) {
+            self.propose_own([Command::NOOP], effects);
         }
     }
 

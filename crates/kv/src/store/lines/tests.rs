@@ -83,7 +83,7 @@ fn tombstones_come_before_the_keys() {
         "{\"deleted\":\"a\",\"revision\":8}\n",
         "{\"deleted\":\"b\",\"revision\":6}\n",
         "{\"deleted64\":\"/w==\",\"revision\":7}\n",
-        "{\"history_limit_bytes\":1,\"compacted\":0,\"restored\":0,\"archived\":8,\"time_ms\":0,\"floor_time_ms\":0}\n",
+        "{\"history_limit_bytes\":1,\"compacted\":0,\"restored\":0,\"archived\":4,\"time_ms\":0,\"floor_time_ms\":0}\n",
         "{\"key\":\"c\",\"value\":\"\",\"create_revision\":5,\"mod_revision\":5,\"version\":1}\n",
     );
     assert_eq!(String::from_utf8(all_lines(&store)).unwrap(), expected);

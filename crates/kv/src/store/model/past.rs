@@ -134,6 +134,7 @@ impl Model {
     pub(crate) fn check_history(&self, store: &Store) {
         let (status, past) = (store.history_status(), &self.past);
         assert!(status.size_bytes <= status.limit_bytes, "{status:?}");
+        assert_eq!(status.oldest_revision, store.oldest_revision(&KeyRange::default()));
         assert!(store.compacted_through() <= status.floor, "the history needs its tombstones");
         assert_eq!(
             (status.compacted, status.restored, store.time_ms()),

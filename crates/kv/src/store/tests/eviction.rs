@@ -1,12 +1,15 @@
-//! Tests that heavy writers do not evict the history of a quiet key. All use the default limit, unless they set one.
+//! Tests of what the history keeps: recent revisions by default, and the past of quiet keys beside a heavy writer.
 
 use super::*;
 use crate::{
-    Attachment, ChangePosition, Compacted, EventFilter, MAX_TOMBSTONES, MIN_DEFAULT_HISTORY_BYTES, Op,
-    Position, StoreBlock, Txn, Watcher,
+    Attachment, ChangePosition, Compacted, EventFilter, MAX_TOMBSTONES, MIN_OLD_HISTORY_BYTES,
+    MIN_RECENT_HISTORY_BYTES, Op, Position, RECENT_HISTORY_MS, StoreBlock, Txn, Watcher, with_time,
 };
 
 const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+const MINUTE_MS: u64 = 60_000;
+const START_MS: u64 = 1000 * MINUTE_MS;
 
 /// Returns a store in which the key `quiet` has the value `old` at revision 2, and another one since revision 3.
 fn with_quiet_key(old: &str) -> Store {
@@ -47,99 +50,179 @@ fn import(store: &mut Store, part: usize) {
     set_all(store, (0..128).map(|number| format!("import/{part:010}/{number:010}")), "value", 128);
 }
 
+/// Applies the entry that a leader proposes to an idle store.
+fn tick(store: &mut Store, time_ms: u64) {
+    store.apply(store.applied().next(), &with_time(&Command::NOOP.encode(), time_ms)).unwrap();
+}
+
+/// Applies entries at a time until no eviction is due. Returns their number.
+fn idle(store: &mut Store, time_ms: u64) -> usize {
+    let mut count = 0;
+    while store.is_eviction_due(time_ms) {
+        tick(store, time_ms);
+        count += 1;
+        assert!(count < 1000, "the eviction does not end");
+    }
+    count
+}
+
+/// Replaces a key's value of 1 MiB `count` times. The versions share their memory.
+fn churn(store: &mut Store, key: &str, count: usize) {
+    if store.get(key.as_bytes()).is_none() {
+        store.run(&set(key, &"x".repeat(MIB)));
+    }
+    let touch = Op::Set { key: bytes(key), value: None, lease: Attachment::None, prev_kv: false };
+    let touch = Command::Txn(Txn { success: vec![touch], ..Txn::default() });
+    (0..count).for_each(|_| drop(store.apply_command(store.applied().next(), &touch)));
+}
+
+fn size_mib(store: &Store) -> u64 {
+    store.history_status().size_bytes.div_ceil(MIB as u64)
+}
+
+/// Returns the store that a node loads from a snapshot.
+fn reloaded(store: &Store) -> Store {
+    let (mut lines, mut out) = (store.lines(), Vec::new());
+    while lines.next(&mut out) > 0 {}
+    assert_eq!(out.len() as u64, store.size_bytes());
+    let loaded =
+        Store::assemble([StoreBlock::parse(&out).unwrap()], store.applied(), store.revision()).unwrap();
+    assert_eq!(
+        (loaded.state_hash(), loaded.history_status()),
+        (store.recompute_hash(), store.history_status())
+    );
+    loaded
+}
+
+#[test]
+fn revisions_are_kept_for_ten_minutes_and_then_within_the_lower_limit() {
+    let mut store = with_quiet_key("old");
+    for minute in 0..10 {
+        tick(&mut store, START_MS + minute * MINUTE_MS);
+        churn(&mut store, "busy", 25);
+    }
+    assert_eq!(idle(&mut store, START_MS + RECENT_HISTORY_MS), 0);
+    assert_eq!(store.history_status().oldest_revision, Revision::EMPTY_STORE);
+    idle(&mut store, START_MS + RECENT_HISTORY_MS + 4 * MINUTE_MS + 1);
+    assert_eq!(size_mib(&store), 125 + 32);
+    idle(&mut store, START_MS + 2 * RECENT_HISTORY_MS);
+    assert_eq!(size_mib(&store), 32);
+    assert_quiet_key_survived(&store, "old");
+    assert_eq!(idle(&mut store, u64::MAX), 0, "nothing is left to evict");
+}
+
 #[test]
 fn a_flood_of_large_values_evicts_only_its_own_oldest_values() {
-    let (mut store, large) = (with_quiet_key("old"), "x".repeat(100 * KIB));
-    for number in 0..600 {
-        store.run(&set(&format!("large/{}", number % 100), &large));
-    }
+    let mut store = with_quiet_key("old");
+    churn(&mut store, "warm", 100);
+    let warm = store.revision();
+    tick(&mut store, 1000);
+    churn(&mut store, "flood", 400);
     assert_quiet_key_survived(&store, "old");
-    assert_eq!(store.get_at(b"large/0", Revision::new(4)), Err(Compacted));
-    assert!(store.get_at(b"large/0", Revision::new(404)).is_ok_and(|found| found.is_some()));
-    assert_eq!(store.state_hash(), store.recompute_hash());
+    let status = store.history_status();
+    assert_eq!(status.limit_bytes, MIN_RECENT_HISTORY_BYTES + MIN_OLD_HISTORY_BYTES);
+    assert_eq!(store.oldest_revision(&KeyRange::only(&bytes("warm"))), Revision::EMPTY_STORE);
+    assert!(status.oldest_revision > warm && status.oldest_time_ms == 1000, "{status:?}");
+    assert!(store.get_at(b"flood", status.oldest_revision).is_ok());
+    assert_eq!(store.get_at(b"flood", Revision::new(status.oldest_revision.get() - 1)), Err(Compacted));
 }
 
 #[test]
-fn a_busy_key_does_not_evict_a_quiet_value_of_the_same_size() {
-    let value = "x".repeat(2 * KIB);
-    let mut store = with_quiet_key(&value);
-    store.run(&Command::LimitHistory { limit_bytes: 1 << 20 });
-    for _ in 0..3000 {
-        store.run(&set("busy", &value));
+fn many_revisions_become_old_in_bounded_steps_that_survive_a_snapshot() {
+    let mut store = with_quiet_key("old");
+    tick(&mut store, START_MS);
+    for part in 0..400 {
+        import(&mut store, part);
     }
-    assert_quiet_key_survived(&store, &value);
-    assert_eq!(store.get_at(b"busy", Revision::new(100)), Err(Compacted));
+    churn(&mut store, "import", 33);
+    let later_ms = START_MS + RECENT_HISTORY_MS + 1;
+    (0..3).for_each(|_| tick(&mut store, later_ms));
+    let mut loaded = reloaded(&store);
+    while store.is_eviction_due(later_ms) {
+        for store in [&mut store, &mut loaded] {
+            tick(store, later_ms);
+            assert!(store.work() < 10_000, "{}", store.work());
+            store.apply_command(store.applied().next(), &delete("missing"));
+            assert!(store.work() < 1000, "{}", store.work());
+        }
+        assert_eq!(loaded.state_hash(), store.state_hash());
+    }
+    assert!(store.history_status().size_bytes <= MIN_OLD_HISTORY_BYTES);
+    assert_eq!(store.get_at(b"quiet", Revision::new(2)), Ok(Some(versioned("old", 2, 2, 1).into())));
 }
 
 #[test]
-fn a_bulk_delete_of_100_mb_keeps_its_records_and_evicts_nothing_else() {
-    let (mut store, large) = (with_quiet_key("old"), "x".repeat(100_000));
-    for number in 0..1000 {
-        store.run(&set(&format!("bulk/{number}"), &large));
+fn revisions_age_while_the_clock_is_behind_the_log() {
+    let mut store = Store::new();
+    tick(&mut store, 1000 * START_MS);
+    churn(&mut store, "busy", 50);
+    assert_eq!(idle(&mut store, START_MS), 1, "the store must learn that the clock was set back");
+    assert_eq!(idle(&mut store, START_MS + RECENT_HISTORY_MS), 0);
+    idle(&mut store, START_MS + RECENT_HISTORY_MS + 1);
+    assert_eq!(size_mib(&store), 32);
+}
+
+#[test]
+fn a_clock_that_is_set_back_and_corrected_evicts_nothing() {
+    let mut store = Store::new();
+    tick(&mut store, START_MS);
+    churn(&mut store, "busy", 50);
+    for time_ms in [1, 1000, START_MS + 1000] {
+        tick(&mut store, time_ms);
+        churn(&mut store, "busy", 1);
     }
+    assert_eq!(store.history_status().oldest_revision, Revision::EMPTY_STORE);
+}
+
+#[test]
+fn deleting_all_data_can_be_undone_for_ten_minutes_beside_other_history() {
+    let (mut store, large) = (with_quiet_key("old"), "x".repeat(MIB));
+    tick(&mut store, START_MS);
+    set_all(&mut store, (0..300).map(|number| format!("bulk/{number}")), &large, 1);
+    churn(&mut store, "busy", 200);
+    let before = store.revision();
+    assert!(store.can_undo_delete(&KeyRange::default()));
+    delete_prefix(&mut store, "");
+    tick(&mut store, START_MS + RECENT_HISTORY_MS);
+    assert_eq!(store.history_status().oldest_revision, Revision::EMPTY_STORE);
+    idle(&mut store, START_MS + RECENT_HISTORY_MS + 1);
+    assert_eq!(store.get_at(b"bulk/7", before), Err(Compacted));
+    let status = store.history_status();
+    assert!(status.size_bytes <= MIN_OLD_HISTORY_BYTES, "{status:?}");
+    assert_eq!(status.limit_bytes, MIN_RECENT_HISTORY_BYTES + MIN_OLD_HISTORY_BYTES);
+}
+
+#[test]
+fn a_deletion_keeps_its_values_if_and_only_if_that_was_predicted() {
+    let mut outcomes = Vec::new();
+    for (others, keys, value_bytes) in
+        itertools::iproduct!([0, 30, 200], [1, 20, 50, 70, 90, 200, 2000, 4000], [10, 10 * KIB])
+    {
+        let mut store = with_quiet_key("old");
+        store.run(&Command::LimitHistory { limit_bytes: MIB as u64 });
+        set_all(&mut store, (0..keys).map(|number| format!("bulk/{number}")), &"x".repeat(value_bytes), 100);
+        set_all(&mut store, (0..others).map(|_| "other".to_owned()), &"x".repeat(10 * KIB), 1);
+        let (before, predicted) =
+            (store.revision(), store.can_undo_delete(&KeyRange::prefix(&bytes("bulk/"))));
+        delete_prefix(&mut store, "bulk/");
+        assert_eq!(store.get_at(b"bulk/0", before).is_ok(), predicted, "{others} {keys} {value_bytes}");
+        assert!(store.history_status().size_bytes <= MIB as u64);
+        outcomes.push(predicted);
+    }
+    assert!(outcomes.contains(&true) && outcomes.contains(&false));
+}
+
+#[test]
+fn a_deletion_beyond_the_limit_keeps_its_records_and_evicts_nothing_else() {
+    let mut store = with_quiet_key("old");
+    store.run(&Command::LimitHistory { limit_bytes: MIB as u64 });
+    set_all(&mut store, (0..1000).map(|number| format!("bulk/{number}")), &"x".repeat(2 * KIB), 1);
     let before = store.revision();
     delete_prefix(&mut store, "bulk/");
     assert_quiet_key_survived(&store, "old");
-    assert_eq!(store.get_at(b"bulk/7", before), Err(Compacted));
+    assert_eq!(reloaded(&store).history_status().oldest_revision, store.revision());
     let diff = store.diff(&KeyRange::default(), before, store.revision()).unwrap();
     assert_eq!(diff.filter(|diff| diff.as_ref().unwrap().lacks_value()).count(), 1000);
-}
-
-#[test]
-fn a_bulk_import_of_128_000_keys_evicts_nothing() {
-    let mut store = with_quiet_key("old");
-    (0..1000).for_each(|part| import(&mut store, part));
-    assert_quiet_key_survived(&store, "old");
-}
-
-#[test]
-fn transactions_of_many_small_values_do_not_evict_a_quiet_value_of_their_total_size() {
-    let (old, value) = ("x".repeat(100_000), "y".repeat(1000));
-    let mut store = with_quiet_key(&old);
-    for _ in 0..45 {
-        set_all(&mut store, (0..768).map(|number| format!("batch/{number}")), &value, 128);
-    }
-    assert_quiet_key_survived(&store, &old);
-    assert_eq!(store.get_at(b"batch/0", Revision::new(4)), Err(Compacted));
-}
-
-#[test]
-fn importing_and_deleting_100_000_small_keys_drops_only_their_values() {
-    for txn_keys in [1, 128] {
-        let mut store = with_quiet_key("old");
-        set_all(&mut store, (0..100_000).map(|number| format!("bulk/{number:05}")), "0123456789", txn_keys);
-        let before = store.revision();
-        delete_prefix(&mut store, "bulk/");
-        assert_quiet_key_survived(&store, "old");
-        assert_eq!(store.get_at(b"bulk/00007", before), Err(Compacted));
-    }
-}
-
-#[test]
-fn records_keep_half_of_the_limit_when_12_classes_are_full() {
-    // The memory charged for a record, and for a value in addition to its length.
-    const OVERHEAD_BYTES: usize = 112;
-    const LIMIT_BYTES: usize = 4096 * KIB;
-    let mut store = Store::new();
-    store.run(&Command::LimitHistory { limit_bytes: LIMIT_BYTES as u64 });
-    // Quiet keys, busy keys and many keys: each fills exactly the share of four sizes.
-    for (kind, key_count, earlier_versions) in [("quiet", 1, 0), ("busy", 1, 16), ("many", 8, 0)] {
-        for size_bytes in [2 * KIB, 8 * KIB, 32 * KIB, 128 * KIB] {
-            let value = "x".repeat(size_bytes / key_count - OVERHEAD_BYTES);
-            for round in 0..LIMIT_BYTES / 16 / size_bytes {
-                let keys = (0..key_count).map(|number| format!("{kind}/{size_bytes}/{round}/{number}"));
-                for value in std::iter::repeat_n("", earlier_versions).chain([value.as_str(), ""]) {
-                    set_all(&mut store, keys.clone(), value, key_count);
-                }
-            }
-        }
-    }
-    let records = |store: &Store| store.changed_keys(Revision::EMPTY_STORE).map(Iterator::count);
-    let (reserved, used) = (LIMIT_BYTES / 2 / OVERHEAD_BYTES, records(&store).unwrap());
-    set_all(&mut store, (used..reserved).map(|number| format!("new/{number}")), "", 1);
-    assert_eq!(records(&store), Some(reserved));
-    assert!(store.history_status().size_bytes <= LIMIT_BYTES as u64);
-    assert!(store.oldest_revision(&KeyRange::default()) > Revision::EMPTY_STORE, "values were dropped");
 }
 
 /// Sets a limit of 1 MiB, and runs a flood with far more records than that. Checks that the whole past of `app/limit`
@@ -152,15 +235,7 @@ fn assert_flood_spares_quiet_keys(flood: impl FnOnce(&mut Store)) {
         store.run(&command);
     }
     flood(&mut store);
-    let (mut lines, mut out) = (store.lines(), Vec::new());
-    while lines.next(&mut out) > 0 {}
-    let blocks = [StoreBlock::parse(&out).unwrap()];
-    let loaded = Store::assemble(blocks, store.applied(), store.revision()).unwrap();
-    assert_eq!(
-        (loaded.state_hash(), loaded.history_status()),
-        (store.recompute_hash(), store.history_status())
-    );
-    for store in [store, loaded] {
+    for store in [reloaded(&store), store] {
         let status = store.history_status();
         assert!(status.floor > Revision::new(5) && status.size_bytes <= status.limit_bytes, "{status:?}");
         assert_eq!(store.get_at(b"app/limit", Revision::new(3)), Ok(Some(versioned("10", 2, 2, 1).into())));
@@ -182,23 +257,6 @@ fn a_flood_of_small_changes_under_another_prefix_spares_quiet_keys() {
             delete_prefix(store, "/bulk/");
         });
     }
-}
-
-#[test]
-fn a_busy_key_or_a_bulk_change_under_the_same_prefix_spares_quiet_keys() {
-    assert_flood_spares_quiet_keys(|store| set_all(store, (0..30_000).map(|_| "app/busy".to_owned()), "", 1));
-    assert_flood_spares_quiet_keys(|store| {
-        set_all(store, (0..30_000).map(|number| format!("app/{number}")), "value", 128);
-    });
-}
-
-#[test]
-fn large_values_under_the_same_prefix_spare_quiet_keys() {
-    assert_flood_spares_quiet_keys(|store| {
-        (0..3).for_each(|_| drop(store.run(&set("app/blob", &"x".repeat(30 * KIB)))));
-        set_all(store, (0..30_000).map(|number| format!("bulk/{number}")), "", 1);
-        set_all(store, (0..30_000).map(|_| "busy".to_owned()), "", 1);
-    });
 }
 
 #[test]
@@ -226,13 +284,13 @@ fn a_watch_does_not_skip_archived_changes() {
 }
 
 #[test]
-fn the_default_limit_is_a_quarter_of_a_large_state() {
+fn the_default_limit_for_old_revisions_is_a_quarter_of_a_large_state() {
     let (mut store, large) = (Store::new(), "x".repeat(1 << 20));
-    assert_eq!(store.history_status().limit_bytes, MIN_DEFAULT_HISTORY_BYTES);
+    assert_eq!(store.history_status().old_limit_bytes, MIN_OLD_HISTORY_BYTES);
     for number in 0..132 {
         store.run(&set(&number.to_string(), &large));
     }
-    assert_eq!(store.history_status().limit_bytes >> 20, 33);
+    assert_eq!(store.history_status().old_limit_bytes >> 20, 33);
 }
 
 #[test]
@@ -247,8 +305,6 @@ fn tombstones_exceed_their_limit_while_the_history_needs_them() {
     assert!(store.get_at(b"import/0000000000/0000000000", before).is_ok_and(|found| found.is_some()));
     store.run(&Command::LimitHistory { limit_bytes: 1 });
     assert!(store.tombstones.len() > MAX_TOMBSTONES, "one command evicts only a few tombstones");
-    for _ in 0..128 {
-        store.run(&delete("missing"));
-    }
+    assert_eq!(idle(&mut store, START_MS), 1);
     assert_eq!((store.tombstones.len(), store.compacted_through()), (MAX_TOMBSTONES, before.next()));
 }

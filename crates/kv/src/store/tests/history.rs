@@ -199,7 +199,7 @@ fn skipped_revisions_stay_unreadable_while_the_changes_before_them_are_evicted()
     }
     floors.retain(|floor| *floor > 1);
     floors.dedup();
-    assert_eq!(floors, [2, 3, 10, 30, 31]);
+    assert_eq!(floors, [3, 10, 30, 31]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests of the time that a leader writes into the log, and of how the history delays snapshots.
 
-use lograft_kv::{Attachment, Command, Op, Txn, with_time};
+use lograft_kv::{Attachment, Command, MIN_OLD_HISTORY_BYTES, Op, RECENT_HISTORY_MS, Txn, with_time};
 use lograft_types::LeaseId;
 
 use super::*;
@@ -92,4 +92,34 @@ fn snapshots_get_rarer_as_the_history_grows_but_the_log_stays_bounded() {
     assert_eq!(intervals(1), [10; 4]);
     let with_history = intervals(0);
     assert!(matches!(with_history, [10, 45..=50, 100, 100]), "{with_history:?}");
+}
+
+#[test]
+fn an_idle_leader_proposes_an_entry_only_when_history_has_become_old() {
+    let mut bench = alone();
+    bench.node.set_wall_clock(1000);
+    write(&mut bench, set("k", &"x".repeat(1 << 20)));
+    let touch = Op::Set { key: "k".into(), value: None, lease: Attachment::None, prev_kv: false };
+    for _ in 0..40 {
+        write(
+            &mut bench,
+            ClientRequest::Write(Command::Txn(Txn { success: vec![touch.clone()], ..Txn::default() })),
+        );
+    }
+    // Returns the number of proposed entries, and whether the history is within the limit for old revisions.
+    let mut idle_at = |time_ms| {
+        let before = commands(&bench).len();
+        bench.node.set_wall_clock(time_ms);
+        for _ in 0..20 {
+            bench.ticks(2);
+            bench.persist();
+        }
+        (
+            commands(&bench).len() - before,
+            bench.node.store().history_status().size_bytes <= MIN_OLD_HISTORY_BYTES,
+        )
+    };
+    assert_eq!(idle_at(1000 + RECENT_HISTORY_MS), (0, false));
+    assert_eq!(idle_at(1001 + RECENT_HISTORY_MS), (1, true));
+    assert_eq!(idle_at(100 * RECENT_HISTORY_MS), (0, true));
 }
