@@ -21,7 +21,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use lograft_types::Revision;
-use twox_hash::XxHash3_64;
 
 use crate::line::change::{ChangeLine, HistoryLine};
 use crate::ordered_map::OrderedMap;
@@ -31,8 +30,7 @@ use deque::Deque;
 use eviction::Accounts;
 use retention::DataSize;
 
-/// About one in this many revisions is indexed by key. The index shortens the chains of busy keys to this many steps on
-/// average, at a small cost per write.
+/// One in this many versions of a key is indexed, which bounds the steps of a read at a small cost per write.
 const INDEX_INTERVAL: u64 = 8;
 
 /// The history no longer has a change or value that a read needs.
@@ -85,7 +83,7 @@ pub(crate) struct History {
     accounts: Arc<Accounts>,
     /// The last revision that has lost its values. Meaningless unless it is after `floor`.
     last_dropped: Revision,
-    /// A sample of the retained changes, keyed by the hash of their key and their revision. It shortens reads, and is
+    /// A sample of the retained changes, keyed by their key and revision. It shortens reads, and is
     /// derived from the changesets.
     index: OrderedMap<Revision>,
     hash_sum: u128,
@@ -255,7 +253,7 @@ impl History {
     }
 
     /// Returns the record of a key's first change after `revision`, which holds the key's state at that revision.
-    /// `latest` is a revision after `revision` that changed the key.
+    /// `latest` is a revision after `revision` that changed the key. Visits at most [`INDEX_INTERVAL`] + 2 records.
     pub(crate) fn first_after(
         &self,
         key: &[u8],
@@ -265,16 +263,19 @@ impl History {
         let find = |changed| self.find(key, changed);
         let mut record = find(latest).ok_or(Compacted)?;
         if record.before.since() > revision {
-            let start = index_key(key, revision.next());
-            let indexed = self.index.range_from(Bound::Included(&start)).next();
-            record = indexed
-                .and_then(|(_, changed)| find(*changed).filter(|_| *changed > revision))
-                .unwrap_or(record);
+            record = self.next_indexed(key, revision).and_then(find).unwrap_or(record);
         }
         while record.before.since() > revision {
             record = find(record.before.since()).ok_or(Compacted)?;
         }
         Ok(record)
+    }
+
+    /// Returns the revision of a key's first indexed change after `revision`.
+    fn next_indexed(&self, key: &[u8], revision: Revision) -> Option<Revision> {
+        let start = index_key(key, revision.next());
+        let (found, changed) = self.index.range_from(Bound::Included(&start)).next()?;
+        found.starts_with(&start[..start.len() - size_of::<u64>()]).then_some(*changed)
     }
 
     /// Returns the last retained revision that was written before a time, in milliseconds since the Unix epoch.
@@ -370,19 +371,48 @@ impl History {
     }
 }
 
-/// Returns the index keys of a changeset; none unless its revision is in the sample.
+/// Returns the index keys of a changeset.
 ///
-/// The sample is pseudo-random, so that keys which change in rotation are all sampled. It leaves out the first versions
-/// of a key that replace a value, because most keys never have a long chain.
-fn index_keys(revision: Revision, changeset: &Changeset) -> impl Iterator<Item = [u8; 16]> {
-    let is_sampled = XxHash3_64::oneshot(&revision.get().to_le_bytes()).is_multiple_of(INDEX_INTERVAL);
-    let records = if is_sampled { changeset.records() } else { &[] };
-    let has_chain = |record: &&Record| {
-        record.is_delete || record.before.metadata().is_some_and(|old| old.version > INDEX_INTERVAL)
+/// A key's version counts its Sets since the last deletion, so no writer can avoid this sample. Most keys are never in it.
+fn index_keys(revision: Revision, changeset: &Changeset) -> impl Iterator<Item = Vec<u8>> {
+    let is_sampled = |record: &&Record| {
+        record.is_delete
+            || record.before.metadata().is_some_and(|old| old.version.is_multiple_of(INDEX_INTERVAL))
     };
-    records.iter().filter(has_chain).map(move |record| index_key(&record.key, revision))
+    changeset.records().iter().filter(is_sampled).map(move |record| index_key(&record.key, revision))
 }
 
-fn index_key(key: &[u8], revision: Revision) -> [u8; 16] {
-    (u128::from(XxHash3_64::oneshot(key)) << 64 | u128::from(revision.get())).to_be_bytes()
+/// Returns a key of the index. It contains the key itself, because a writer could make hashes collide. The length comes
+/// first, so that the changes of each key are adjacent.
+fn index_key(key: &[u8], revision: Revision) -> Vec<u8> {
+    [&(key.len() as u32).to_be_bytes(), key, &revision.get().to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Command, Store};
+
+    #[test]
+    fn a_read_of_the_past_follows_few_records_whatever_the_writer_does() {
+        for versions_per_life in [1, 2, 8, 9, 17, 1000] {
+            let (mut store, mut changes) = (Store::new(), Vec::new());
+            for number in 0..1000 {
+                let (key, if_mod_revision) = ("k".into(), None);
+                let command = match number % (versions_per_life + 1) == versions_per_life {
+                    true => Command::Delete { key, if_mod_revision },
+                    false => Command::Set { key, value: "".into(), if_mod_revision },
+                };
+                changes.push(store.apply_command(store.applied().next(), &command).revision);
+            }
+            for revision in changes {
+                let start = store.history().next_indexed(b"k", revision).unwrap_or(store.revision());
+                let steps = start.get() - revision.get();
+                assert!(
+                    steps <= INDEX_INTERVAL + 1,
+                    "{steps} from {revision} with {versions_per_life} versions"
+                );
+            }
+        }
+    }
 }

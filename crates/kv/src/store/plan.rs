@@ -98,8 +98,8 @@ impl Store {
                     }
                 }
                 Op::List(selection) if selection.is_search() => {
-                    let found = self.search_work(selection);
-                    plan.touched_keys += found.min(MAX_TOUCHED_KEYS + 1 - plan.touched_keys);
+                    plan.touched_keys +=
+                        self.search_work(selection, MAX_TOUCHED_KEYS + 1 - plan.touched_keys);
                     if (selection.is_complete || selection.revision.is_some()) && plan.refusal().is_none() {
                         self.plan_list(selection, plan);
                     }

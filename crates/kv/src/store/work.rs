@@ -22,6 +22,9 @@ pub(super) const HASHED_BYTES: usize = 1024;
 /// 1024: for 1 MiB.
 const LONG_VALUE_WORK: usize = 1024;
 
+/// The cost of finding a key's past state in the history, in scanned keys.
+const REWIND_WORK: usize = 3;
+
 impl Txn {
     /// Returns an upper bound on the transaction's cost, in keys, without consulting the store.
     pub fn max_work(&self) -> usize {
@@ -49,13 +52,22 @@ impl Store {
         self.count_command_keys(command, keys + 1) > keys
     }
 
-    /// Returns the cost of a List that scans its range, in keys. Unlike the other estimates, it decides whether a
-    /// transaction is refused, so it must never change.
-    pub(super) fn search_work(&self, selection: &Selection) -> usize {
+    /// Returns the cost of a List that scans its range, in keys, but at most `max_keys`. Unlike the other estimates, it
+    /// decides whether a transaction is refused, so nodes that disagreed about it would diverge.
+    pub(super) fn search_work(&self, selection: &Selection, max_keys: usize) -> usize {
         let Usage { keys, bytes } = self.usage(&selection.range);
         let deleted = selection.revision.map_or(0, |_| self.tombstones_in(&selection.range));
         let compared = if selection.sort == Sort::Value { bytes / HASHED_BYTES as u64 } else { 0 };
-        usize::try_from(keys + deleted + compared).unwrap_or(usize::MAX)
+        let scanned = usize::try_from(keys + deleted + compared).unwrap_or(usize::MAX).min(max_keys);
+        let Some(revision) = selection.revision.filter(|revision| *revision < self.revision) else {
+            return scanned;
+        };
+        // A complete List rewinds each key for the count, and again for the page.
+        let weight =
+            if selection.is_complete && !selection.count_only { 2 * REWIND_WORK } else { REWIND_WORK };
+        let changed =
+            self.changed_since(revision, &selection.range).take((max_keys - scanned).div_ceil(weight));
+        scanned.saturating_add(weight * changed.count()).min(max_keys)
     }
 
     /// Returns how many keys a command may touch. Counting may stop once `max_keys` is reached.
@@ -103,7 +115,7 @@ impl Store {
         for operation in txn.success.iter().chain(&txn.failure) {
             touched += match operation {
                 Op::DeleteRange { range, .. } => count(range, max_keys),
-                Op::List(selection) if selection.is_search() => self.search_work(selection).min(max_keys),
+                Op::List(selection) if selection.is_search() => self.search_work(selection, max_keys),
                 Op::List(selection) => count(&selection.range, selection.limit as usize + 1),
                 Op::Set { key, value, .. } => {
                     let kept = || self.get(key).map_or(0, |stored| stored.value().len());

@@ -254,6 +254,23 @@ fn every_version_of_a_key_that_was_overwritten_100_000_times_can_be_read() {
     assert_eq!(value_at(&store, "a", 1), Ok(None));
 }
 
+#[test]
+fn keys_that_changed_since_a_past_revision_count_more_against_the_limit_of_a_transaction() {
+    let mut store = Store::new();
+    for number in 0..2000 {
+        store.run(&set(&format!("{:03}", number % 1000), ""));
+    }
+    let is_refused = |revision, is_complete, lists| {
+        let selection =
+            Selection { revision: Some(at(revision)), limit: 1, is_complete, ..Selection::default() };
+        let txn = Txn { success: vec![Op::List(selection); lists], ..Txn::default() };
+        store.read(None, &txn) == Effect::Refused(Refusal::TooLarge)
+    };
+    assert_eq!([100, 101].map(|lists| is_refused(2001, true, lists)), [false, true]);
+    assert_eq!([25, 26].map(|lists| is_refused(1001, false, lists)), [false, true]);
+    assert_eq!([14, 15].map(|lists| is_refused(1001, true, lists)), [false, true]);
+}
+
 fn filters() -> impl Strategy<Value = EventFilter> {
     let mostly = || prop::bool::weighted(0.8);
     (mostly(), mostly(), any::<bool>()).prop_map(|(sets, deletes, prev_kv)| EventFilter {
