@@ -1,7 +1,8 @@
-//! Evicts the history when clients delete keys on a full disk.
+//! Evicts the history when disk space runs out.
 //!
 //! Deleted values move into the history, and stay in every snapshot. Deleting would then free no space, and the cluster
-//! would not accept writes again until an operator compacted it. A full disk alone evicts nothing.
+//! would not accept writes again until an operator compacted it. A full disk alone evicts only what the
+//! default retention adds for recent revisions, so that overwriting a few keys cannot stop the writes of a small disk.
 
 use lograft_kv::{Command, Store};
 use lograft_types::Revision;
@@ -33,6 +34,14 @@ impl HistoryEviction {
         let through = if next.is_none() { store.revision() } else { through };
         (store.history_line_bytes() >= MIN_EVICTED_BYTES).then_some(Command::EvictHistory { through })
     }
+}
+
+/// Returns the command that evicts the older half of the history's revisions, if the recent ones make it much larger than
+/// it otherwise is.
+pub(crate) fn halve_recent_history(store: &Store) -> Option<Command> {
+    let status = store.history_status();
+    let through = Revision::new(status.floor.next().get().midpoint(store.revision().get()));
+    (status.size_bytes / 3 > status.old_limit_bytes / 2).then_some(Command::EvictHistory { through })
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lograft_kv::{Store, StoreLines};
+use lograft_kv::{MIN_OLD_HISTORY_BYTES, Store, StoreLines};
 use lograft_raft::Raft;
 use lograft_storage::record_size_bytes;
 use lograft_storage::snapshot::{SnapshotHeader, SnapshotId};
@@ -46,9 +46,11 @@ const STATE_DIVISOR: u64 = 4;
 /// A snapshot is not due until the log has grown by this multiple of the history in the previous snapshot. The history
 /// can be far larger than the keys, and rewriting it then adds at most a fifth to the bytes written.
 const HISTORY_FACTOR: u64 = 5;
-/// The log growth that [`HISTORY_FACTOR`] may require is at most this multiple of `min_snapshot_bytes`: 160 MiB, which
-/// bounds the size of the log and the time to replay it.
+/// The log growth that [`HISTORY_FACTOR`] may require is at most this multiple of `min_snapshot_bytes`: 160 MiB.
 const MAX_HISTORY_FACTOR: u64 = 10;
+/// The history beyond [`MIN_OLD_HISTORY_BYTES`] requires this multiple of log growth in addition. A higher factor would
+/// save little CPU time, but make the log large and slow to replay.
+const LARGE_HISTORY_FACTOR: u64 = 2;
 /// Limits the extra log entries that compaction keeps for slow peers: their size is at most the state size divided by
 /// this constant.
 ///
@@ -123,6 +125,8 @@ pub(crate) struct Snapshots {
     pruning_is_due: bool,
     /// Whether disk space is so low that the log must be compacted early.
     space_is_low: bool,
+    /// Whether disk space is so low that the node may soon accept only deletes.
+    space_is_critical: bool,
     /// The bytes of entries appended to the log in the current second and in the previous second.
     appended_bytes: (u64, u64),
 }
@@ -222,9 +226,7 @@ impl Snapshots {
     fn is_due(&self, state_bytes: u64, limits: &Limits) -> bool {
         let Growth { entries, bytes } = self.since;
         let threshold = growth_threshold_bytes(state_bytes, limits);
-        let for_history = (HISTORY_FACTOR * self.history_bytes)
-            .min(limits.min_snapshot_bytes.saturating_mul(MAX_HISTORY_FACTOR));
-        let by_growth = bytes >= threshold.max(for_history)
+        let by_growth = bytes >= threshold.max(history_threshold_bytes(self.history_bytes, limits))
             && (entries >= limits.snapshot_count || bytes >= limits.max_log_growth_bytes);
         // With little space left, a snapshot is worth writing even if it frees only a little of the log.
         let by_space = self.space_is_low && bytes >= threshold / 4;
@@ -572,6 +574,11 @@ impl Snapshots {
         }
     }
 
+    /// Whether the last measurement found so little disk space that the node may soon accept only deletes.
+    pub(crate) const fn space_is_critical(&self) -> bool {
+        self.space_is_critical
+    }
+
     /// Handles a measurement of free disk space. If too little space is free for the next snapshot plus two log
     /// segments, the node accepts only deletes. Otherwise that restriction is lifted.
     pub(crate) fn space_measured(
@@ -586,6 +593,7 @@ impl Snapshots {
         // A snapshot in progress needs space only for its unwritten part.
         let needed_bytes = file_bytes.saturating_sub(unfinished_bytes) + 2 * credit.segment_bytes();
         self.space_is_low = free_bytes < 2 * needed_bytes;
+        self.space_is_critical = free_bytes < needed_bytes + needed_bytes / 2;
         let is_short = free_bytes < needed_bytes;
         if !credit.set_space_is_short(is_short) {
             return;
@@ -609,6 +617,12 @@ impl Snapshots {
 /// The log growth in bytes between two snapshots.
 fn growth_threshold_bytes(state_bytes: u64, limits: &Limits) -> u64 {
     (state_bytes / STATE_DIVISOR).max(limits.min_snapshot_bytes)
+}
+
+/// The log growth in bytes that is worth rewriting a history of this size.
+fn history_threshold_bytes(history_bytes: u64, limits: &Limits) -> u64 {
+    (HISTORY_FACTOR * history_bytes).min(limits.min_snapshot_bytes.saturating_mul(MAX_HISTORY_FACTOR))
+        + LARGE_HISTORY_FACTOR * history_bytes.saturating_sub(MIN_OLD_HISTORY_BYTES)
 }
 
 /// How many snapshots to keep. When the disk is nearly full, the older one is deleted to free space for the next.
@@ -647,5 +661,17 @@ pub(crate) fn snapshot_header(view: ClusterView<'_>, store: &Store) -> SnapshotH
         state_hash: store.state_hash(),
         configuration: view.memberships.at(index).clone(),
         keys: store.len() as u64,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_between_snapshots_grows_with_a_large_history() {
+        let growth_mib =
+            |history_mib: u64| history_threshold_bytes(history_mib << 20, &Limits::default()) >> 20;
+        assert_eq!([1, 32, 256, 1024].map(growth_mib), [5, 160, 608, 2144]);
     }
 }

@@ -7,6 +7,7 @@ use lograft_types::{LogIndex, NodeId, Term};
 use super::Node;
 use super::step::StepPayloads;
 use crate::event::Effects;
+use crate::history_eviction::halve_recent_history;
 use crate::request::{ClientToken, RequestError, ResponseBody};
 use crate::snapshot_file::SnapshotInfo;
 use crate::snapshots::snapshot_header;
@@ -120,11 +121,6 @@ impl Node {
 
     /// Handles a measurement of the free disk space.
     pub(super) fn on_space(&mut self, unfinished_bytes: u64, free_bytes: u64, effects: &mut Effects) {
-        if let Some(command) = self.history_eviction.measured(self.applier.store())
-            && self.propose_own([command], effects) > 0
-        {
-            tracing::warn!(node = %self.config.name, "discarding history to free space on a full disk");
-        }
         let state_bytes = self.store().size_bytes();
         self.snapshots.space_measured(
             free_bytes,
@@ -133,5 +129,12 @@ impl Node {
             &mut self.credit,
             &self.config,
         );
+        let needs_space = self.snapshots.space_is_critical() || self.space_blocker().is_some();
+        let command = self.history_eviction.measured(self.applier.store());
+        if let Some(command) = command.or_else(|| needs_space.then(|| halve_recent_history(self.store()))?)
+            && self.propose_own([command], effects) > 0
+        {
+            tracing::warn!(node = %self.config.name, "discarding history to free space on a full disk");
+        }
     }
 }

@@ -204,7 +204,7 @@ impl Node {
 
     /// Returns why the leader accepts only deletes: its own disk is full, or too few voters have disk space to form a
     /// quorum. `None` if neither is the case.
-    fn space_blocker(&self) -> Option<WriteBlocker> {
+    pub(super) fn space_blocker(&self) -> Option<WriteBlocker> {
         if !self.credit.takes_commands() {
             return Some(WriteBlocker::DiskFull);
         }

@@ -94,18 +94,36 @@ fn snapshots_get_rarer_as_the_history_grows_but_the_log_stays_bounded() {
     assert!(matches!(with_history, [10, 45..=50, 100, 100]), "{with_history:?}");
 }
 
-#[test]
-fn an_idle_leader_proposes_an_entry_only_when_history_has_become_old() {
+/// Returns a leader whose history has `count` values of 1 MiB.
+fn with_large_history(count: usize) -> Bench {
     let mut bench = alone();
+    bench.report_credit(8 << 20, false);
     bench.node.set_wall_clock(1000);
     write(&mut bench, set("k", &"x".repeat(1 << 20)));
     let touch = Op::Set { key: "k".into(), value: None, lease: Attachment::None, prev_kv: false };
-    for _ in 0..40 {
+    for _ in 0..count {
         write(
             &mut bench,
             ClientRequest::Write(Command::Txn(Txn { success: vec![touch.clone()], ..Txn::default() })),
         );
     }
+    bench
+}
+
+#[test]
+fn recent_history_is_evicted_before_it_fills_the_disk() {
+    let mut bench = with_large_history(160);
+    let sizes_mib = [300, 200, 200, 100, 0].map(|free_mib| {
+        bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: free_mib << 20 }]);
+        bench.persist();
+        bench.node.store().history_status().size_bytes >> 20
+    });
+    assert_eq!(sizes_mib, [160, 80, 80, 40, 40]);
+}
+
+#[test]
+fn an_idle_leader_proposes_an_entry_only_when_history_has_become_old() {
+    let mut bench = with_large_history(40);
     // Returns the number of proposed entries, and whether the history is within the limit for old revisions.
     let mut idle_at = |time_ms| {
         let before = commands(&bench).len();
