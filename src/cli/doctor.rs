@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use lograft_os::Os as _;
+use lograft_os::clock::date;
 use lograft_os::process::raise_descriptor_limit;
 use lograft_storage::{DirectoryError, HostOs};
 use tokio::time::Instant;
@@ -44,6 +45,9 @@ const ELECTION: Duration = Duration::from_millis(1500);
 /// How many times to wait for an election before reporting a fault.
 const ELECTIONS: u32 = 2;
 
+/// A history that is at its limit should reach back this far, as Kubernetes expects.
+const SHORT_HISTORY: Duration = Duration::from_secs(300);
+
 /// How many flushes are measured.
 const FLUSHES: usize = 200;
 
@@ -57,6 +61,8 @@ pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
         };
     let asked = asked(given, &answers);
     findings.extend(diagnosis::diagnose(&asked));
+    let statuses = answers.iter().filter_map(|(_, status)| status.as_ref().ok());
+    findings.extend(statuses.max_by_key(|status| status.applied_index).and_then(check_history));
     let mut picture = String::new();
     if let Some(Err(failure)) = args.data_dir.as_deref().map(check_symlinks) {
         findings.push(Finding::error(failure.message));
@@ -118,6 +124,24 @@ async fn query_all_members(args: &ClientArgs) -> Result<(usize, Statuses), Failu
 fn asked(given: usize, answers: &Statuses) -> Vec<Inquiry<'_>> {
     let asked = Inquiry::named(answers).into_iter().enumerate();
     asked.map(|(index, asked)| Inquiry { is_named: index < given, ..asked }).collect()
+}
+
+/// Reports since when all values can be read; `None` before the first change.
+fn check_history(status: &v1::StatusResponse) -> Option<Finding> {
+    let history = status.history.as_ref().filter(|history| history.oldest_time_ms > 0)?;
+    let (since, revision) = (date(history.oldest_time_ms / 1000), history.oldest_revision);
+    let text = format!("the history has all values since {since} (revision {revision})");
+    let is_short =
+        Duration::from_millis(status.clock_ms.saturating_sub(history.oldest_time_ms)) < SHORT_HISTORY;
+    let is_full = revision > 1 && history.size_bytes > history.limit_bytes / 10 * 9;
+    Some(if is_short && is_full {
+        Finding::warning(format!(
+            "{text}, less than five minutes: slow watches, paginated lists and undos may fail as compacted; raise \
+             the limit with `lograft history keep SIZE`"
+        ))
+    } else {
+        Finding::ok(text)
+    })
 }
 
 fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
@@ -242,6 +266,19 @@ fn draw(times: &Histogram<u64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_history_is_reported_as_short_only_at_its_limit() {
+        let check = |size_bytes, clock_ms| {
+            let history =
+                v1::HistoryExtent { size_bytes, limit_bytes: 100, oldest_revision: 7, oldest_time_ms: 1000 };
+            check_history(&v1::StatusResponse { history: Some(history), clock_ms, ..Default::default() })
+                .unwrap()
+        };
+        assert_eq!(check(1, 2000).text, format!("the history has all values since {} (revision 7)", date(1)));
+        let grades = [check(1, 2000), check(99, 2000), check(99, 301_000)].map(|finding| finding.grade);
+        assert_eq!(grades, [Grade::Ok, Grade::Warning, Grade::Ok]);
+    }
 
     #[test]
     fn flushes_are_drawn_by_their_times() {

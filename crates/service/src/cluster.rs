@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use lograft_actor::metrics::Stage;
 use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::tasks::blocking;
+use lograft_kv::HistoryStatus;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
@@ -57,6 +58,8 @@ pub struct PortStatus {
 pub struct NodeStatus {
     /// The state of Raft, the log and the store.
     pub node: Status,
+    /// The size and extent of the history.
+    pub history: HistoryStatus,
     /// The program's version.
     pub version: &'static str,
     /// The TLS state of each port: see [`Environment::ports`].
@@ -112,7 +115,17 @@ impl Service {
         let latencies =
             Stage::ALL.into_iter().map(|stage| (stage, self.handle().metrics().p99(stage))).collect();
         let (version, ports) = (self.version(), self.0.environment.ports());
-        Ok(NodeStatus { node, version, ports, warnings, latencies, clock: system_time(), disk_usage })
+        let history = self.handle().feed().history();
+        Ok(NodeStatus {
+            node,
+            history,
+            version,
+            ports,
+            warnings,
+            latencies,
+            clock: system_time(),
+            disk_usage,
+        })
     }
 
     /// Checks that the node serves linearizable reads, and that the cluster has finished bootstrapping. This needs no

@@ -139,7 +139,7 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
 
 /// Converts a node's own status to a Status response, without the status of the other members.
 pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
-    let NodeStatus { node, version, ports, warnings, latencies, clock, disk_usage } = status;
+    let NodeStatus { node, history, version, ports, warnings, latencies, clock, disk_usage } = status;
     let port = |port: PortStatus| v1::PortStatus {
         audience: port.audience.to_owned(),
         tls: port.is_tls,
@@ -164,6 +164,12 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         members: node.members.into_iter().map(member).collect(),
         persisted_index: node.persisted_index.get(),
         keys: node.keys,
+        history: Some(v1::HistoryExtent {
+            size_bytes: history.size_bytes,
+            limit_bytes: history.limit_bytes,
+            oldest_revision: history.oldest_revision.get(),
+            oldest_time_ms: history.oldest_time_ms,
+        }),
         log_size_bytes: node.log_size_bytes,
         snapshot_index: node.snapshot_index.get(),
         snapshot_size_bytes: node.snapshot_size_bytes,
