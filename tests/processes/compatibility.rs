@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use lograft_kv::{Store, with_time};
+use lograft_storage::FORMAT_VERSION;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -85,7 +86,7 @@ async fn assert_serves_the_recorded_responses(node: &mut Node, version: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_starts_on_the_data_directory_of_every_version() {
+async fn a_node_starts_on_a_data_directory_of_its_format_and_refuses_older_ones() {
     for version in versions() {
         let mut cluster = Cluster::new(1);
         let node = &mut cluster.nodes[0];
@@ -93,8 +94,24 @@ async fn a_node_starts_on_the_data_directory_of_every_version() {
         tar.args(["--extract", "--gzip", "--file"]).arg(version.join("n1.tar.gz"));
         tar.current_dir(node.data_dir.parent().expect("the cluster's directory"));
         assert!(tar.status().expect("tar runs").success());
-        assert_intact(&node.data_dir);
-        assert_serves_the_recorded_responses(node, &version).await;
+        let meta = || fs::read_to_string(node.data_dir.join("meta.json")).expect("the metadata exists");
+        let before = meta();
+        if serde_json::from_str::<Value>(&before).expect("JSON")["format_version"] == FORMAT_VERSION {
+            assert_intact(&node.data_dir);
+            assert_serves_the_recorded_responses(node, &version).await;
+        } else {
+            let (code, _, errors) = run(&[
+                "serve",
+                "--name",
+                "n1",
+                "--data-dir",
+                &node.data_dir.display().to_string(),
+                &format!("--listen-client-urls=http://127.0.0.1:{}", node.client_port),
+                &format!("--listen-peer-urls=http://127.0.0.1:{}", node.peer_port),
+            ]);
+            assert!(code != 0 && errors.contains("run `lograft backup`"), "{errors}");
+            assert_eq!(meta(), before);
+        }
     }
 }
 

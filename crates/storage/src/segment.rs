@@ -14,7 +14,7 @@ use super::record::{u32_at, u64_at};
 /// The offset of a segment's first record.
 pub(super) const FIRST_RECORD: u64 = PAGE_BYTES as u64;
 /// The version of the data directory's format. This program reads and writes no other.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
 /// The largest segment: offsets have 32 bits in memory, and a reader may have to hold a whole segment.
 pub(super) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 

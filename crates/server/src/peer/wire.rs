@@ -23,7 +23,7 @@ pub(super) use forward::{
 
 /// The version of the peer protocol. Increment it only for an incompatible change that cannot be gated on the cluster's
 /// feature level.
-pub(super) const PROTOCOL: u32 = 2;
+pub(super) const PROTOCOL: u32 = 3;
 
 /// Checks the protocol version in a handshake, a join request, or the response to one.
 pub(super) const fn check_protocol(theirs: u32) -> Result<(), Refusal> {

@@ -139,7 +139,7 @@ fn newer_broken_and_missing_meta_files_give_distinct_errors() {
     fs::write(&path, "{\"format_version\": 99, \"shape\": \"unknown\"}").unwrap();
     assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::NewerFormat { found: 99, .. })));
     let huge = vec![b' '; 2 << 20];
-    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 4}", b"\xff\xfe", &huge] {
+    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 5}", b"\xff\xfe", &huge] {
         fs::write(&path, broken).unwrap();
         assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::BrokenMeta { .. })));
     }
