@@ -155,6 +155,44 @@ async fn errors_have_etcds_status_code_and_text() {
 }
 
 #[tokio::test]
+async fn a_misspelled_enum_is_refused_wherever_it_is() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    let guarded =
+        |compare| json!({ "compare": [compare], "success": [{ "request_put": { "key": "YQ==" } }] });
+    let nested = |txn| json!({ "success": [{ "requestTxn": txn }] });
+    let watch = json!({ "create_request": { "key": "YQ==", "filters": ["NOPUT", "nodelete"] } });
+    for (path, body, part) in [
+        ("/v3/kv/txn", guarded(json!({ "key": "Yg==", "result": "greater" })), "greater"),
+        ("/v3/kv/txn", nested(guarded(json!({ "key": "Yg==", "target": "MODE" }))), "MODE"),
+        ("/v3/kv/txn", guarded(json!({ "key": "Yg==", "result": ["LESS"] })), "invalid type"),
+        ("/v3/kv/txn", guarded(json!({ "key": "Yg==", "result": true })), "invalid type"),
+        ("/v3/kv/range", json!({ "key": "YQ==", "sortOrder": "2" }), "enum"),
+        ("/v3/kv/range", json!({ "key": "YQ==", "sort_target": "" }), "enum"),
+        (
+            "/v3/kv/range",
+            json!({ "key": "YQ==", "sortOrder": "ASCEND", "sort_order": "DESCEND" }),
+            "two values",
+        ),
+        ("/v3/maintenance/alarm", json!({ "action": "activate" }), "activate"),
+        ("/v3/maintenance/alarm", json!({ "alarm": 7 }), "unknown"),
+        ("/v3/watch", watch.clone(), "nodelete"),
+    ] {
+        let mut exchange = start(node, path, "", &body.to_string()).await;
+        assert_eq!(exchange.status().await, 400, "{body}");
+        let (_, error) = exchange.document().await;
+        assert!(error["message"].as_str().unwrap().contains(part), "{body}: {error}");
+    }
+    assert_eq!(node.list("a").await, []);
+
+    let mut stream = Exchange::open(node, "POST", "/v3/watch", "").await;
+    stream.send(r#"{"create_request":{"key":"YQ=="}}"#).await;
+    assert_eq!(stream.message().await["result"]["created"], true);
+    stream.send(&watch.to_string()).await;
+    assert_eq!(stream.message().await["error"]["http_code"], 400);
+}
+
+#[tokio::test]
 async fn the_prefix_v3alpha_is_not_served() {
     let cluster = Cluster::start(1, &[]).await;
     let mut range = start(&cluster.nodes[0], "/v3alpha/kv/range", "", r#"{"key":"YQ=="}"#).await;

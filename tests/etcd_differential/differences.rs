@@ -51,7 +51,7 @@ differences! {
             "etcd sorts only the first `limit` + 1 keys in this case, and so returns the wrong keys.";
         NEGATIVE_REVISION_IN_TXN: "A range at a negative revision reads the present, also in a transaction.",
             "etcd documents this, and does it outside transactions. Inside one it reports a compacted revision.";
-        UNDEFINED_ENUM: "A comparison or a sort option with an undefined enum value is refused.",
+        UNDEFINED_ENUM: "A comparison, a sort option or an alarm request with an undefined enum value is refused.",
             "etcd 3.5 executes writes whose condition it did not understand, and crashes on such a sort target.";
         COMPACT_ZERO: "Compacting at revision 0 always fails as already compacted.",
             "etcd accepts it once, before the first real compaction, and removes nothing.";

@@ -61,8 +61,10 @@ pub(super) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
 /// Reports NOSPACE while this node rejects writes for lack of disk space. The alarm clears itself.
 pub(super) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Failure> {
     let summary = call.service().summary(&call.context).await?;
+    let alarm_type = pb::AlarmType::try_from(request.alarm)
+        .map_err(|_| Failure::invalid("the alarm request has an unknown alarm type"))?;
     let is_listed = match AlarmAction::try_from(request.action) {
-        Ok(AlarmAction::Get) => matches!(request.alarm(), pb::AlarmType::None | pb::AlarmType::Nospace),
+        Ok(AlarmAction::Get) => matches!(alarm_type, pb::AlarmType::None | pb::AlarmType::Nospace),
         Ok(AlarmAction::Deactivate) => false,
         Ok(AlarmAction::Activate) => {
             let text =

@@ -5,6 +5,7 @@
 
 mod documents;
 mod json;
+mod known_fields;
 
 use std::convert::Infallible;
 use std::future::ready;

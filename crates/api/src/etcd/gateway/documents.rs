@@ -11,8 +11,8 @@ use crate::grpc::transport::Messages;
 
 /// Returns the documents in `body`, converted by `parse`. None may be longer than `max_bytes`.
 ///
-/// As in etcd, a malformed document ends the requests but not the call. Unlike in etcd, it is an error if it is the
-/// first, because the client would otherwise wait forever.
+/// As in etcd, text that is not an object ends the requests but not the call. Unlike in etcd, it is an error if it comes
+/// first, and so is any object that `parse` rejects, because the client would otherwise wait forever.
 pub(super) fn split(
     body: Body,
     max_bytes: usize,
@@ -38,7 +38,7 @@ pub(super) fn split(
             };
             match parse(&document) {
                 Ok(message) => Ok(Some((message, (body, frame, splitter, parse, false)))),
-                Err(error) if is_first => Err(error),
+                Err(error) if is_first || document.starts_with(b"{") => Err(error),
                 Err(_) => {
                     // The HTTP library notices that a client has disconnected only if the body is read to its end.
                     while body.next().await.transpose().map_err(body_error)?.is_some() {}
@@ -115,6 +115,7 @@ mod tests {
             (" \n", vec![]),
             (r#" {"a":{"b":"}\"{\\"}}{} {} "#, vec![ok(r#"{"a":{"b":"}\"{\\"}}"#), ok("{}"), ok("{}")]),
             ("{} x {}", vec![ok("{}")]),
+            ("{} {x} {}", vec![ok("{}"), Err(Reason::InvalidRequest)]),
             ("{} {", vec![ok("{}")]),
             ("} {}", vec![Err(Reason::InvalidRequest)]),
             ("{", vec![Err(Reason::InvalidRequest)]),

@@ -9,9 +9,11 @@ use lograft_proto::etcd::{DESCRIPTOR_SET, mvccpb};
 use lograft_service::{Error, Scan};
 use prost::Message;
 use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
+    DescriptorPool, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
+use serde::de::DeserializeSeed;
 
+use super::known_fields::KnownFields;
 use crate::call::Call;
 use crate::decode_guard;
 use crate::error::shorten;
@@ -40,9 +42,9 @@ pub(super) fn parse(descriptor: MessageDescriptor, text: &[u8]) -> Result<Bytes,
         return Ok(Bytes::new());
     }
     decode_guard::check_json(text)?;
-    let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut reader = serde_json::Deserializer::from_slice(text);
-    match DynamicMessage::deserialize_with_options(descriptor, &mut reader, &options) {
+    let fields = KnownFields { kind: Kind::Message(descriptor.clone()), is_list: false };
+    let document = fields.deserialize(&mut serde_json::Deserializer::from_slice(text));
+    match document.and_then(|document| DynamicMessage::deserialize(descriptor, document)) {
         Ok(message) => Ok(message.encode_to_vec().into()),
         Err(error) => {
             Err(Error::invalid(format!("the request cannot be read: {}", shorten(&error.to_string()))))
