@@ -43,7 +43,7 @@ pub(super) async fn change_members(call: Call, _: Parts, _: Query, body: Bytes) 
 }
 
 pub(super) async fn transfer_leadership(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    let to = query.text("to").unwrap_or_default().into_owned();
+    let to = query.text("to")?.unwrap_or_default().to_owned();
     Ok(respond::json(StatusCode::OK, &call.transfer_leadership(v1::TransferLeadershipRequest { to }).await?))
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn changes(call: Call, _: Parts, query: Query, _: Bytes) -> Han
     let request = v1::ChangesRequest {
         limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
         values,
-        page_token: query.text("page_token").unwrap_or_default().into_owned(),
+        page_token: query.text("page_token")?.unwrap_or_default().to_owned(),
         serializable: query.flag("serializable")?,
         ..selection
     };
@@ -114,15 +114,15 @@ pub(super) async fn compact(call: Call, _: Parts, query: Query, _: Bytes) -> Han
 
 /// Returns `since_ms`, which `since` may also give as a duration such as `10m`; 0 if both are absent.
 fn since_ms(query: &Query) -> Result<u64, Error> {
-    match (query.text("since"), query.number("since_ms")?) {
+    match (query.text("since")?, query.number("since_ms")?) {
         (None, since_ms) => Ok(since_ms.unwrap_or_default()),
         (Some(_), Some(_)) => Err(Error::invalid("since and since_ms are both given: give one of them")),
-        (Some(text), None) => humantime::parse_duration(&text)
+        (Some(text), None) => humantime::parse_duration(text)
             .ok()
             .and_then(|duration| u64::try_from(duration.as_millis()).ok())
             .filter(|since_ms| *since_ms > 0)
             .ok_or_else(|| {
-                invalid_value("since", &text, "a duration of at least 1ms, such as 90s, 10m or 2h")
+                invalid_value("since", text, "a duration of at least 1ms, such as 90s, 10m or 2h")
             }),
     }
 }

@@ -160,7 +160,7 @@ pub(super) async fn delete(call: Call, parts: Parts, query: Query, _: Bytes) -> 
 
 /// Parses the `sort` parameter of a list.
 fn sort(query: &Query) -> Result<Sort, Error> {
-    Ok(match query.text("sort").as_deref() {
+    Ok(match query.text("sort")? {
         None | Some("key") => Sort::Key,
         Some("version") => Sort::Version,
         Some("create_revision") => Sort::CreateRevision,

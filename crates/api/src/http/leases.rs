@@ -28,7 +28,7 @@ fn id(parts: &Parts) -> Result<u64, Error> {
 /// Grants a lease.
 pub(super) async fn grant(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let number = |name| query.number(name).map(Option::unwrap_or_default);
-    let name = query.text("name").unwrap_or_default().into_owned();
+    let name = query.text("name")?.unwrap_or_default().to_owned();
     let grant = v1::GrantRequest { ttl_ms: number("ttl_ms")?, id: number("id")?, name };
     Ok(respond::json(StatusCode::OK, &call.grant(grant).await?))
 }

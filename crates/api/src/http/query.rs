@@ -4,7 +4,6 @@
 //! no key is addressed by mistake.
 
 use lograft_service::{Error, quote};
-use std::borrow::Cow;
 
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
@@ -90,26 +89,26 @@ impl Query {
         }
     }
 
-    /// Returns a parameter as text, if present. Invalid UTF-8 is replaced with U+FFFD.
-    pub(super) fn text(&self, name: &str) -> Option<Cow<'_, str>> {
-        self.get(name).map(|value| String::from_utf8_lossy(value))
+    /// Returns a parameter as text, if present.
+    pub(super) fn text(&self, name: &str) -> Result<Option<&str>, Error> {
+        self.get(name).map(|value| str::from_utf8(value).map_err(|error| not_utf8(name, &error))).transpose()
     }
 
     /// Parses a parameter as an unsigned integer, if present.
     pub(super) fn number(&self, name: &'static str) -> Result<Option<u64>, Error> {
         let wanted = "a number from 0 to 18446744073709551615";
-        self.text(name)
+        self.text(name)?
             .map(|value| {
                 // A sign is not allowed, though Rust would accept a plus.
                 let digits = value.bytes().all(|byte| byte.is_ascii_digit());
-                value.parse().ok().filter(|_| digits).ok_or_else(|| invalid_value(name, &value, wanted))
+                value.parse().ok().filter(|_| digits).ok_or_else(|| invalid_value(name, value, wanted))
             })
             .transpose()
     }
 
     /// Parses a boolean parameter. A name without a value means true.
     pub(super) fn flag(&self, name: &'static str) -> Result<bool, Error> {
-        match self.text(name).as_deref() {
+        match self.text(name)? {
             Some("" | "true" | "1") => Ok(true),
             None | Some("false" | "0") => Ok(false),
             Some(value) => Err(invalid_value(name, value, "true or false")),

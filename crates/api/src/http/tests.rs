@@ -337,6 +337,7 @@ async fn parameters_are_known_unambiguous_and_of_their_kind() {
              keep_value, issued_revision",
         ),
         ("GET", "/v1/status?x", r#"unknown parameter "x"; supported parameters: none"#),
+        ("POST", "/v1/leases?ttl_ms=5000&name=%ff", "name is not UTF-8: the byte at offset 0 is invalid"),
         ("GET", "/livez?verbose=x", r#"parameter verbose is "x", but must be true or false"#),
         ("GET", "/v1/kv?limit=1&limit=2", r#"parameter "limit" is given twice"#),
         (
