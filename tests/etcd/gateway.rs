@@ -114,11 +114,23 @@ async fn requests_may_use_any_spelling_and_responses_use_etcds() {
         ("/v3/kv/range", r#"{"key":"AA==","range_end":"AA==","limit":"1","sort_order":"DESCEND"}"#),
         ("/v3/kv/range", r#"{"key":"AA==","rangeEnd":"AA==","revision":2e+0,"sortOrder":2}"#),
         ("/v3/kv/range", r#"{"key":"-_8","unknown":[{}],"limit":null} trailing text"#),
+        ("/v3/kv/range", r#"{"key":"+/\r\n8=\n"}"#),
         ("/v3beta/kv/range", r#"{"key":"+\/8="}"#),
     ] {
         let expected = json!({ "header": put["header"], "kvs": [pair], "count": "1" });
         assert_eq!(post(node, path, body).await, (200, expected), "{body}");
     }
+}
+
+#[tokio::test]
+async fn null_is_an_empty_request() {
+    let cluster = Cluster::start(1, &[]).await;
+    let node = &cluster.nodes[0];
+    assert_eq!(post(node, "/v3/lease/leases", " null").await.0, 200);
+    node.grant(7, 600).await.unwrap();
+    let mut renewals = start(node, "/v3/lease/keepalive", "", r#"null {"ID":7}"#).await;
+    assert_eq!(renewals.message().await["result"].get("ID"), None);
+    assert_eq!(renewals.message().await["result"]["TTL"], "600");
 }
 
 #[tokio::test]

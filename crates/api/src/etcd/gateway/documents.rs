@@ -60,11 +60,13 @@ struct Splitter {
     depth: usize,
     is_in_string: bool,
     is_escaped: bool,
+    /// How many bytes of the document `null` have been read.
+    null_bytes: usize,
 }
 
 impl Splitter {
-    /// Consumes `frame` up to the end of the next document, and returns that. A byte that cannot start an object is a
-    /// document of its own, which the parser rejects.
+    /// Consumes `frame` up to the end of the next document, and returns that. A byte that cannot start an object or
+    /// `null` is a document of its own, which the parser rejects.
     fn feed(&mut self, frame: &mut Bytes) -> Option<Vec<u8>> {
         if self.partial.is_empty() {
             frame.advance(frame.len() - frame.trim_ascii_start().len());
@@ -79,6 +81,10 @@ impl Splitter {
     }
 
     fn is_last(&mut self, byte: u8) -> bool {
+        if self.depth == 0 && byte == b"null"[self.null_bytes] {
+            self.null_bytes = (self.null_bytes + 1) % b"null".len();
+            return self.null_bytes == 0;
+        }
         match byte {
             _ if self.is_escaped => self.is_escaped = false,
             b'\\' if self.is_in_string => self.is_escaped = true,

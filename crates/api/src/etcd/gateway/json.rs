@@ -35,10 +35,10 @@ pub(super) fn descriptor(method: &Method) -> MethodDescriptor {
     descriptor.expect("every method should be in the protos")
 }
 
-/// Converts the first document in `text` to an encoded message. As in etcd, no document is an empty message, and
-/// whatever follows the document is ignored.
+/// Converts the first document in `text` to an encoded message. As in etcd, no document and `null` are an empty
+/// message, and whatever follows the document is ignored.
 pub(super) fn parse(descriptor: MessageDescriptor, text: &[u8]) -> Result<Bytes, Error> {
-    if text.trim_ascii_start().is_empty() {
+    if matches!(text.trim_ascii_start(), [] | [b'n', b'u', b'l', b'l', ..]) {
         return Ok(Bytes::new());
     }
     decode_guard::check_json(text)?;

@@ -67,7 +67,8 @@ impl<'de> Visitor<'de> for KnownFields {
     }
 
     fn visit_str<E>(self, text: &str) -> Result<Value, E> {
-        Ok(text.into())
+        // Go's base64 decoder ignores line breaks, which MIME encoders insert.
+        Ok(if self.kind == Kind::Bytes { text.replace(['\r', '\n'], "").into() } else { text.into() })
     }
 
     fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
