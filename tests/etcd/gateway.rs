@@ -223,6 +223,16 @@ async fn duplicate_fields_quoted_exponents_and_options_differ_from_etcd_as_docum
 }
 
 #[tokio::test]
+async fn a_websocket_is_refused_by_name() {
+    let cluster = Cluster::start(1, &[]).await;
+    for headers in ["upgrade: websocket\r\n", "upgrade: WebSocket\r\norigin: http://example.com\r\n"] {
+        let (status, error) =
+            Exchange::open(&cluster.nodes[0], "GET", "/v3/watch", headers).await.document().await;
+        assert!(status == 501 && error["message"].as_str().unwrap().contains("WebSocket"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn size_limits_apply_to_the_message_and_not_to_its_json() {
     let cluster = Cluster::start(1, &[]).await;
     let put = |bytes| json!({ "request_put": { "key": base64(format!("{bytes}")), "value": base64(vec![7; bytes]) } });

@@ -119,6 +119,8 @@ differences! {
         GATEWAY_JSON: "The gateway accepts a duplicate field and uses its last value, and refuses a quoted integer with \
             an exponent, such as `\"2e+0\"`. etcd does the opposite.",
             "The JSON libraries differ. Protobuf's JSON encoders produce neither form.";
+        WEBSOCKETS: "The gateway refuses a WebSocket upgrade with 501.",
+            "A POST to the same path streams in both directions.";
         BROWSERS: "The gateway sends no `Access-Control-Allow-Origin: *`, answers OPTIONS with 501, and refuses plain \
             HTTP to a host name that the node does not advertise, unless `--allowed-host` lists it.",
             "Otherwise any web page could read and write the keys of a cluster that its visitor can reach.";

@@ -93,6 +93,12 @@ pub(super) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'stat
 }
 
 fn route(request: &Request<Body>) -> Result<&'static Method, Error> {
+    let upgrade = request.headers().get(http::header::UPGRADE);
+    if upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
+        let message =
+            "WebSockets are not supported: send a POST to this path, and read the response as a stream";
+        return Err(Error::new(Reason::UnknownMethod, message));
+    }
     if is_foreign(request.method(), request.headers(), request.uri()) {
         return Err(foreign_origin());
     }
