@@ -84,6 +84,9 @@ differences! {
             "This bounds the time to validate, authorize and apply it.";
         LEASE_SIZE: "A lease may have 100,000 keys, and a user 200,000 leases.",
             "The keys of a lease are deleted in one step.";
+        LEASE_FAILOVER: "A lease keeps its remaining TTL across a leader change. etcd restarts it at the full TTL, \
+            unless lease checkpoints are enabled.",
+            "Otherwise frequent elections would keep the lock of a dead holder alive.";
         WATCH_COUNT: "A user may have 10,000 watches on each node. While auth is disabled, each client address counts \
             as a user.",
             "One client must not exhaust a node's memory.";
@@ -116,9 +119,16 @@ differences! {
             "etcd hashes its storage format.";
         METRICS: "`/metrics` has Lograft's metrics, so dashboards and alerts for etcd do not work.",
             "Most of etcd's metrics describe parts that Lograft does not have.";
-        GATEWAY_JSON: "The gateway accepts a duplicate field and uses its last value, and refuses a quoted integer with \
-            an exponent, such as `\"2e+0\"`. etcd does the opposite.",
-            "The JSON libraries differ. Protobuf's JSON encoders produce neither form.";
+        GATEWAY_JSON: "The gateway accepts a duplicate field, and base64 that is unpadded or URL-safe. It refuses a \
+            quoted integer with an exponent, bytes as a list of numbers, `null` in a list, and two fields of a `oneof`. \
+            Its errors for malformed JSON have other texts.",
+            "etcd's builds differ in these points, according to their JSON library. Encoders produce none of the \
+            refused forms.";
+        GATEWAY_ROUTES: "The gateway answers a method other than POST with 501, and an unknown path with an error in \
+            JSON. etcd 3.4 answers with 405 and 404 in plain text.",
+            "Lograft follows the newer gateway library.";
+        GATEWAY_STREAM_ERROR: "An invalid request on a stream of the gateway ends the stream with the status 400.",
+            "etcd reports 500 for the first request, and nothing for a later one, so that its client waits forever.";
         WEBSOCKETS: "The gateway refuses a WebSocket upgrade with 501.",
             "A POST to the same path streams in both directions.";
         BROWSERS: "The gateway sends no `Access-Control-Allow-Origin: *`, answers OPTIONS with 501, and refuses plain \
