@@ -43,7 +43,7 @@ def is_valid_health_query(failure, case, response):
 
     schemathesis expects another type, such as null, to be rejected. But in a URL, any value is an array of strings.
     """
-    if not isinstance(failure, AcceptedNegativeData) or case.path not in ("/health", "/livez", "/readyz"):
+    if not isinstance(failure, AcceptedNegativeData) or not case.path.startswith(("/health", "/livez", "/readyz")):
         return False
     query = parse_qs(urlsplit(response.request.url).query, keep_blank_values=True)
     query.pop("exclude", None)

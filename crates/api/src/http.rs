@@ -137,7 +137,9 @@ static ROUTES: &[Route] = &routes! {
     GET "/metrics": Plain, Observers, Empty, METRICS => probes::metrics;
     GET "/version": Plain, Probes, Empty, VERSION => probes::version;
     GET "/livez": Plain, Probes, Empty, LIVEZ => probes::livez;
+    GET "/livez/{*check}": Plain, Probes, Empty, LIVEZ_CHECK => probes::check;
     GET "/readyz": Plain, Probes, Empty, READYZ => probes::readyz;
+    GET "/readyz/{*check}": Plain, Probes, Empty, READYZ_CHECK => probes::check;
     GET "/health": Plain, Probes, Empty, HEALTH => probes::health;
     GET "/": Plain, Public, Empty, ROOT_REDIRECT => ui::redirect;
     GET "/ui": Plain, Public, Empty, CONSOLE_REDIRECT => ui::redirect;
@@ -283,7 +285,7 @@ fn no_route(routes: &[Route], parts: &Parts, is_observer: bool) -> Response<Body
     }
     let message = if is_observer {
         let served = ROUTES.iter().filter(|route| matches!(route.audience, Observers | Probes));
-        let paths: Vec<_> = served.map(|route| route.path).collect();
+        let paths: Vec<_> = served.map(|route| route.path).filter(|path| !path.contains('{')).collect();
         format!("only {} are served on this port (metrics listener)", paths.join(", "))
     } else {
         format!("no such path: {}", quote(path))

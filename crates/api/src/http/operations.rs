@@ -228,6 +228,14 @@ pub(super) const READYZ: Operation =
     Operation::new("readyz", "Check that the node serves linearizable reads", Reply::Probe)
         .request("", PROBE_PARAMETERS);
 
+pub(super) const LIVEZ_CHECK: Operation =
+    Operation::new("livezCheck", "Run one of etcd's liveness checks", Reply::Probe)
+        .request("", PROBE_PARAMETERS);
+
+pub(super) const READYZ_CHECK: Operation =
+    Operation::new("readyzCheck", "Run one of etcd's readiness checks", Reply::Probe)
+        .request("", PROBE_PARAMETERS);
+
 pub(super) const HEALTH: Operation =
     Operation::new("health", "Check that the node serves reads and accepts writes", Reply::Health)
         .request("", PROBE_PARAMETERS);

@@ -13,8 +13,9 @@ use serde::Serialize;
 use super::query::Query;
 use super::respond;
 use lograft_diagnosis::{Finding, Grade, Health, Inquiry, diagnose, leader};
+use lograft_node::Status;
 use lograft_proto::v1;
-use lograft_service::Error;
+use lograft_service::{Error, Reason, quote};
 
 /// How long the liveness probe waits for the node's actor to respond.
 const LIVE_WITHIN: Duration = Duration::from_secs(2);
@@ -100,8 +101,12 @@ fn check_flags(query: &Query) -> Result<(), Error> {
 }
 
 async fn check_alive(call: &Call) -> Result<(), String> {
+    local_status(call).await.map(drop)
+}
+
+async fn local_status(call: &Call) -> Result<Status, String> {
     match tokio::time::timeout(LIVE_WITHIN, call.service().handle().status()).await {
-        Ok(status) => status.map(drop).map_err(|error| error.to_string()),
+        Ok(status) => status.map_err(|error| error.to_string()),
         Err(_) => Err(format!("the node did not answer within {} ms", LIVE_WITHIN.as_millis())),
     }
 }
@@ -131,6 +136,43 @@ pub(super) async fn readyz(mut call: Call, parts: Parts, query: Query, _: Bytes)
     }
     let _ = writeln!(lines, "[{}]linearizable read {verdict}", mark(barrier.is_ok()));
     Ok(respond::text(code, lines))
+}
+
+/// Runs one check of etcd's probes, such as `/readyz/linearizable_read`, and responds in etcd's format.
+pub(super) async fn check(mut call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
+    check_flags(&query)?;
+    let path = parts.uri.path();
+    let (probe, name) = path.rsplit_once('/').unwrap_or_default();
+    call.context.shorten_timeout(READY_WITHIN);
+    let result = match (probe, name) {
+        // A node that finds corruption stops, so there is no alarm to check.
+        ("/livez" | "/readyz", "serializable_read") | ("/readyz", "data_corruption") => {
+            check_alive(&call).await
+        }
+        ("/readyz", "linearizable_read" | "non_learner") if query.has("exclude", name) => {
+            check_alive(&call).await
+        }
+        ("/readyz", "linearizable_read") => {
+            call.service().ready(&call.context).await.map_err(|error| error.to_string())
+        }
+        ("/readyz", "non_learner") => check_voter(&call).await,
+        _ => return Err(Error::new(Reason::NotFound, format!("no such check: {}", quote(path)))),
+    };
+    Ok(match result {
+        Ok(()) if query.flag("verbose")? => respond::text(StatusCode::OK, format!("[+]{name} ok\nok\n")),
+        Ok(()) => respond::text(StatusCode::OK, "ok\n".to_owned()),
+        Err(reason) => {
+            respond::text(StatusCode::SERVICE_UNAVAILABLE, format!("[-]{name} failed: {reason}\n"))
+        }
+    })
+}
+
+async fn check_voter(call: &Call) -> Result<(), String> {
+    let status = local_status(call).await?;
+    match status.members.iter().any(|member| member.id == status.header.node && member.learner) {
+        true => Err("this node is a learner".to_owned()),
+        false => Ok(()),
+    }
 }
 
 /// Whether this node is ready and accepts writes, in etcd's format. Liveness probes use `serializable`, which must

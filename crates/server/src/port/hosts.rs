@@ -25,8 +25,9 @@ use axum::http::{Request, Version};
 use lograft_config::{HttpUrl, ServerConfig};
 use lograft_service::{Error, Reason, quote};
 
-/// The health check paths. They are exempt from the `Host` header check, because their responses reveal no data.
-const PROBES: [&str; 3] = ["/livez", "/readyz", "/health"];
+/// The first path segments of the health checks. They are exempt from the `Host` header check, because their responses
+/// reveal no data.
+const PROBES: [&str; 3] = ["livez", "readyz", "health"];
 
 /// A host name longer than this is not repeated in the error's `--allowed-host` suggestion.
 const MAX_SUGGESTED_BYTES: usize = 100;
@@ -55,7 +56,8 @@ impl Hosts {
     /// [`Reason::ForbiddenOrigin`] if the host name is not allowed.
     pub(super) fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
         let uri = request.uri();
-        let is_probe = PROBES.contains(&uri.path()) && uri.query().is_none();
+        let is_probe = uri.path().split('/').nth(1).is_some_and(|first| PROBES.contains(&first))
+            && uri.query().is_none();
         if request.version() >= Version::HTTP_2 || is_probe {
             return Ok(());
         }
@@ -179,7 +181,9 @@ mod tests {
                 let refused = hosts().check(&request(host, path)).expect_err(host);
                 assert!(refused.message().contains("--allowed-host"), "{refused}");
             }
-            assert!(hosts().check(&request(host, "/readyz")).is_ok(), "a balancer may use any name");
+            for path in ["/readyz", "/livez/serializable_read"] {
+                assert!(hosts().check(&request(host, path)).is_ok(), "a balancer may use any name");
+            }
         }
     }
 

@@ -42,7 +42,7 @@ pub(super) fn bootstrapping(missing: &[String]) -> Error {
 /// The client port of a bootstrapping node: `/livez` succeeds, and other requests fail with the members still awaited.
 pub(crate) fn bootstrap_client_router(awaited: watch::Receiver<Vec<String>>) -> Routes {
     Routes::Router(Router::new().fallback(async move |request: Request| match request.uri().path() {
-        "/livez" if !is_grpc(&request) => "ok\n".into_response(),
+        "/livez" | "/livez/serializable_read" if !is_grpc(&request) => "ok\n".into_response(),
         _ => error_response(&request, &bootstrapping(&awaited.borrow())),
     }))
 }

@@ -16,6 +16,7 @@ pub(super) fn describe(route: &Route, schemas: &Schemas) -> Vec<Value> {
         let (schema, description) = match name {
             "key" => (non_empty(), "The key, percent-encoded. Slashes may be left as they are."),
             "id" => (id(), "The lease id."),
+            "check" => (non_empty(), "The name of the check, such as `serializable_read`."),
             "file" => (non_empty(), "The file name."),
             _ => panic!("path parameter {name} has no description"),
         };

@@ -124,6 +124,28 @@ async fn a_malformed_member_change_gets_a_one_line_error() {
 }
 
 #[tokio::test]
+async fn each_check_of_etcd_has_its_own_path() {
+    let edge = Edge::new();
+    assert_eq!(edge.get("/readyz/linearizable_read").await.body, "ok\n");
+    assert_eq!(edge.get("/readyz/non_learner?verbose").await.body, "[+]non_learner ok\nok\n");
+    let why = RequestError::ReadTimedOut { waited_ms: 5000 };
+    edge.script.fail_with(why.clone());
+    edge.script.lose_leader(true);
+    let failed = edge.get("/readyz/linearizable_read").await;
+    assert_eq!((failed.status(), failed.body), (503, format!("[-]linearizable_read failed: {why}\n")));
+    for (path, status) in [
+        ("/livez/serializable_read", 200),
+        ("/readyz/serializable_read", 200),
+        ("/readyz/data_corruption", 200),
+        ("/readyz/linearizable_read?exclude=linearizable_read", 200),
+        ("/livez/linearizable_read", 404),
+        ("/readyz/other", 404),
+    ] {
+        assert_eq!(edge.get(path).await.status(), status, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn probes_distinguish_liveness_from_readiness() {
     let edge = Edge::new();
     let healthy = "{\"health\":\"true\",\"reason\":\"\"}\n";
