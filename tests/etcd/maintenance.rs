@@ -49,6 +49,7 @@ async fn every_node_lists_the_client_urls_of_all_members_and_the_leader_can_move
 async fn the_hash_of_a_revision_is_the_same_on_all_members_and_at_any_later_time() {
     let cluster = Cluster::start(3, &[]).await;
     let leader = &cluster.nodes[0];
+    assert_ne!(hash(leader, 0).await.unwrap().hash, 0, "JSON would omit the hash of an empty store");
     leader.grant(1, 600).await.unwrap();
     leader.put("changed", "1", 0).await.unwrap();
     let revision = leader.put("deleted", "1", 1).await.unwrap();

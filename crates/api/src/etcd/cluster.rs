@@ -91,6 +91,9 @@ pub(super) async fn defragment(
     Ok(pb::DefragmentResponse { header: None })
 }
 
+/// The hash of a store without keys. Any value but 0 will do: JSON omits 0, and tools take it for a missing hash.
+const EMPTY_HASH: u32 = 1;
+
 pub(super) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse, Failure> {
     let pb::HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest { revision: 0 }).await?;
     Ok(pb::HashResponse { header, hash })
@@ -101,7 +104,7 @@ pub(super) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
     let Reply { header: at, value } = call.service().pairs_hash(&call.context, revision).await?;
     Ok(pb::HashKvResponse {
         header: header(at),
-        hash: value.hash as u32,
+        hash: (value.hash as u32).wrapping_add(EMPTY_HASH),
         compact_revision: match value.compacted.get() {
             0 => -1,
             compacted => compacted.cast_signed(),
