@@ -103,6 +103,32 @@ async fn tokens_are_accepted_in_every_form_and_refused_with_the_errors_of_etcd()
 }
 
 #[tokio::test]
+async fn only_a_user_who_may_read_every_value_sees_a_hash_of_values() {
+    use lograft::proto::v1::{self, change_auth_request::Change};
+    let cluster = Cluster::start(3, &[]).await;
+    let mut observers = Vec::new();
+    for (name, prefix) in [("all", ""), ("some", "app/")] {
+        let token = cluster.add_user(name, prefix).await;
+        let keys = vec![v1::KeyPermission { prefix: prefix.into(), read: true, ..Default::default() }];
+        let role = v1::Role { name: name.into(), keys, observer: true, ..Default::default() };
+        cluster.change_auth(Change::SetRole(role)).await;
+        observers
+            .push((cluster.nodes[0].with("authorization", &format!("Bearer {token}")), prefix.is_empty()));
+    }
+    cluster.enable_auth().await;
+    for (observer, reads_all) in observers {
+        for method in ["Maintenance/Hash", "Maintenance/HashKV"] {
+            assert_eq!(observer.call::<()>(method, ()).await.is_ok(), reads_all, "{method}");
+        }
+        let request = v1::StatusRequest { others: true };
+        let own: v1::StatusResponse = observer.call("lograft.v1.Cluster/Status", request).await.unwrap();
+        let others = own.others.iter().filter_map(|other| other.status.as_ref());
+        let has_hash: Vec<_> = others.chain([&own]).map(|status| !status.state_hash.is_empty()).collect();
+        assert_eq!(has_hash, [reads_all; 3]);
+    }
+}
+
+#[tokio::test]
 async fn any_user_may_discover_the_cluster_but_not_operate_it_or_lock_foreign_keys() {
     let cluster = Cluster::start(1, &[]).await;
     let (anonymous, ann) = (&cluster.nodes[0], cluster.add_user("ann", "ann/").await);

@@ -115,8 +115,9 @@ differences! {
         UNAVAILABLE_WRITE: "A write that a node certainly did not apply, for example because it is stopping, fails \
             with the text `there is no connection available`.",
             "etcd's Go client sends a write again after this error, and after no other.";
-        HASHES: "The values of Hash and HashKV can be compared between Lograft nodes, but not with etcd's.",
-            "etcd hashes its storage format.";
+        HASHES: "The values of Hash and HashKV can be compared between Lograft nodes, but not with etcd's. With \
+            auth enabled, the caller needs the backup permission, or must be an observer who may read every key.",
+            "etcd hashes its storage format. A hash confirms a guess of a value.";
         METRICS: "`/metrics` has Lograft's metrics, so dashboards and alerts for etcd do not work.",
             "Most of etcd's metrics describe parts that Lograft does not have.";
         GATEWAY_JSON: "The gateway accepts a duplicate field, and base64 that is unpadded or URL-safe. It refuses a \

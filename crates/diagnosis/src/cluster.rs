@@ -491,7 +491,8 @@ impl<'a> Cluster<'a> {
     fn check_state_hashes(&self) -> Vec<Finding> {
         let mut states = BTreeMap::new();
         let mut findings = Vec::new();
-        for status in self.statuses() {
+        // The hash is empty if the caller may not read every value.
+        for status in self.statuses().filter(|status| !status.state_hash.is_empty()) {
             let (name, hash) =
                 *states.entry(status.applied_index).or_insert((&status.name, &status.state_hash));
             if *hash != status.state_hash {

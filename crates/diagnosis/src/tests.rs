@@ -286,8 +286,8 @@ fn problems_in_the_status_of_a_node_become_findings() {
         &[at_home(v1::StatusResponse { latencies, ..node(1) })],
         &["Warning the disk of n1 is slow", "120ms"],
     );
-    let other = v1::StatusResponse { state_hash: "other".into(), ..node(2) };
-    assert_found(&[at_home(node(1)), at_home(other)], &["Error n1 and n2 differ"]);
+    let hashed = |id, hash: &str| at_home(v1::StatusResponse { state_hash: hash.into(), ..node(id) });
+    assert_found(&[hashed(1, "one"), hashed(2, ""), hashed(3, "other")], &["Error n1 and n3 differ"]);
     let newer = v1::StatusResponse { version: "2".to_owned(), ..node(2) };
     assert_found(
         &[at_home(node(1)), at_home(newer)],

@@ -43,6 +43,9 @@ pub(crate) enum Permission<'a> {
     GrantLeases,
     Observe,
     Backup,
+    /// The permission to see a hash of the values. Such a hash confirms a guess of a value, so the caller must be able
+    /// to read them all: in a backup, or as an observer with read permission for every key.
+    SeeHashes,
     Operate,
 }
 
@@ -95,6 +98,10 @@ impl Permission<'_> {
             Self::GrantLeases => access.missing_privilege(user, Privilege::Lease),
             Self::Observe => access.missing_privilege(user, Privilege::Observe),
             Self::Backup => access.missing_privilege(user, Privilege::Backup),
+            Self::SeeHashes if access.has(user, &Privilege::Backup) => None,
+            Self::SeeHashes => access
+                .missing_privilege(user, Privilege::Observe)
+                .or_else(|| access.missing_privilege(user, Privilege::Read(KeyRange::default()))),
             Self::Operate => access.missing_privilege(user, Privilege::Operate),
         };
         missing.map_or(Ok(Some(user)), |privilege| Err(Denial::Forbidden(privilege)))

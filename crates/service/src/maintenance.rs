@@ -73,11 +73,17 @@ impl Service {
         })
     }
 
+    /// Whether the caller may see state hashes, which depend on every value. The metrics listener never shows them.
+    pub fn may_see_hashes(&self, context: &RequestContext) -> bool {
+        !context.reservation.remote().is_observer
+            && Permission::SeeHashes.check(context, self.0.node.auth().as_ref()).is_ok()
+    }
+
     /// Hashes this node's key-value pairs as of a revision, or as they are now for `None`.
     ///
     /// # Errors
-    /// Fails if the principal lacks the observe permission, the node has not reached the revision, or the history lacks
-    /// one of its values.
+    /// Fails if the principal may not read every value, the node has not reached the revision, or the history lacks one
+    /// of its values.
     pub async fn pairs_hash(
         &self,
         context: &RequestContext,
@@ -86,7 +92,7 @@ impl Service {
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store) = self.0.node.view(context, Consistency::Serializable).await?;
-        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Observe)?;
+        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::SeeHashes)?;
         let (present, compacted) = (store.revision(), store.history_status().compacted);
         let revision = revision.unwrap_or(present);
         if revision > present {

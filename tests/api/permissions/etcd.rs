@@ -3,7 +3,7 @@
 use tonic::Code;
 
 use super::{
-    ANY_USER, Case, LEASE, METADATA, Needs, OBSERVE, OPERATE, OTHER_KEYS, READS, READS_AND_WRITES,
+    ANY_USER, BACKUP, Case, LEASE, METADATA, Needs, OPERATE, OTHER_KEYS, READS, READS_AND_WRITES,
     UNOWNED_LEASES, WRITE, WRITES, case,
 };
 use crate::call::product;
@@ -149,7 +149,6 @@ fn election_cases() -> Vec<Case> {
 }
 
 fn admin_cases() -> Vec<Case> {
-    let observes = &[OBSERVE | OPERATE];
     vec![
         case("etcd.Auth/AuthStatus", "", ANY_USER),
         failing(
@@ -166,8 +165,8 @@ fn admin_cases() -> Vec<Case> {
             Code::Unimplemented,
             case("etcd.Maintenance/Alarm", "action:ACTIVATE alarm:CORRUPT", ANY_USER),
         ),
-        case("etcd.Maintenance/Hash", "", observes),
-        case("etcd.Maintenance/HashKV", "revision:2", observes),
+        case("etcd.Maintenance/Hash", "", &[BACKUP | OPERATE]),
+        case("etcd.Maintenance/HashKV", "revision:2", &[BACKUP | OPERATE]),
         failing(Code::FailedPrecondition, case("etcd.Maintenance/MoveLeader", "targetID:1", &[OPERATE])),
     ]
 }

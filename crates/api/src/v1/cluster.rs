@@ -26,7 +26,13 @@ impl Call {
             v1::OtherMember { name: member.name.clone(), status, error }
         });
         let others = join_all(others.collect::<Vec<_>>()).await;
-        Ok(v1::StatusResponse { others, ..status_response(status) })
+        let mut response = v1::StatusResponse { others, ..status_response(status) };
+        if !self.service().may_see_hashes(&self.context) {
+            response.state_hash.clear();
+            let others = response.others.iter_mut().filter_map(|other| other.status.as_mut());
+            others.for_each(|status| status.state_hash.clear());
+        }
+        Ok(response)
     }
 
     pub(crate) async fn health(self) -> Result<v1::HealthResponse, Error> {

@@ -132,7 +132,9 @@ async fn observers_need_no_user_and_see_no_key() {
         assert!(hidden.starts_with("HTTP/1.1 404 ") && hidden.contains("metrics listener"), "{hidden}");
     }
     let mut cluster = ClusterClient::new(observers.channel().await);
-    cluster.status(v1::StatusRequest::default()).await.expect("lograft status needs nothing else");
+    let status =
+        cluster.status(v1::StatusRequest::default()).await.expect("lograft status needs nothing else");
+    assert_eq!(status.into_inner().state_hash, "", "a hash would confirm a guess of a value");
     let refused = KvClient::new(observers.channel().await).set(set("k", "v")).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unimplemented);
 }
