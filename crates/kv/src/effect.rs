@@ -89,7 +89,7 @@ pub enum Refusal {
     /// The request id was already used for a different request.
     OtherRequest,
     /// The request may already have been applied, but its outcome is unavailable: its deduplication record may have
-    /// expired, or its response was too large to store.
+    /// expired, or its response was too large to store or was purged by a compaction.
     TooOld {
         /// Deduplication records up to this revision may have expired.
         #[serde(rename = "forgotten")]
@@ -159,6 +159,11 @@ impl Effect {
         self.size_bytes() > MAX_REMEMBERED_BYTES || json_bytes() > MAX_REMEMBERED_BYTES
     }
 
+    /// Whether a transaction returns a value, not empty, whose pair satisfies `matches`.
+    pub fn returns_value(&self, matches: &impl Fn(&KeyValue) -> bool) -> bool {
+        matches!(self, Self::Txn(txn) if txn.returns_value(matches))
+    }
+
     /// Whether the command changed anything.
     pub fn is_change(&self) -> bool {
         match self {
@@ -179,6 +184,21 @@ pub struct TxnEffect {
     pub succeeded: bool,
     /// The effect of each executed operation, in order.
     pub effects: Vec<OpEffect>,
+}
+
+impl TxnEffect {
+    fn returns_value(&self, matches: &impl Fn(&KeyValue) -> bool) -> bool {
+        let is_match = |pair: &KeyValue| !pair.stored.value.is_empty() && matches(pair);
+        self.effects.iter().any(|effect| match effect {
+            OpEffect::Set { prev: pair } | OpEffect::Deleted { prev: pair, .. } | OpEffect::Got(pair) => {
+                pair.iter().any(is_match)
+            }
+            OpEffect::RangeDeleted { prev: pairs, .. } | OpEffect::Listed(Page { items: pairs, .. }) => {
+                pairs.iter().any(is_match)
+            }
+            OpEffect::Txn(inner) => inner.returns_value(matches),
+        })
+    }
 }
 
 /// The effect of one operation of a transaction. Previous values are included only if `prev_kv` was set.

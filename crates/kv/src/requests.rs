@@ -22,7 +22,7 @@ use reservations::Reservations;
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use crate::command::{Command, RequestId, UserRef};
-use crate::effect::{Effect, Outcome};
+use crate::effect::{Effect, KeyValue, Outcome, Refusal};
 use crate::json::request_id_suffix;
 use crate::line::{ANY_USER, BorrowedLine, Line, NEVER, RequestRecord};
 use crate::ordered_map::{MapValue, OrderedMap};
@@ -244,6 +244,41 @@ impl Requests {
             effect: effect.map(Box::new),
         });
         while (self.len > MAX_REQUESTS || self.size_bytes > MAX_REQUESTS_BYTES) && self.expire_oldest() {}
+    }
+
+    /// Drops the responses up to a revision that return a value for which `is_old` is true. Their records stay, so a
+    /// retry is refused and not applied again.
+    pub(crate) fn purge(&mut self, through: Revision, is_old: impl Fn(&KeyValue) -> bool) {
+        let is_purged = |record: &RequestRecord| {
+            record.revision <= through
+                && record.effect.as_ref().is_some_and(|effect| effect.returns_value(&is_old))
+        };
+        let blocks = self.blocks.range_from(Bound::Unbounded).map(|(_, block)| block);
+        let blocks = blocks.take_while(|block| block[0].revision <= through);
+        let blocks: Vec<_> = blocks.filter(|block| block.iter().any(is_purged)).cloned().collect();
+        for block in blocks {
+            let records = self.without_responses(&block, is_purged);
+            self.blocks.insert(&block[0].block().to_be_bytes(), records.into());
+        }
+        let newest = Arc::clone(&self.newest);
+        self.newest = self.without_responses(&newest, is_purged).into();
+    }
+
+    /// Returns a block in which the purged records have a refusal as their effect, and updates the totals for it.
+    fn without_responses(
+        &mut self,
+        block: &[RequestRecord],
+        is_purged: impl Fn(&RequestRecord) -> bool,
+    ) -> Vec<RequestRecord> {
+        let mut records = block.to_vec();
+        for record in records.iter_mut().filter(|record| is_purged(record)) {
+            let old_bytes = self.count(&Line::Request(record), false);
+            record.effect =
+                Some(Effect::Refused(Refusal::TooOld { expired_through: record.revision }).into());
+            let new_bytes = self.count(&Line::Request(record), true);
+            Arc::make_mut(&mut self.reservations).resize(record.user(), old_bytes, new_bytes);
+        }
+        records
     }
 
     /// Appends a record, which must be newer than all others. Returns whether its id is new.

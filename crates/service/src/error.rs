@@ -287,7 +287,8 @@ impl From<&Refusal> for Error {
                 let message = format!(
                     "outcome unknown: the cluster has no stored result for this request id. Either the request is \
                      too old to know whether it was applied (request ids up to revision {expired_through} have \
-                     expired), or its response was too large to be stored"
+                     expired), or it was already executed and its response was too large to be stored, or had values \
+                     that a compaction has removed. This attempt changed nothing"
                 );
                 return Self::new(Reason::RequestIdExpired, message).with_outcome(WriteOutcome::Unknown);
             }

@@ -255,7 +255,10 @@ impl Model {
         let time_ms = retention.time_ms;
         match (command, &effect) {
             (Command::Access(change), Effect::Noted) => self.change_auth(change),
-            (Command::Compact { revision }, Effect::Noted) => retention.compacted = *revision,
+            (Command::Compact { revision }, Effect::Noted) => {
+                retention.compacted = *revision;
+                self.purge_responses(*revision);
+            }
             (Command::LimitHistory { .. } | Command::EvictHistory { .. }, Effect::Noted) => {
                 retention.was_limited = true
             }
@@ -279,6 +282,18 @@ impl Model {
             }
         }
         Outcome { revision: self.revision, effect }
+    }
+
+    /// Drops the stored responses up to a revision that have a value which is no longer current.
+    fn purge_responses(&mut self, through: Revision) {
+        let mut requests = std::mem::take(&mut self.requests);
+        let is_old = |pair: &KeyValue| self.get(&pair.key, self.revision) != Some(&pair.stored);
+        for (_, outcome) in requests.values_mut() {
+            if outcome.revision <= through && outcome.effect.returns_value(&is_old) {
+                outcome.effect = Effect::Refused(Refusal::TooOld { expired_through: outcome.revision });
+            }
+        }
+        self.requests = requests;
     }
 
     /// Applies an auth change. Simulated clients send only valid ones.

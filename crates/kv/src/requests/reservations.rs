@@ -39,6 +39,11 @@ impl Reservations {
         }
     }
 
+    /// Accounts for a record whose snapshot line has a new length.
+    pub(super) fn resize(&mut self, user: u64, old_bytes: u64, new_bytes: u64) {
+        self.users.entry(user).and_modify(|usage| usage.bytes = usage.bytes - old_bytes + new_bytes);
+    }
+
     /// Accounts for an expired record. All of the user's other records in the block must expire with it.
     pub(super) fn remove(&mut self, user: u64, block: u64, bytes: u64) {
         self.blocks.remove(&block_key(user, block));

@@ -53,6 +53,42 @@ fn pitfall_52_a_retried_request_gets_the_first_response() {
 }
 
 #[test]
+fn a_compaction_purges_the_responses_that_have_a_discarded_value() {
+    let txn = |operation| Txn { success: vec![operation], ..Txn::default() };
+    let delete_range = Op::DeleteRange { range: crate::KeyRange::prefix(&bytes("a")), prev_kv: true };
+    let get = |key| Op::Get { key: bytes(key) };
+    // Whether the compaction happens while the record's block is the newest, or an older one.
+    for later_requests in [0, 2 * BLOCK_ENTRIES] {
+        let mut store = Store::new();
+        for (key, value) in [("a", "secret"), ("current", "1"), ("later", "1")] {
+            run(&mut store, &set(key, value));
+        }
+        let requests = [
+            ("read", txn(get("a")), true),
+            ("current", txn(get("current")), false),
+            ("nested", txn(Op::Txn(txn(delete_range.clone()))), true),
+            ("later", txn(Op::Delete { key: bytes("later"), prev_kv: true }), false),
+        ]
+        .map(|(id, txn, is_purged)| {
+            let command = with_request_id(id, Command::Txn(txn));
+            (run(&mut store, &command), command, is_purged)
+        });
+        run(&mut store, &set("a", "new"));
+        for id in 0..later_requests {
+            run(&mut store, &with_request_id(&id.to_string(), set("k", "v")));
+        }
+        run(&mut store, &Command::Compact { revision: requests[2].0.revision });
+        assert_eq!(store.state_hash(), store.recompute_hash());
+        for (first, command, is_purged) in requests {
+            let purged = Effect::Refused(Refusal::TooOld { expired_through: first.revision });
+            let effect = if is_purged { purged } else { first.effect };
+            assert_eq!(run(&mut store, &command), Outcome { effect, ..first });
+        }
+        assert!(store.get(b"a").is_some(), "the deletion was not applied again");
+    }
+}
+
+#[test]
 fn a_failed_condition_still_fails_on_retry() {
     let mut store = Store::new();
     let only_if =

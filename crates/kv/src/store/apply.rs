@@ -273,6 +273,11 @@ impl Store {
             return Effect::Refused(Refusal::FutureRevision { present: self.revision });
         }
         self.touched_keys += self.history.compact(revision);
+        // A later response cannot have a discarded value: a request with an id reads only the present.
+        let Self { requests, map, .. } = self;
+        requests.purge(revision, |pair| {
+            map.get(&pair.key).is_none_or(|stored| stored.mod_revision != pair.stored.mod_revision)
+        });
         Effect::Noted
     }
 

@@ -206,6 +206,13 @@ impl Model {
             }
             &Command::Compact { revision } => {
                 self.past.compacted = revision;
+                let is_old = |pair: &KeyValue| self.map.get(&pair.key) != Some(&pair.stored);
+                for (_, outcome) in self.requests.values_mut() {
+                    if outcome.revision <= revision && outcome.effect.returns_value(&is_old) {
+                        outcome.effect =
+                            Effect::Refused(Refusal::TooOld { expired_through: outcome.revision });
+                    }
+                }
                 Effect::Noted
             }
             &Command::LimitHistory { limit_bytes } => {

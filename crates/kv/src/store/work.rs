@@ -73,6 +73,8 @@ impl Store {
     /// Returns how many keys a command may touch. Counting may stop once `max_keys` is reached.
     fn count_command_keys(&self, command: &Command, max_keys: usize) -> usize {
         match command {
+            // A compaction also scans the stored responses.
+            Command::Compact { .. } if self.requests.len() >= max_keys => max_keys,
             Command::CompactTombstones { through } => {
                 self.tombstones.count_until(*through.min(&self.history.floor()), max_keys)
             }
