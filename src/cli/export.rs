@@ -54,7 +54,7 @@ pub enum ExportFormat {
     Jsonl,
     /// One object that maps each key to a string; UTF-8 only
     Json,
-    /// NAME=value lines for a POSIX shell, where NAME is the key without the prefix; UTF-8 only
+    /// NAME=value lines for dotenv or a shell, where NAME is the key without the prefix; UTF-8 only
     Env,
 }
 

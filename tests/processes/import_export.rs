@@ -146,27 +146,31 @@ fn numbered(prefix: &str, count: usize, value: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_writes_each_format_from_one_revision_or_names_the_key_that_it_refuses() {
     let store = Store::start(&[]).await;
-    store.reset(&pairs(&[("app/MOTD", "it's $5\n"), ("app/PORT", "80"), ("other", "x")])).await;
+    store.reset(&pairs(&[("app/MOTD", "it's 5\n"), ("app/PORT", "80"), ("other", "x")])).await;
     let revision = store.client.set("app/PORT", "8080").await.expect("a write");
     store.client.set(b"app/\xff", b"\xfe").await.expect("a write");
 
-    let jsonl = r#"{"key":"app/MOTD","value":"it's $5\n"}
+    let jsonl = r#"{"key":"app/MOTD","value":"it's 5\n"}
 {"key":"app/PORT","value":"8080"}
 {"key64":"YXBwL/8=","value64":"/g=="}
 "#;
     assert_eq!(store.ok("export --prefix app/", ""), jsonl);
     let past =
         |format| store.ok(&format!("export --prefix app/ --revision {revision} --format {format}"), "");
-    assert_eq!(past("json"), "{\n  \"app/MOTD\": \"it's $5\\n\",\n  \"app/PORT\": \"8080\"\n}\n");
-    assert_eq!(past("env"), "# lograft prefix: \"app/\"\nMOTD='it'\\''s $5\n'\nPORT=8080\n");
+    assert_eq!(past("json"), "{\n  \"app/MOTD\": \"it's 5\\n\",\n  \"app/PORT\": \"8080\"\n}\n");
+    assert_eq!(past("env"), "# lograft prefix: \"app/\"\nMOTD=\"it's 5\n\"\nPORT=8080\n");
     assert!(store.ok("import - --prefix copy/", past("env")).starts_with("done: 2 added"));
-    assert_eq!(store.pairs("copy/").await, pairs(&[("copy/MOTD", "it's $5\n"), ("copy/PORT", "8080")]));
+    assert_eq!(store.pairs("copy/").await, pairs(&[("copy/MOTD", "it's 5\n"), ("copy/PORT", "8080")]));
 
     for (format, key, value, message) in [
         ("json", &b"app/\xff"[..], &b"v"[..], r"$'app/\xff' in this format: it is not UTF-8"),
         ("json", b"app/z", b"\xff", "app/z in this format: its value is not UTF-8"),
         ("env", b"app/z", b"\xff", "app/z in this format: its value is not UTF-8"),
         ("env", b"app/z", b"a\0", "app/z in this format: its value contains a NUL"),
+        ("env", b"app/z", b"it's $5", "app/z in this format: a shell and dotenv"),
+        ("env", b"app/z", b"${HOME}", "app/z in this format: a shell and dotenv"),
+        ("env", b"app/z", b"C:\\", "app/z in this format: a shell and dotenv"),
+        ("env", b"app/z", b"a\r\n", "app/z in this format: a shell and dotenv"),
         ("env", b"app/OPTIND", b"a[$(id)]", "app/OPTIND in this format: a shell would evaluate"),
         ("env", b"app/db/host", b"v", "app/db/host in this format: the part after the prefix is not"),
         ("env", b"app/", b"v", "app/ in this format: the part after the prefix is not"),
@@ -182,11 +186,11 @@ async fn any_bytes_round_trip_through_jsonl_and_the_other_formats_round_trip_or_
     let text = || prop_oneof!["(?s).{0,20}", "[a-z'\"\\\\$`#~=!* \t\r\n]{0,20}"].prop_map(String::into_bytes);
     let names = || "[A-Za-z_][A-Za-z0-9_]{0,8}|export|key|value".prop_map(String::into_bytes);
     let bytes = || vec(any::<u8>(), 0..20);
-    let shell_text = text().prop_map(|text| text.into_iter().filter(|byte| *byte != 0).collect::<Vec<_>>());
+    let env_text = prop_oneof!["[a-z'\"\\\\#~=!* \t\n]{0,20}[a']", "[a-z\"$`#~=!* \t\n]{0,20}"];
     let cases = prop_oneof![
         btree_map(bytes(), bytes(), 1..40),
         btree_map(text(), text(), 1..40),
-        btree_map(names(), shell_text, 1..40),
+        btree_map(names(), env_text.prop_map(String::into_bytes), 1..40),
     ];
     let check = async |relative: Pairs| {
         let stored: Pairs =
@@ -205,7 +209,11 @@ async fn any_bytes_round_trip_through_jsonl_and_the_other_formats_round_trip_or_
                 store.fails(&export, "", INVALID_INPUT, "cannot export");
                 continue;
             }
-            let file = store.ok(&export, "");
+            let (code, file, errors) = finish(store.spawn(&export, ""));
+            if format == "env" && errors.contains("a shell and dotenv") {
+                continue;
+            }
+            assert_eq!(code, 0, "{errors}");
             store.reset(&Pairs::new()).await;
             store.ok("import -", &file);
             assert_eq!(store.pairs("").await, stored, "{file}");
@@ -227,11 +235,48 @@ async fn any_bytes_round_trip_through_jsonl_and_the_other_formats_round_trip_or_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shell_reads_an_env_export_back_exactly() {
     let store = Store::start(&[]).await;
-    let value = "~ a'b\"c $HOME `id` \\ #! \r\n\nü\n";
-    store.reset(&pairs(&[("app/A", value), ("app/B", ""), ("app/C", "a:b=c,d")])).await;
+    let (a, c) = ("~ a\"c $HOME `id` \\ #! \n\nü\n", r#"it's \\ \n \" !"#);
+    store.reset(&pairs(&[("app/A", a), ("app/B", ""), ("app/C", c)])).await;
     let script = store.ok("export --prefix app/ --format env", "") + r#"printf '%s|' "$A" "$B" "$C""#;
     let output = Command::new("sh").args(["-uc", &script]).output().expect("a shell");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{value}||a:b=c,d|"));
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{a}||{c}|"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_env_value_is_read_as_dotenv_reads_it_or_refused() {
+    let store = Store::start(&[]).await;
+    for (written, value) in [
+        (r#"{"a":"b"}"#, r#"{"a":"b"}"#),
+        (r"C:\temp\new\", r"C:\temp\new\"),
+        (r"^\d+$", r"^\d+$"),
+        ("  two words\t# a comment", "two words"),
+        ("#fff", "#fff"),
+        (r#""a\tb\\c\d\"" # a comment"#, "a\tb\\c\\d\""),
+        ("'$HOME \\n\n`it\\'s`'", "$HOME \\n\n`it's`"),
+    ] {
+        store.ok("import - --prefix app/", format!("export A ={written}\r\n"));
+        assert_eq!(store.pairs("").await, pairs(&[("app/A", value)]), "{written}");
+    }
+    for written in [
+        "$HOME",
+        "\"$(id)\"",
+        "`id`",
+        "'${HOME}'",
+        r#""\$""#,
+        " # empty?",
+        "'a'b",
+        "'a'#b",
+        r"'it'\''s'",
+        r"'a\\b'",
+        r"'a\'",
+        r#""a\\""#,
+        "a\rb",
+        "'a\r\nb'",
+        "'open",
+    ] {
+        let file = format!("A='one\ntwo'\nB={written}\n");
+        store.fails("import - --prefix app/", file, INVALID_INPUT, "stdin, line 3: ");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -255,14 +300,14 @@ async fn import_detects_each_format_and_selects_the_prefix() {
 {"key":"d2Vi","create_revision":5,"mod_revision":5,"version":1,"value":"MQ=="}],"count":4}"#;
     let by_hand = "\u{feff}{\"format\":2, \"app/n\": 1.10, \"app/on\": true,\n\
                    \"app/o\": {\"z\": [1, \"a \\\" b\\\\\"],\n \"a\": null}}";
-    let env = "# settings\r\nexport A=1 # one\r\n\nB=\"x \\\"y\\\" \\$ \\n\"\nC=http://h/?a&b#c\nD=\n";
+    let env = "# settings\r\nexport A=1 # one\r\n\nB=\"x \\\"y\\\" $ \\n\"\nC=http://h/?a&b#c\nD=\n";
     let jsonl = "{\"key\":\"app/a\",\"value\":7,\"version\":1}\r\n\n{\"key\":\"b\",\"value64\":\"\"}";
     for (file, expected) in [
         (consul, &[("app/db/host", "db1"), ("app/empty", "")][..]),
         (&etcd.replace('\n', ""), &[("app/a", "1"), ("app/b", "")]),
         (by_hand, &[("app/n", "1.10"), ("app/on", "true"), ("app/o", r#"{"z":[1,"a \" b\\"],"a":null}"#)]),
         (r#"{"app/a":"1"}"#, &[("app/a", "1")]),
-        (env, &[("app/A", "1"), ("app/B", r#"x "y" $ \n"#), ("app/C", "http://h/?a&b#c"), ("app/D", "")]),
+        (env, &[("app/A", "1"), ("app/B", "x \"y\" $ \n"), ("app/C", "http://h/?a&b#c"), ("app/D", "")]),
         (jsonl, &[("app/a", "7")]),
         ("", &[]),
     ] {
@@ -330,7 +375,7 @@ async fn an_invalid_file_is_refused_before_the_first_write() {
         ("", b"A=1\n", "need a prefix"),
         ("--prefix p", b"A='1\n2'\nB=$A\n", "line 3: $ and ` are not expanded"),
         ("--prefix p", b"A=1\nB='2\n", "line 2: a quote is not closed"),
-        ("--prefix p", b"A=1 2\n", "line 1: a value with spaces needs quotes"),
+        ("--prefix p", b"A='1' 2\n", "line 1: text follows the closing quote"),
         ("--prefix p", b"a: 1\n", "line 1: expected NAME=value"),
         ("", b"\n\xff", "line 2: the file is neither UTF-8 text nor a Lograft backup"),
     ] {

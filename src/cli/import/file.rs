@@ -31,7 +31,7 @@ pub enum ImportFormat {
     Jsonl,
     /// One object that maps keys to values; a value that is not a string is stored as JSON
     Json,
-    /// NAME=value lines, quoted as in a shell
+    /// NAME=value lines, as dotenv reads them
     Env,
     /// The output of `consul kv export`
     Consul,
