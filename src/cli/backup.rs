@@ -9,10 +9,11 @@ use indicatif::ProgressBar;
 
 use lograft_client::Chunks;
 use lograft_config::ServerConfig;
+use lograft_server::backup::archive::ArchiveError;
 use lograft_server::backup::etcd::{EtcdError, EtcdFacts};
 use lograft_server::backup::receiver::{BackupError, IncomingBackup, PartSequence};
 use lograft_server::backup::restore::{EtcdAuth, RestoreError, restore_with};
-use lograft_server::backup::source::STDIN;
+use lograft_server::backup::source::{STDIN, SourceError};
 use lograft_server::backup::verify::{FileFacts, VerifyError, verify_with_progress};
 
 use crate::cli::args::{ClientArgs, check_symlinks};
@@ -42,6 +43,9 @@ impl From<RestoreError> for Failure {
     fn from(error: RestoreError) -> Self {
         match error {
             RestoreError::Config(error) => error.into(),
+            RestoreError::Source(ref source) => {
+                Self::new(source_code(source), format!("nothing was restored: {error}"))
+            }
             RestoreError::Unreadable(_)
             | RestoreError::Etcd(EtcdError::Io(_))
             | RestoreError::EtcdAuth
@@ -53,8 +57,19 @@ impl From<RestoreError> for Failure {
             | RestoreError::Snapshot(_)
             | RestoreError::Etcd(EtcdError::Corrupt(_) | EtcdError::TooLarge(_))
             | RestoreError::Members(_)
-            | RestoreError::Pipe(_) => Self::new(Code::Error, format!("nothing was restored: {error}")),
+            | RestoreError::UnknownFormat { .. } => {
+                Self::new(Code::Error, format!("nothing was restored: {error}"))
+            }
         }
+    }
+}
+
+const fn source_code(error: &SourceError) -> Code {
+    match error {
+        SourceError::Unreadable { .. }
+        | SourceError::Archive { source: ArchiveError::Unsupported(_), .. } => Code::InvalidInput,
+        SourceError::Archive { source: ArchiveError::Truncated | ArchiveError::Corrupt(_), .. }
+        | SourceError::Spool { .. } => Code::Error,
     }
 }
 
@@ -168,7 +183,8 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     let findings = findings.map_err(|error| {
         let code = match &error {
             VerifyError::Neither { .. } | VerifyError::Io { .. } => Code::InvalidInput,
-            VerifyError::Directory(_) | VerifyError::Snapshot(_) | VerifyError::Pipe(_) => Code::Error,
+            VerifyError::Directory(_) | VerifyError::Snapshot(_) => Code::Error,
+            VerifyError::Source(error) => source_code(error),
         };
         Failure::new(code, error.to_string())
     })?;

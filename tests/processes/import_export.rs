@@ -46,10 +46,14 @@ impl Store {
         Self { cluster, client, dir: tempfile::tempdir().expect("a directory") }
     }
 
-    /// Starts a command line with `input` as its stdin.
+    /// Starts a client subcommand with a long timeout.
     fn spawn(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
+        self.spawn_exactly(&format!("--command-timeout=60s {line}"), input)
+    }
+
+    /// Starts a command line with `input` as its stdin.
+    fn spawn_exactly(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
         let mut child = Command::new(program())
-            .arg("--command-timeout=60s")
             .args(shlex::split(line).expect("a command line"))
             .env("LOGRAFT_ENDPOINTS", format!("127.0.0.1:{}", self.cluster.nodes[0].client_port))
             .current_dir(self.dir.path())
@@ -339,6 +343,58 @@ async fn import_recovers_one_prefix_from_a_backup_and_names_a_corrupt_one() {
     backup[middle] ^= 1;
     fs::write(store.dir.path().join("monday.db"), backup).expect("a file");
     store.fails("import monday.db", "", INVALID_INPUT, "monday.db is corrupt");
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(bytes).and_then(|()| encoder.finish()).expect("memory is writable")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_reader_of_backups_reads_gzip_and_names_other_archives() {
+    let store = Store::start(&[]).await;
+    store.ok("set k v", "");
+    store.ok("backup plain.db", "");
+    let backup = fs::read(store.dir.path().join("plain.db")).expect("a backup");
+    let etcd = include_bytes!("../fixtures/etcd-3.5.30/keys.db");
+    let lines = |commands: &[&str], bytes: &[u8]| {
+        fs::write(store.dir.path().join("file"), bytes).expect("a file");
+        let lines = commands.iter().flat_map(|command| ["file", "-"].map(|path| format!("{command} {path}")));
+        lines.collect::<Vec<_>>()
+    };
+    // A client flag, which `Store::spawn` adds, is an error for the offline commands.
+    let run = |line: &str, input: &[u8]| {
+        drop(fs::remove_dir_all(store.dir.path().join("new")));
+        finish(store.spawn_exactly(line, input))
+    };
+    let all = ["verify", "restore --data-dir new", "import"];
+    let two_members = [gzip(&backup[..5]), gzip(&backup[5..])].concat();
+    for (commands, bytes) in [(&all[..], &two_members), (&all[..2], &gzip(etcd))] {
+        for line in lines(commands, bytes) {
+            let (code, _, errors) = run(&line, bytes);
+            assert_eq!(code, 0, "{line}: {errors}");
+        }
+    }
+    let tar = [&[b'a'; 257][..], b"ustar\0", &backup].concat();
+    let mut flipped = gzip(&backup);
+    *flipped.iter_mut().nth_back(5).expect("a checksum") ^= 1;
+    for (bytes, message) in [
+        (&two_members[..5], "the gzip data is truncated"),
+        (&two_members[..two_members.len() - 1], "the gzip data is truncated"),
+        (&flipped, "the gzip data is corrupt"),
+        (b"\x28\xb5\x2f\xfd\x04", "compressed with zstd"),
+        (b"\xfd7zXZ\0\0", "compressed with xz"),
+        (b"age-encryption.org/v1\n", "encrypted with age"),
+        (&tar, "a tar archive"),
+        (&gzip(&tar), "a tar archive"),
+    ] {
+        for line in lines(&all, bytes) {
+            let (code, _, errors) = run(&line, bytes);
+            assert!(code != 0 && errors.contains(message), "{line}: {errors}");
+        }
+    }
+    let (_, _, errors) = run("restore --data-dir new -", b"some unknown format\n");
+    assert!(errors.contains("neither a Lograft backup nor an etcd snapshot"), "{errors}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

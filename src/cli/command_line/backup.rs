@@ -55,7 +55,7 @@ pub struct BackupArgs {
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// Backup file or etcd snapshot ("-" for stdin)
+    /// Backup file or etcd snapshot, plain or gzip ("-" for stdin)
     pub file: PathBuf,
     /// Restore an etcd snapshot that has authentication enabled; the new cluster has it disabled
     #[arg(long)]
@@ -69,7 +69,7 @@ pub struct RestoreArgs {
 
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// Data directory or backup file ("-" to read a backup from stdin)
+    /// Data directory, or backup file, plain or gzip ("-" to read a backup from stdin)
     #[arg(value_name = "DIR|FILE")]
     pub path: PathBuf,
     /// Output format

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use lograft_actor::snapshot_files::load_threads;
 use lograft_kv::KeyRange;
+use lograft_server::backup::archive::Unpacked;
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::SnapshotFile;
 use lograft_types::LeaseId;
@@ -20,9 +21,6 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{env, json, quote_key};
 use crate::cli::exit::{Code, Failure};
-
-/// How many bytes are read to recognize a backup.
-const HEAD_BYTES: u64 = 64;
 
 /// The values of `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -97,18 +95,18 @@ impl Contents {
         let name = path.map_or_else(|| "stdin".to_owned(), |path| path.display().to_string());
         let mut contents = Self { name, prefix: prefix.unwrap_or_default().to_vec(), ..Self::default() };
         let unreadable = |contents: &Self, error: io::Error| contents.failure(error.into());
-        let (head, mut rest) = open(path).map_err(|error| unreadable(&contents, error))?;
-        if format.map_or_else(|| is_backup(&head), |format| format == ImportFormat::Backup) {
-            match path.filter(|path| path.is_file()) {
+        let input = open(path).map_err(|error| unreadable(&contents, error))?;
+        if format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
+            match path.filter(|path| path.is_file() && !input.is_gzip) {
                 Some(path) => contents.read_backup(path)?,
                 None => {
-                    let copy = seekable(head.chain(rest)).map_err(|error| unreadable(&contents, error))?;
+                    let copy = seekable(input.into_reader()).map_err(|error| unreadable(&contents, error))?;
                     contents.read_backup(Path::new(&format!("/proc/self/fd/{}", copy.as_raw_fd())))?;
                 }
             }
         } else {
-            let mut bytes = head;
-            rest.read_to_end(&mut bytes).map_err(|error| unreadable(&contents, error))?;
+            let mut bytes = Vec::new();
+            input.into_reader().read_to_end(&mut bytes).map_err(|error| unreadable(&contents, error))?;
             contents.parse(&bytes, format, prefix).map_err(|invalid| contents.failure(invalid))?;
         }
         Ok(contents)
@@ -188,18 +186,15 @@ impl Contents {
     }
 }
 
-/// Opens a file or stdin. Returns its first bytes, and a reader of the rest.
-fn open(path: Option<&Path>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
-    let mut reader: Box<dyn Read> = match path {
-        Some(path) => Box::new(check_symlinks(path).and_then(|()| File::open(path))?),
+/// Opens a file or stdin.
+fn open(path: Option<&Path>) -> io::Result<Unpacked> {
+    match path {
+        Some(path) => check_symlinks(path).and_then(|()| File::open(path)).and_then(Unpacked::new),
         None if io::stdin().is_terminal() => {
-            return Err(io::Error::other("it is a terminal; specify a file or redirect stdin"));
+            Err(io::Error::other("it is a terminal; specify a file or redirect stdin"))
         }
-        None => Box::new(io::stdin()),
-    };
-    let mut head = Vec::new();
-    reader.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-    Ok((head, reader))
+        None => Unpacked::new(io::stdin()),
+    }
 }
 
 /// Whether a file starts with the header of a snapshot. `{"format":` alone could also start a JSON object of keys.
@@ -209,7 +204,7 @@ fn is_backup(head: &[u8]) -> bool {
     rest[digits..].starts_with(br#","cluster":"#)
 }
 
-/// Copies a pipe to a file in memory, because a backup is read from its end first.
+/// Copies a stream to a file in memory, because a backup is read from its end first.
 fn seekable(mut pipe: impl Read) -> io::Result<File> {
     let mut file = File::from(memfd_create("backup", MemfdFlags::CLOEXEC)?);
     io::copy(&mut pipe, &mut file)?;

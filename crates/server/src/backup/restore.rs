@@ -31,7 +31,7 @@ use lograft_types::{ClusterId, EntryId, Membership, MembershipError, Revision};
 
 use crate::backup::etcd::{self, EtcdError, EtcdFacts, IMPORT_ENTRY};
 use crate::backup::receiver::parent_of;
-use crate::backup::source::{PipeError, STDIN, Source};
+use crate::backup::source::{STDIN, Source, SourceError};
 use crate::server::new_meta;
 use lograft_actor::snapshot_files::{drive, load_threads};
 use lograft_config::{ConfigError, ServerConfig};
@@ -45,6 +45,12 @@ pub enum RestoreError {
     /// The backup cannot be used, or the new file cannot be written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// The file starts like no known format.
+    #[error("{name} is neither a Lograft backup nor an etcd snapshot: its first bytes match no known format")]
+    UnknownFormat {
+        /// The file's name.
+        name: PathBuf,
+    },
     /// A snapshot of etcd cannot be imported.
     #[error(transparent)]
     Etcd(#[from] EtcdError),
@@ -58,9 +64,9 @@ pub enum RestoreError {
     /// The directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// A piped backup cannot be copied to a temporary file.
+    /// The backup cannot be read, unpacked or copied to a temporary file.
     #[error(transparent)]
-    Pipe(#[from] PipeError),
+    Source(#[from] SourceError),
     /// The cluster settings are invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -141,8 +147,10 @@ pub fn restore_with(
             return Err(RestoreError::EtcdAuth);
         }
         Backup::from_etcd(&store, facts)
-    } else {
+    } else if source.has_snapshot_prefix {
         Backup::open(&source)?
+    } else {
+        return Err(RestoreError::UnknownFormat { name: source.name });
     };
     let restored = config.restored(backup.id, rand::random())?;
     // The new configuration does not inherit the backup's feature level (the cluster version). As in any new cluster,

@@ -1,7 +1,7 @@
-//! The source of a backup: a file, stdin, or a named pipe.
+//! The source of a backup: a file, stdin, or a named pipe, each of which may be compressed with gzip.
 //!
-//! A snapshot is read from its end first, so piped input is spooled to a temporary file. That file is unlinked at once,
-//! so it disappears however the process exits.
+//! A snapshot is read from its end first, so piped or compressed input is spooled to a temporary file. That file is
+//! unlinked at once, so it disappears however the process exits.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -9,56 +9,91 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use lograft_os::{Os, ReadFile};
 use lograft_storage::HostOs;
-use lograft_storage::snapshot::{SnapshotError, SnapshotFile};
+use lograft_storage::snapshot::{SnapshotError, SnapshotFile, has_snapshot_prefix};
+
+use crate::backup::archive::{ArchiveError, Unpacked};
 
 /// The name that stands for stdin.
 pub const STDIN: &str = "-";
 
-/// A piped backup cannot be copied to a temporary file.
+/// A backup cannot be made available as a seekable file.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "cannot copy {name} to a temporary file in {dir}: {source}; set TMPDIR to a directory with more space"
-)]
-pub struct PipeError {
-    /// The pipe's name in error messages.
-    name: PathBuf,
-    dir: PathBuf,
-    source: io::Error,
+pub enum SourceError {
+    /// The backup cannot be unpacked.
+    #[error("cannot read {name}: {source}")]
+    Archive {
+        /// The source's name.
+        name: PathBuf,
+        /// What is wrong with it.
+        source: ArchiveError,
+    },
+    /// The backup cannot be opened or read.
+    #[error("cannot read {name}: {source}")]
+    Unreadable {
+        /// The source's name.
+        name: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The backup cannot be copied to a temporary file.
+    #[error(
+        "cannot copy {name} to a temporary file in {dir}: {source}; set TMPDIR to a directory with more space"
+    )]
+    Spool {
+        /// The source's name.
+        name: PathBuf,
+        /// The directory of temporary files.
+        dir: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
 }
 
 /// A backup as a seekable file. See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Source {
-    /// The path to open: the file itself, or the spooled copy of a pipe.
+    /// The path to open: the file itself, or the spooled copy.
     pub(crate) path: PathBuf,
     /// The source's name in error messages.
     pub(crate) name: PathBuf,
-    /// Holds the temporary copy of piped input open, because `path` refers to its file descriptor.
+    /// Whether the contents start like a Lograft snapshot.
+    pub(crate) has_snapshot_prefix: bool,
+    /// Holds the temporary copy open, because `path` refers to its file descriptor.
     _spool: Option<File>,
 }
 
 impl Source {
-    /// Resolves `file`. A named pipe, or stdin if `file` is `-`, is read to its end into a temporary file.
-    pub(crate) fn new(file: &Path) -> Result<Self, PipeError> {
+    /// Resolves `file`. A compressed file, a named pipe, or stdin if `file` is `-`, is read to its end into a temporary
+    /// file.
+    pub(crate) fn new(file: &Path) -> Result<Self, SourceError> {
         let from_stdin = file.as_os_str() == STDIN;
-        let is_pipe = || fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo());
-        if !from_stdin && !is_pipe() {
-            return Ok(Self { path: file.to_owned(), name: file.to_owned(), _spool: None });
-        }
         let name = if from_stdin { PathBuf::from("stdin") } else { file.to_owned() };
-        let dir = std::env::temp_dir();
-        let spooled = if from_stdin {
-            spool(&dir, &mut io::stdin().lock())
-        } else {
-            File::open(file).and_then(|mut pipe| spool(&dir, &mut pipe))
+        let is_pipe = from_stdin || fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo());
+        let unpacked = match (from_stdin, is_pipe) {
+            (true, _) => Unpacked::new(io::stdin()),
+            (false, true) => File::open(file).and_then(Unpacked::new),
+            (false, false) => {
+                HostOs.open(file).and_then(|file| Unpacked::new(Sequential { file, offset: 0 }))
+            }
         };
-        match spooled {
+        let unpacked = unpacked.map_err(|error| match error.downcast() {
+            Ok(source) => SourceError::Archive { name: name.clone(), source },
+            Err(source) => SourceError::Unreadable { name: name.clone(), source },
+        })?;
+        let has_snapshot_prefix = has_snapshot_prefix(&unpacked.head);
+        if !is_pipe && !unpacked.is_gzip {
+            return Ok(Self { path: file.to_owned(), name, has_snapshot_prefix, _spool: None });
+        }
+        let dir = std::env::temp_dir();
+        match spool(&dir, &mut unpacked.into_reader()).map_err(io::Error::downcast) {
             Ok(spool) => {
                 let path = PathBuf::from(format!("/proc/self/fd/{}", spool.as_raw_fd()));
-                Ok(Self { path, name, _spool: Some(spool) })
+                Ok(Self { path, name, has_snapshot_prefix, _spool: Some(spool) })
             }
-            Err(source) => Err(PipeError { name, dir, source }),
+            Err(Ok(source)) => Err(SourceError::Archive { name, source }),
+            Err(Err(source)) => Err(SourceError::Spool { name, dir, source }),
         }
     }
 
@@ -68,9 +103,25 @@ impl Source {
     }
 }
 
+/// Reads a file from its start through [`HostOs`], which the simulator replaces.
+struct Sequential<F> {
+    file: F,
+    offset: u64,
+}
+
+impl<F: ReadFile> io::Read for Sequential<F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.file.size_bytes()?.saturating_sub(self.offset);
+        let bytes = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
+        self.file.read_at(self.offset, &mut buffer[..bytes])?;
+        self.offset += bytes as u64;
+        Ok(bytes)
+    }
+}
+
 /// Copies all input to an unlinked temporary file in `dir`.
 fn spool(dir: &Path, from: &mut impl io::Read) -> io::Result<File> {
-    let path = dir.join(format!("lograft-stdin-{}", std::process::id()));
+    let path = dir.join(format!("lograft-backup-{:016x}", rand::random::<u64>()));
     let mut file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     fs::remove_file(&path)?;
     io::copy(from, &mut file)?;
@@ -89,7 +140,8 @@ mod tests {
         let spool = spool(temporary.path(), &mut File::open(file.path()).unwrap()).unwrap();
         assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
         let path = PathBuf::from(format!("/proc/self/fd/{}", spool.as_raw_fd()));
-        let source = Source { path, name: PathBuf::from("stdin"), _spool: Some(spool) };
+        let source =
+            Source { path, name: PathBuf::from("stdin"), has_snapshot_prefix: true, _spool: Some(spool) };
         let opened = source.open().unwrap();
         drop(source);
         assert_eq!((opened.id(), opened.path()), (file.id(), Path::new("stdin")));

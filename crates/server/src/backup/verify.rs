@@ -10,26 +10,21 @@
 //! Caveats: a node can start with a corrupt newest snapshot if the log reaches back to an older one, but verification
 //! reports any corruption. Nothing checks whether the commands in the log can be applied.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use lograft_node::Limits;
 use lograft_storage::inspect::{InspectedRecord, Problem, records};
 use lograft_storage::snapshot::{
-    self, BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, has_snapshot_prefix,
-    snapshot_path,
+    self, BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, snapshot_path,
 };
 use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind};
 use lograft_types::{EntryId, LogIndex};
 
 use crate::backup::etcd::{self, EtcdError, EtcdFacts};
-use crate::backup::source::{PipeError, Source};
+use crate::backup::source::{Source, SourceError};
 use crate::server::{StartError, check_backup, check_member_state};
 use lograft_actor::snapshot_files::load_threads;
-
-/// How many bytes of a file are read to recognize a snapshot.
-const HEAD_BYTES: u64 = 64;
 
 /// An error that prevents verification.
 #[derive(Debug, thiserror::Error)]
@@ -46,9 +41,9 @@ pub enum VerifyError {
     /// The snapshots cannot be listed.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// A piped backup cannot be copied to a temporary file.
+    /// The backup cannot be read, unpacked or copied to a temporary file.
     #[error(transparent)]
-    Pipe(#[from] PipeError),
+    Source(#[from] SourceError),
     /// The path cannot be read.
     #[error("cannot read {path}: {source}")]
     Io {
@@ -207,10 +202,7 @@ pub fn verify_with_progress(
         let etcd = Some(EtcdFindings { path: source.name, result });
         return Ok(Findings { meta: None, files: Vec::new(), log: None, refusal: None, etcd });
     }
-    let mut head = Vec::new();
-    let read = File::open(&source.path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
-    read.map_err(|error| VerifyError::Io { path: source.name.clone(), source: error })?;
-    if !has_snapshot_prefix(&head) {
+    if !source.has_snapshot_prefix {
         return Err(VerifyError::Neither { path: source.name });
     }
     let file = file(source.name.clone(), source.open());

@@ -120,7 +120,11 @@ fn every_byte_that_is_changed_and_every_cut_is_refused_and_no_directory_is_made(
     let refused = |bytes: &[u8], what: &str| {
         fs::write(&path, bytes).unwrap();
         let restored = restore(&path, &bench.config("n1"), |_, _| {});
-        assert!(matches!(restored, Err(RestoreError::Snapshot(_))), "{what}: {restored:?}");
+        match restored {
+            Err(RestoreError::Snapshot(_)) => {}
+            Err(RestoreError::UnknownFormat { .. }) if !snapshot::has_snapshot_prefix(bytes) => {}
+            restored => panic!("{what}: {restored:?}"),
+        }
         // `verify` fails outright, instead of reporting corruption, if the file lacks the snapshot prefix.
         let found = verify(&path);
         assert!(found.is_err() || found.unwrap().count() == (1, 1), "{what}");

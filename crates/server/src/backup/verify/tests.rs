@@ -127,7 +127,7 @@ fn a_running_node_and_unrelated_files_are_refused() {
         assert!(matches!(verify(path), Err(VerifyError::Neither { .. })));
     }
     let missing = verify(&empty.path().join("none")).unwrap_err();
-    assert!(matches!(missing, VerifyError::Io { .. }), "{missing}");
+    assert!(matches!(missing, VerifyError::Source(SourceError::Unreadable { .. })), "{missing}");
     assert_ne!(NODE, NodeId::new(0));
 }
 

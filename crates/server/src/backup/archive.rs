@@ -1,0 +1,118 @@
+//! Recognizes the formats in which backup jobs store files. gzip is decompressed; the others are named, so that an
+//! operator does not take an intact backup for a corrupt one.
+
+use std::io::{self, ErrorKind, Read};
+
+use flate2::read::MultiGzDecoder;
+
+/// How many bytes are read to recognize a format: one header of tar.
+const HEAD_BYTES: u64 = 512;
+
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+/// Why the contents of a file cannot be read. It is the payload of an [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+pub enum ArchiveError {
+    /// The file has a known format that must be unpacked first. The text names it, and says how.
+    #[error("it is {0}")]
+    Unsupported(&'static str),
+    /// The gzip stream ends early.
+    #[error("the gzip data is truncated: the file is incomplete")]
+    Truncated,
+    /// The gzip stream is invalid, or fails its checksum.
+    #[error("the gzip data is corrupt: {0}")]
+    Corrupt(io::Error),
+}
+
+/// The contents of a file, decompressed if necessary.
+pub struct Unpacked {
+    /// The first bytes: enough to recognize a format, unless the contents are shorter.
+    pub head: Vec<u8>,
+    /// The bytes after `head`.
+    pub rest: Box<dyn Read>,
+    /// Whether the file is compressed.
+    pub is_gzip: bool,
+}
+
+impl Unpacked {
+    /// Starts to read a file.
+    ///
+    /// # Errors
+    /// Fails if `reader` does, or with an [`ArchiveError`]. Reading `rest` fails in the same ways.
+    pub fn new(mut reader: impl Read + 'static) -> io::Result<Self> {
+        let head = read_head(&mut reader)?;
+        let unpacked = if head.starts_with(&GZIP_MAGIC) {
+            let mut rest = Gunzip(MultiGzDecoder::new(io::Cursor::new(head).chain(reader)));
+            Self { head: read_head(&mut rest)?, rest: Box::new(rest), is_gzip: true }
+        } else {
+            Self { head, rest: Box::new(reader), is_gzip: false }
+        };
+        match describe(&unpacked.head) {
+            Some(format) => Err(io::Error::other(ArchiveError::Unsupported(format))),
+            None => Ok(unpacked),
+        }
+    }
+
+    /// Returns a reader of all the contents.
+    pub fn into_reader(self) -> impl Read {
+        io::Cursor::new(self.head).chain(self.rest)
+    }
+}
+
+fn read_head(reader: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    reader.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+/// Names the format that starts with these bytes, and its remedy.
+fn describe(head: &[u8]) -> Option<&'static str> {
+    let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
+    Some(match head {
+        [0x1f, 0x8b, ..] => "compressed with gzip twice: decompress it first, with `gzip -d`",
+        // The second form is a skippable frame, with which pzstd starts.
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+            "compressed with zstd: decompress it first, with `zstd -d`"
+        }
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] | [0x5d, 0, 0, ..] => {
+            "compressed with xz or lzma: decompress it first, with `xz -d`"
+        }
+        [0x04, 0x22, 0x4d, 0x18, ..] | [0x02, 0x21, 0x4c, 0x18, ..] => {
+            "compressed with lz4: decompress it first, with `lz4 -d`"
+        }
+        [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', b'Y', ..] => {
+            "compressed with bzip2: decompress it first, with `bzip2 -d`"
+        }
+        [b'P', b'K', 3, 4, ..] => "a zip archive: extract the file first, with `unzip`",
+        [b'7', b'z', 0xbc, 0xaf, ..] => "a 7z archive: extract the file first, with `7z x`",
+        _ if has(257, b"ustar\0") || has(257, b"ustar  \0") => {
+            "a tar archive: extract the file first, with `tar -xf`"
+        }
+        _ if has(0, b"age-encryption.org/") || has(0, b"-----BEGIN AGE ") => {
+            "encrypted with age: decrypt it first, with `age -d`"
+        }
+        _ if has(0, b"-----BEGIN PGP ") || is_session_key_packet(head) => {
+            "encrypted with OpenPGP: decrypt it first, with `gpg -d`"
+        }
+        _ if has(0, b"Salted__") => "encrypted with OpenSSL: decrypt it first, with `openssl enc -d`",
+        _ => return None,
+    })
+}
+
+/// Whether the bytes are the tag, length and version of the first packet of an encrypted OpenPGP message (RFC 9580).
+const fn is_session_key_packet(head: &[u8]) -> bool {
+    matches!(head, [0x84 | 0xc1, _, 3 | 6, ..] | [0x85 | 0xc1, _, _, 3 | 6, ..] | [0x8c | 0xc3, _, 4..=6, ..])
+}
+
+/// Decompresses all members of a gzip stream, and reports its faults as [`ArchiveError`]s.
+struct Gunzip<R>(MultiGzDecoder<R>);
+
+impl<R: Read> Read for Gunzip<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof => io::Error::other(ArchiveError::Truncated),
+            ErrorKind::InvalidInput => io::Error::other(ArchiveError::Corrupt(error)),
+            _ => error,
+        })
+    }
+}
