@@ -412,6 +412,51 @@ fn every_subcommand_alias_works_against_a_running_node() {
 }
 
 #[test]
+fn every_client_flag_has_an_environment_variable() {
+    let (node, dir) = (Solo::start(), tempfile::tempdir().unwrap());
+    let [token, empty] = ["token", "empty"].map(|name| dir.path().join(name).display().to_string());
+    let with = |variables: &[(&str, &str)], arguments: &[&str]| {
+        let mut command = node.command(arguments);
+        command.envs(variables.iter().copied());
+        command
+    };
+    let succeeds = |mut command: Command| {
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        stdout(&output)
+    };
+    succeeds(with(&[], &["role", "set", "all", "--read=", "--operator"]));
+    succeeds(with(&[], &["user", "set", "ann", "all"]));
+    std::fs::write(&token, succeeds(with(&[], &["token", "new", "ann"]))).unwrap();
+    std::fs::write(&empty, "\n").unwrap();
+    let file = ("LOGRAFT_TOKEN_FILE", token.as_str());
+    succeeds(with(&[file], &["auth", "enable"]));
+    assert!(succeeds(with(&[file, ("LOGRAFT_WRITE_OUT", "json")], &["get", "k"])).starts_with('{'));
+
+    let both = [file, ("LOGRAFT_TOKEN", "other")];
+    assert_contains(
+        &fails(with(&both, &["get", "k"]), INVALID_INPUT),
+        &["LOGRAFT_TOKEN and LOGRAFT_TOKEN_FILE"],
+    );
+    succeeds(with(&both, &["get", "k", "--token-file", &token]));
+    let line = fails(with(&[("LOGRAFT_TOKEN_FILE", &empty)], &["get", "k"]), INVALID_INPUT);
+    assert_contains(&line, &["LOGRAFT_TOKEN_FILE", "empty"]);
+
+    for name in
+        ["LOGRAFT_WRITE_OUT", "LOGRAFT_COMMAND_TIMEOUT", "LOGRAFT_DIAL_TIMEOUT", "LOGRAFT_INSECURE_TOKEN"]
+    {
+        assert_contains(
+            &fails(with(&[file, (name, "nonsense")], &["get", "k"]), BAD_ARGUMENTS),
+            &["nonsense"],
+        );
+        succeeds(with(&[file, (name, ""), ("LOGRAFT_TOKEN", "")], &["get", "k"]));
+        let mut offline = lograft(&["config"]);
+        offline.env(name, "nonsense");
+        succeeds(offline);
+    }
+}
+
+#[test]
 fn any_bytes_come_back_from_stdin_a_file_and_an_argument() {
     let node = Solo::start();
     let value = b"\0\r\n\xff\xfe";

@@ -5,11 +5,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::builder::OsStringValueParser;
+use clap::builder::{BoolishValueParser, OsStringValueParser};
 use clap::{Args, ValueEnum};
 use lograft_client::{HttpUrl, Options, TlsFiles};
 use lograft_config::parse_duration;
-use lograft_types::file;
+use lograft_types::{file, token};
 
 use super::exit::{Code, Failure};
 use super::output::{quoted, quoted_bytes};
@@ -48,21 +48,29 @@ pub struct ClientArgs {
     /// Private key of the client certificate (PEM)
     #[arg(long = "key", value_name = "FILE", env = "LOGRAFT_KEY", value_parser = OsStringValueParser::new())]
     pub own_key: Option<OsString>,
-    /// File containing the authentication token [default: the value of LOGRAFT_TOKEN]
+    /// File containing the authentication token [default: LOGRAFT_TOKEN_FILE, or the token in LOGRAFT_TOKEN]
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Allow sending the token over http:// to remote hosts; use only if the network is otherwise encrypted
-    #[arg(long)]
+    #[arg(long, env = unless_empty("LOGRAFT_INSECURE_TOKEN"), value_parser = BoolishValueParser::new())]
     pub insecure_token: bool,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
+    #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]
     pub write_out: Format,
     /// Request timeout [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    #[arg(env = unless_empty("LOGRAFT_COMMAND_TIMEOUT"))]
     pub command_timeout: Option<Duration>,
     /// Timeout per endpoint for connecting, and again for the handshake
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "2s")]
+    #[arg(env = unless_empty("LOGRAFT_DIAL_TIMEOUT"))]
     pub dial_timeout: Duration,
+}
+
+/// Returns the name of a flag's environment variable, unless that is empty: clap would parse the empty value.
+pub(super) fn unless_empty(variable: &'static str) -> Option<&'static str> {
+    std::env::var_os(variable).is_none_or(|value| !value.is_empty()).then_some(variable)
 }
 
 impl ClientArgs {
@@ -110,14 +118,13 @@ impl ClientArgs {
 
     /// Reads the token, if any. There is no `--token` flag, because all users of a machine can see command lines.
     fn token(&self) -> Result<Option<String>, String> {
-        let text = match &self.token_file {
-            Some(path) => {
-                let read = file::read_to_string(path);
-                read.map_err(|error| format!("cannot read {}: {error}", path.display()))?
-            }
-            None => std::env::var("LOGRAFT_TOKEN").unwrap_or_default(),
-        };
-        Ok(Some(text.trim().to_owned()).filter(|token| !token.is_empty()))
+        match &self.token_file {
+            Some(path) => token::read(path).map(Some),
+            None => token::from_variables(
+                std::env::var_os("LOGRAFT_TOKEN"),
+                std::env::var_os("LOGRAFT_TOKEN_FILE"),
+            ),
+        }
     }
 
     /// Returns the TLS file paths. An empty environment variable counts as unset.

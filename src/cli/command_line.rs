@@ -89,8 +89,8 @@ Client flags may also come before the subcommand: lograft --endpoints n1:2379 ge
 
 Environment:
   LOGRAFT_ENDPOINTS   endpoints for client subcommands (--endpoints takes precedence)
-  LOGRAFT_TOKEN       authentication token (or --token-file)
-  LOGRAFT_…           each flag of `serve`, in upper case: LOGRAFT_DATA_DIR for --data-dir
+  LOGRAFT_TOKEN       authentication token; or LOGRAFT_TOKEN_FILE, but not both
+  LOGRAFT_…           each client flag and each flag of `serve`: LOGRAFT_DATA_DIR for --data-dir
   NO_COLOR            disable colors (--color takes precedence)";
 
 const SERVE_EXAMPLES: &str = "\
@@ -131,9 +131,9 @@ pub struct Cli {
 }
 
 /// Builds the clap command. Client flags are also accepted before the subcommand, but only the help of client
-/// subcommands lists them.
+/// subcommands lists them, and only those read their environment variables.
 fn command() -> Command {
-    let early = client_flags().map(|flag| flag.global(true).hide(true));
+    let early = client_flags().map(|flag| flag.global(true).hide(true).env(None));
     Cli::command().args(early)
 }
 

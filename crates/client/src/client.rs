@@ -4,6 +4,8 @@ use std::env;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use lograft_types::token;
+
 use crate::{Error, Options, RawClient, TlsFiles};
 
 /// A client of a Lograft cluster.
@@ -69,6 +71,8 @@ impl From<RawClient> for Client {
 #[must_use]
 pub struct ClientBuilder {
     options: Options,
+    /// Why the token in the environment cannot be used.
+    token_error: Option<String>,
 }
 
 impl ClientBuilder {
@@ -81,7 +85,7 @@ impl ClientBuilder {
 
     /// Sets the bearer token, without any whitespace around it. It is sent only over TLS or loopback.
     pub fn token(mut self, token: impl AsRef<str>) -> Self {
-        self.options.token = Some(token.as_ref().trim().to_owned());
+        (self.options.token, self.token_error) = (Some(token.as_ref().trim().to_owned()), None);
         self
     }
 
@@ -115,15 +119,17 @@ impl ClientBuilder {
         self
     }
 
-    /// Applies `LOGRAFT_ENDPOINTS`, `LOGRAFT_TOKEN`, `LOGRAFT_CACERT`, `LOGRAFT_CERT` and `LOGRAFT_KEY`. A variable that
-    /// is unset or empty leaves its setting unchanged.
+    /// Applies `LOGRAFT_ENDPOINTS`, `LOGRAFT_TOKEN` or `LOGRAFT_TOKEN_FILE`, `LOGRAFT_CACERT`, `LOGRAFT_CERT` and
+    /// `LOGRAFT_KEY`. A variable that is unset or empty leaves its setting unchanged.
     pub fn env(mut self) -> Self {
         let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
         if let Some(endpoints) = variable("LOGRAFT_ENDPOINTS") {
             self = self.endpoints(&endpoints.to_string_lossy());
         }
-        if let Some(token) = variable("LOGRAFT_TOKEN") {
-            self = self.token(token.to_string_lossy());
+        match token::from_variables(variable("LOGRAFT_TOKEN"), variable("LOGRAFT_TOKEN_FILE")) {
+            Ok(Some(token)) => self = self.token(token),
+            Ok(None) => {}
+            Err(why) => self.token_error = Some(why),
         }
         let TlsFiles { cacert, cert, key } = &mut self.options.tls;
         for (name, path) in [("LOGRAFT_CACERT", cacert), ("LOGRAFT_CERT", cert), ("LOGRAFT_KEY", key)] {
@@ -137,6 +143,9 @@ impl ClientBuilder {
     /// # Errors
     /// [`Error::Invalid`] if an endpoint, a TLS file or the token is invalid, or the token would be sent unencrypted.
     pub fn build(self) -> Result<Client, Error> {
+        if let Some(why) = self.token_error {
+            return Err(Error::Invalid(why.into()));
+        }
         RawClient::new(&self.options).map(Client::from)
     }
 }

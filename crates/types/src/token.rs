@@ -3,6 +3,9 @@
 //! The client that generates a token keeps it; the cluster stores only its SHA-256. A token has 256 random bits, so it
 //! cannot be recovered from that hash.
 
+use std::ffi::OsString;
+use std::path::Path;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest as hash};
@@ -43,6 +46,37 @@ pub fn digest(token: &str) -> Result<String, &'static str> {
 /// Whether `text` is a valid prefix of a token digest: at most 64 lowercase hexadecimal digits.
 pub fn is_digest_prefix(text: &str) -> bool {
     text.len() <= DIGEST_CHARS && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// Reads a token from a file.
+///
+/// # Errors
+/// Fails if the file cannot be read or is empty. Without its token, a client would act as the user of its certificate.
+pub fn read(path: &Path) -> Result<String, String> {
+    let text = crate::file::read_to_string(path)
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    match text.trim() {
+        "" => Err(format!("the token file {} is empty", path.display())),
+        token => Ok(token.to_owned()),
+    }
+}
+
+/// Returns the token that the values of `LOGRAFT_TOKEN` and `LOGRAFT_TOKEN_FILE` give. An empty value counts as unset.
+///
+/// # Errors
+/// Fails if both are set, because they may belong to different users, or if [`read`] fails.
+pub fn from_variables(token: Option<OsString>, file: Option<OsString>) -> Result<Option<String>, String> {
+    let token =
+        token.map(|token| token.to_string_lossy().trim().to_owned()).filter(|token| !token.is_empty());
+    match (token, file.filter(|file| !file.is_empty())) {
+        (token, None) => Ok(token),
+        (None, Some(file)) => {
+            read(file.as_ref()).map(Some).map_err(|why| format!("LOGRAFT_TOKEN_FILE: {why}"))
+        }
+        (Some(_), Some(_)) => {
+            Err("LOGRAFT_TOKEN and LOGRAFT_TOKEN_FILE are both set: unset one of them".to_owned())
+        }
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use super::{ClientArgs, Format, config_file_flag, flag, given_settings};
+use crate::cli::args::unless_empty;
 use lograft_config::{SETTINGS, Setting};
 
 pub(super) const BACKUP_NOTES: &str = "\
@@ -62,6 +63,7 @@ pub struct RestoreArgs {
     pub drop_etcd_auth: bool,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
+    #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]
     pub write_out: Format,
     #[command(flatten)]
     pub settings: RestoreSettings,
@@ -74,6 +76,7 @@ pub struct VerifyArgs {
     pub path: PathBuf,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
+    #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]
     pub write_out: Format,
 }
 

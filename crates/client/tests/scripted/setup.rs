@@ -92,15 +92,23 @@ async fn a_client_takes_its_endpoints_and_token_from_the_environment() {
     }
     let (port, _) = node().await;
     let users = Users::enable(&port).await;
-    let run = async |cacert: &str| {
+    let (token, file) = (format!("{}\n", users.anns_token), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, &token).unwrap();
+    let (token, file) =
+        (("LOGRAFT_TOKEN", token.as_str()), ("LOGRAFT_TOKEN_FILE", file.path().to_str().unwrap()));
+    let run = async |variables: [(&str, &str); 2]| {
         let mut child = std::process::Command::new(env::current_exe().unwrap());
         child.args(["--exact", "setup::a_client_takes_its_endpoints_and_token_from_the_environment"]);
         child.env(IS_CHILD, "1").env("LOGRAFT_ENDPOINTS", port.address.to_string());
-        child.env("LOGRAFT_TOKEN", format!("{}\n", users.anns_token)).env("LOGRAFT_CACERT", cacert);
+        child.envs(variables);
         tokio::task::spawn_blocking(move || child.output()).await.unwrap().unwrap()
     };
-    let with_ca = run("ca.pem").await;
+    let with_ca = run([token, ("LOGRAFT_CACERT", "ca.pem")]).await;
     assert!(format!("{with_ca:?}").contains("no endpoint uses https://"), "{with_ca:?}");
-    let output = run("").await;
+    let with_both = run([token, file]).await;
+    assert!(format!("{with_both:?}").contains("are both set"), "{with_both:?}");
+    assert!(run([token, ("LOGRAFT_CACERT", "")]).await.status.success());
+    users.root.delete("child").await.unwrap();
+    let output = run([file, ("LOGRAFT_TOKEN", "")]).await;
     assert_eq!(text(&users.root, "child").await.as_deref(), Some("was here"), "{output:?}");
 }
