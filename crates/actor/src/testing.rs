@@ -230,6 +230,7 @@ impl State {
             applied_index: LogIndex::new(8),
             state_hash: 0xbeef,
             keys: self.store.len() as u64,
+            data_bytes: self.store.usage(&lograft_kv::KeyRange::default()).bytes,
             leases: self.store.lease_count() as u64,
             log_size_bytes: 1 << 20,
             snapshot_index: self.file.map_or(LogIndex::ZERO, |file| file.last.index),

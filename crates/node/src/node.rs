@@ -28,7 +28,7 @@ mod members;
 mod responses;
 mod step;
 
-use lograft_kv::Store;
+use lograft_kv::{KeyRange, Store};
 use lograft_raft::{Input, LogView, Raft};
 use lograft_storage::{LogReport, RecoveredLog};
 use lograft_types::{HardState, LogIndex, Membership, NodeId, mark};
@@ -422,6 +422,7 @@ impl Node {
             applied_index: self.applied(),
             state_hash: self.store().state_hash(),
             keys: self.store().len() as u64,
+            data_bytes: self.store().usage(&KeyRange::default()).bytes,
             leases: self.store().lease_count() as u64,
             log_size_bytes: self.credit.log_size_bytes(),
             snapshot_index: self.snapshots.newest().map_or(LogIndex::ZERO, |file| file.last.index),

@@ -314,6 +314,8 @@ pub struct Status {
     pub state_hash: u128,
     /// The number of keys in the store.
     pub keys: u64,
+    /// The total size of the keys and their values.
+    pub data_bytes: u64,
     /// The number of leases in the store.
     pub leases: u64,
     /// The total size of the log's files.

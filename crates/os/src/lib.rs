@@ -28,6 +28,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+pub mod cgroup;
 pub mod clock;
 pub mod file_system;
 pub mod host;

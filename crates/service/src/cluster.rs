@@ -13,6 +13,7 @@ use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::tasks::blocking;
 use lograft_kv::HistoryStatus;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
+use lograft_os::cgroup;
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
 use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId, Reason};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
-use crate::{Error, Reply, RequestContext, Service, auth, quote, validate};
+use crate::{Error, Reply, RequestContext, Service, auth, memory, quote, validate};
 
 /// The approximate size of one member's entry in a response.
 const MEMBER_BYTES: usize = 400;
@@ -112,6 +113,11 @@ impl Service {
             if node.disk_full { blocking(move || file_system::usage(files.dir())).await } else { None };
         let mut warnings = self.0.environment.warnings();
         warnings.extend(self.0.node.auth().and_then(|access| auth::expiry_warning(&access)));
+        let data = lograft_kv::Usage { keys: node.keys, bytes: node.data_bytes };
+        let history_limit_bytes = self.handle().feed().history().limit_bytes;
+        warnings.extend(
+            cgroup::memory_limit_bytes().and_then(|limit| memory::warning(limit, data, history_limit_bytes)),
+        );
         let latencies =
             Stage::ALL.into_iter().map(|stage| (stage, self.handle().metrics().p99(stage))).collect();
         let (version, ports) = (self.version(), self.0.environment.ports());

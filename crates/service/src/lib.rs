@@ -32,6 +32,7 @@ mod keep_alive;
 mod kv;
 mod lease;
 mod maintenance;
+mod memory;
 mod metrics;
 mod monitor;
 mod node;

@@ -1,0 +1,73 @@
+//! The memory limit of this process's control group, in cgroup v1 or v2. Not available on a simulated machine.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use crate::host::is_simulated;
+
+/// cgroup v1 reports "no limit" as a number just below 2^63.
+const UNLIMITED_BYTES: u64 = 1 << 62;
+
+/// Returns the lowest memory limit of this process's cgroup and its visible ancestors; `None` if there is none. Each
+/// call reads the limits again, because a running container can be resized.
+pub fn memory_limit_bytes() -> Option<u64> {
+    static FILES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        limit_files(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
+    });
+    if is_simulated() { None } else { lowest_limit(&FILES) }
+}
+
+fn lowest_limit(files: &[PathBuf]) -> Option<u64> {
+    let limits = files.iter().filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
+    limits.filter(|bytes| *bytes < UNLIMITED_BYTES).min()
+}
+
+/// Returns the files that may limit a process, given the contents of its `cgroup` and `mountinfo` in `/proc`.
+fn limit_files(cgroups: &str, mounts: &str) -> Vec<PathBuf> {
+    let has = |list: &str, item: &str| list.split(',').any(|listed| listed == item);
+    let files = |mount: &str| {
+        let fields: Vec<_> = mount.split(' ').collect();
+        let (root, mount_point, controller, name) = match fields[..] {
+            [_, _, _, root, point, .., "-", "cgroup2", _, _] => (root, point, "", "memory.max"),
+            [_, _, _, root, point, .., "-", "cgroup", _, options] if has(options, "memory") => {
+                (root, point, "memory", "memory.limit_in_bytes")
+            }
+            _ => return None,
+        };
+        let mut groups = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+        let (_, group) = groups.find(|(controllers, _)| has(controllers, controller))?;
+        // In a container, the root of the mount may be the container's own group.
+        let groups = Path::new(group).strip_prefix(root).ok()?.ancestors();
+        Some(groups.map(|group| Path::new(mount_point).join(group).join(name)).collect::<Vec<_>>())
+    };
+    mounts.lines().filter_map(files).flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_is_the_lowest_of_a_group_and_its_ancestors() {
+        let (v1, v2) = ("cgroup cgroup rw,memory", "cgroup2 cgroup2 rw");
+        let (v1_file, v2_file, none) = ("memory.limit_in_bytes", "memory.max", "9223372036854771712");
+        for (cgroups, root, kind, file, [top, parent, own], expected) in [
+            ("0::/a/b", "/", v2, v2_file, ["max", "5", "7"], Some(5)),
+            ("0::/a/b", "/", v2, v2_file, ["max", "max", "max"], None),
+            ("0::/", "/", v2, v2_file, ["9", "5", "7"], Some(9)),
+            ("5:cpu:/\n4:memory:/a/b\n0::/", "/", v1, v1_file, [none, none, "7"], Some(7)),
+            ("4:memory:/a/b", "/", v1, v1_file, [none, none, none], None),
+            ("4:memory:/docker/1", "/docker/1", v1, v1_file, ["9", "5", "7"], Some(9)),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::create_dir_all(dir.path().join("a/b")).unwrap();
+            for (group, limit) in [("", top), ("a", parent), ("a/b", own)] {
+                fs::write(dir.path().join(group).join(file), format!("{limit}\n")).unwrap();
+            }
+            let mounts = format!("40 36 0:36 {root} {} rw shared:9 - {kind}\n", dir.path().display());
+            assert_eq!(lowest_limit(&limit_files(cgroups, &mounts)), expected, "{cgroups}");
+        }
+    }
+}
