@@ -2,7 +2,15 @@
 
 use std::io::{IsTerminal, Write};
 
-use super::exit::{Code, Failure};
+use super::exit::{Code, Failure, print_stderr};
+
+/// Warns that a planned change, such as a "deletion", could not be undone.
+pub(super) fn warn_irreversible(change: &str) {
+    print_stderr(&format!(
+        "warning: this {change} cannot be undone: the history could not keep the old values; to be able to undo it, \
+         first export the keys, or see `lograft history keep`"
+    ));
+}
 
 /// Asks a yes-or-no question on stderr.
 ///

@@ -7,10 +7,10 @@ use std::os::unix::ffi::OsStrExt;
 use clap::Args;
 
 use super::args::{ClientArgs, Format};
-use super::confirm::confirm;
+use super::confirm::{confirm, warn_irreversible};
 use super::exit::{Code, Failure, print_stderr};
 use super::history::prefix_flag;
-use super::keys::{Columns, Target, bytes, print_list};
+use super::keys::{Columns, Target, bytes, print_list_with};
 use super::output::{self, quoted_bytes};
 use super::render::{self, undo::count_keys};
 use super::subcommands::{CtrlC, INTERRUPTED_WRITE, client, run, run_to_completion};
@@ -24,8 +24,8 @@ Examples:
   lograft del --prefix job/ --dry-run         print the keys that begin with job/, and delete nothing
   lograft del --prefix job/                   delete them; `lograft del job/ --prefix` does the same
 
-On a terminal, --prefix shows the number of keys and asks for confirmation. Afterwards it prints the `undo`
-command that restores the keys on stderr, or reports that the history could not keep them.";
+On a terminal, --prefix shows the number of keys and asks for confirmation. It warns first, also with --yes
+or --dry-run, if the deletion could not be undone. Afterwards it prints the `undo` command on stderr.";
 
 /// Keys deleted per request. This is half the server's limit, because other clients may add keys concurrently.
 const DELETE_BATCH_KEYS: u32 = 50_000;
@@ -94,7 +94,13 @@ async fn delete_key(client: &Client, args: &DelArgs, key: &OsStr) -> Result<(), 
 async fn dry_run(client: &Client, args: &DelArgs, prefix: &OsStr) -> Result<(), Failure> {
     let request = v1::ListRequest { prefix_bytes: bytes(prefix), ..Default::default() };
     let columns = if args.prev_kv { Columns::Both } else { Columns::Keys };
-    let count = print_list(client, request, 0, columns, args.client.write_out).await?;
+    let format = args.client.write_out;
+    let irreversible = is_irreversible(client, prefix).await?;
+    let render = |list| render::deletion_plan(format, list, !args.prev_kv, irreversible);
+    let count = print_list_with(client, request, 0, columns, format, render).await?;
+    if irreversible {
+        warn_irreversible("deletion");
+    }
     // Without a reader the list stops early, so the count is incomplete.
     if !output::is_closed() {
         print_stderr(&format!("dry run: would delete {}", count_keys(count)));
@@ -104,10 +110,17 @@ async fn dry_run(client: &Client, args: &DelArgs, prefix: &OsStr) -> Result<(), 
 
 async fn delete_prefix(client: &Client, args: &DelArgs, prefix: &OsStr) -> Result<(), Failure> {
     let mut ctrl_c = CtrlC::listen()?;
-    // With stderr redirected, the user would not see the question.
-    if !args.yes && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-        ctrl_c.interruptible(ask(client, prefix), "interrupted: nothing was changed").await?;
-    }
+    let warn_and_ask = async {
+        if is_irreversible(client, prefix).await? {
+            warn_irreversible("deletion");
+        }
+        // With stderr redirected, the user would not see the question.
+        if !args.yes && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
+            ask(client, prefix).await?;
+        }
+        Ok(())
+    };
+    ctrl_c.interruptible(warn_and_ask, "interrupted: nothing was changed").await?;
     let mut deletion = Deletion::default();
     let result = ctrl_c.interruptible(deletion.execute(client, args, prefix), INTERRUPTED_WRITE).await;
     let Deletion { report, revisions, was_retried } = deletion;
@@ -140,6 +153,21 @@ async fn delete_prefix(client: &Client, args: &DelArgs, prefix: &OsStr) -> Resul
         print_stderr(&ctrl_c.interruptible(advice, "").await.unwrap_or_else(|_| find_revisions()));
     }
     Ok(())
+}
+
+/// Whether the deletion of a prefix could not be undone.
+async fn is_irreversible(client: &Client, prefix: &OsStr) -> Result<bool, Error> {
+    let request = v1::HistoryStatusRequest { prefix_bytes: bytes(prefix), ..Default::default() };
+    match client.raw().is_irreversible(request).await {
+        // The deletion will be denied too, with an error that names the right permission.
+        Err(Error::Denied(_)) => Ok(false),
+        // A delete may work where a read does not, and is the remedy for a full disk.
+        Err(Error::Failed(why)) => {
+            print_stderr(&format!("warning: cannot tell whether this deletion can be undone: {why}"));
+            Ok(false)
+        }
+        result => result,
+    }
 }
 
 /// Shows how many keys have the prefix, and asks for confirmation unless there are none.

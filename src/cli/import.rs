@@ -15,10 +15,10 @@ use std::path::PathBuf;
 use std::pin::pin;
 
 use clap::Args;
-use lograft_client::Client;
+use lograft_client::{Client, v1};
 
 use super::args::ClientArgs;
-use super::confirm::confirm;
+use super::confirm::{confirm, warn_irreversible};
 use super::exit::{Code, Failure, print_stderr};
 use super::output::{self, quoted_bytes};
 use super::render::undo::count_keys;
@@ -124,7 +124,17 @@ fn check_selection(contents: &Contents, prune: bool) -> Result<(), Failure> {
 
 /// Plans the import. Asks for confirmation if it removes most keys, as a wrong or truncated file would.
 async fn confirmed_plan(client: &Client, contents: &Contents, args: &ImportArgs) -> Result<Plan, Failure> {
-    let plan = Plan::new(client, contents, args.prune).await?;
+    let mut plan = Plan::new(client, contents, args.prune).await?;
+    let change = v1::HistoryStatusRequest {
+        prefix_bytes: contents.common_prefix().to_vec().into(),
+        replaced_keys: plan.replaced.keys,
+        replaced_bytes: plan.replaced.bytes,
+        ..Default::default()
+    };
+    if change.replaced_keys > 0 && client.raw().is_irreversible(change).await? {
+        plan.irreversible = true;
+        warn_irreversible("import");
+    }
     if plan.kept_leased > 0 {
         print_stderr(&format!("--prune keeps {} with a lease", count_keys(plan.kept_leased)));
     }
@@ -143,8 +153,8 @@ async fn confirmed_plan(client: &Client, contents: &Contents, args: &ImportArgs)
 /// Prints the outcome, and fails unless all changes were written.
 fn report(args: &ImportArgs, contents: &Contents, plan: &Plan, applied: Applied) -> Result<(), Failure> {
     let prefix = if contents.prefix.is_empty() { contents.common_prefix() } else { &contents.prefix };
-    let undo =
-        revert_command(b"", prefix, &args.client, &applied.revisions).filter(|_| !applied.is_uncertain);
+    let undo = revert_command(b"", prefix, &args.client, &applied.revisions)
+        .filter(|_| !applied.is_uncertain && !plan.irreversible);
     let format = args.client.write_out;
     output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;
     if let Some(failure) = applied.failure {

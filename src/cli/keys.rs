@@ -439,12 +439,25 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
 }
 
 /// Prints at most `limit` keys (0 for no limit), page by page, all at one revision. Returns how many it printed.
-pub async fn print_list(
+async fn print_list(
+    client: &Client,
+    request: v1::ListRequest,
+    limit: u64,
+    columns: Columns,
+    format: Format,
+) -> Result<usize, Failure> {
+    let render = |list| render::list(format, list, columns == Columns::Keys);
+    print_list_with(client, request, limit, columns, format, render).await
+}
+
+/// Like [`print_list`]. `render` gets the whole list, without the keys that were already printed page by page.
+pub(super) async fn print_list_with(
     client: &Client,
     mut request: v1::ListRequest,
     limit: u64,
     columns: Columns,
     format: Format,
+    render: impl FnOnce(v1::ListResponse) -> Vec<u8>,
 ) -> Result<usize, Failure> {
     request.keys_only = columns == Columns::Keys;
     let mut whole = v1::ListResponse::default();
@@ -484,7 +497,7 @@ pub async fn print_list(
             return Ok(count);
         }
     };
-    output::print_stored(format, &render::list(format, whole, request.keys_only))?;
+    output::print_stored(format, &render(whole))?;
     if incomplete {
         let message = "too many keys to sort in one response: narrow the range with a longer --prefix, --start \
                        and --end, or --min-mod-revision";

@@ -258,6 +258,22 @@ pub fn list(format: Format, answer: v1::ListResponse, keys_only: bool) -> Vec<u8
     }
 }
 
+/// Renders the keys that a deletion would remove, like [`list`]. The JSON also says whether it could be undone.
+pub fn deletion_plan(format: Format, keys: v1::ListResponse, keys_only: bool, irreversible: bool) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct PlanDoc<T> {
+        #[serde(flatten)]
+        list: T,
+        undoable: bool,
+    }
+    let undoable = !irreversible;
+    match format {
+        Format::Json if keys_only => line(&PlanDoc { list: json::keys_only(&keys), undoable }).into(),
+        Format::Json => line(&PlanDoc { list: keys, undoable }).into(),
+        Format::Simple | Format::Table => list(format, keys, keys_only),
+    }
+}
+
 /// Summarizes the statuses and their findings in one line.
 pub fn verdict(asked: &[Inquiry<'_>], findings: &[Finding]) -> String {
     let statuses: Vec<_> = asked.iter().filter_map(|asked| asked.answer.as_ref().ok()).collect();

@@ -270,6 +270,8 @@ fn history_cases() -> Vec<Case> {
         future("History/Compact", "revision:1000000", &[OPERATE]),
         case("History/SetLimit", "limit_bytes:67108864", &[OPERATE]),
         case("History/Status", "", ANY_USER),
+        case("History/Status", "prefix:'k/' replaced_keys:1 replaced_bytes:1", ANY_USER),
+        case("History/Status", "prefix:'k/'", METADATA),
     ]);
     cases
 }

@@ -408,6 +408,20 @@ def test_deletions_are_conditional_and_can_be_undone(page, cluster):
         page.script("document.getElementById('toasts').replaceChildren()")
 
 
+def test_a_deletion_that_cannot_be_undone_says_so_and_offers_no_undo(page, cluster):
+    cluster.set_many({"lost/a": "a", "lost/b": "b"})
+    for route, label in (("lost/a", "Delete key"), ("lost/", "Delete 1 key")):
+        page.open(f"keys/{route}")
+        # A low limit would evict the history that the other tests share.
+        with page.intercepting(pattern="/v1/history/status", status=200, body={"irreversible": True}):
+            page.press("Delete")
+            page.wait_for_text("dialog", "This cannot be undone")
+        page.press(label)
+        page.wait_for_text("#toasts", "Deleted")
+        assert "Undo" not in page.text("#toasts")
+        page.script("document.getElementById('toasts').replaceChildren()")
+
+
 def test_exports_equal_those_of_the_command_line(page, cluster):
     cluster.set_many({f"out/text/{at:04}": f'é "{at}"\r\n' for at in range(1100)} | {b"out/\xff": BINARY})
     page.open("keys/out/")

@@ -249,6 +249,32 @@ async fn the_undo_command_covers_all_batches_or_is_not_offered() {
 }
 
 #[tokio::test]
+async fn a_change_that_could_not_be_undone_warns_beforehand() {
+    const WARNING: &str = "cannot be undone: the history could not keep the old values";
+    let shell = Shell::start().await;
+    shell.ok("lograft history keep 1MiB").await;
+    for key in ["big/a", "big/b", "big/c", "small/a"] {
+        shell.client.set(key, vec![b'v'; 400_000]).await.expect("a write");
+    }
+    let import = |keys: &str| format!("echo '{{{keys}}}' | lograft import - --prefix big/ --prune");
+    let keeps_most = "lograft export --prefix big/ | head -n 2 | lograft import - --prefix big/ --prune";
+    for (command, undoable) in [
+        ("lograft del --prefix small/", true),
+        ("lograft del --prefix big/", false),
+        (keeps_most, true),
+        (&import(r#""big/a":1"#), false),
+    ] {
+        let (_, errors) = shell.exits(0, &format!("{command} --dry-run")).await;
+        assert_eq!(errors.contains(WARNING), !undoable, "{command}: {errors}");
+        assert_eq!(shell.json(&format!("{command} --dry-run")).await["undoable"], undoable, "{command}");
+    }
+    let (_, errors) = shell.exits(3, &import(r#""big/a":1"#)).await;
+    assert!(errors.contains(WARNING) && errors.contains("nothing was changed"), "{errors}");
+    let (_, errors) = shell.exits(0, "lograft del --prefix big/ --yes").await;
+    assert!(errors.contains(WARNING) && !errors.contains("run:"), "{errors}");
+}
+
+#[tokio::test]
 async fn a_debounced_watch_runs_its_command_once_for_many_keys() {
     const REPORT: &str = "sh -c 'echo $LOGRAFT_WATCH_REVISION $LOGRAFT_WATCH_EVENT $(cat)'";
     let shell = Shell::start().await;

@@ -8,17 +8,17 @@ use std::fmt;
 use bytes::Bytes;
 use lograft_kv::{
     ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
-    Selection, Store,
+    Selection, Store, Usage,
 };
 use lograft_node::limits::MIB;
-use lograft_node::{Consistency, Header};
+use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
 
 use crate::admission::Work;
 use crate::authorizer::{Freshness, Permission};
 use crate::kv::PAIR_OVERHEAD_BYTES;
-use crate::offload::{past_cost_bytes, search};
+use crate::offload::{past_cost_bytes, scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, validate};
 
 /// The lowest limit that can be set for the history. Watches read the history, so even one that keeps up needs some.
@@ -348,6 +348,40 @@ impl Service {
         self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::Confirmed).await?;
         let feed = self.handle().feed();
         Ok(Reply { value: feed.history(), header: feed.present() })
+    }
+
+    /// Whether a change to the keys with a prefix could be undone. It deletes them all, unless `replaced` gives the
+    /// usage of those that it deletes or overwrites.
+    ///
+    /// # Errors
+    /// Fails if the caller is not authenticated, asks about all keys of a prefix that it may neither read nor write, or
+    /// no leader responds in time.
+    pub async fn can_undo(
+        &self,
+        context: &RequestContext,
+        prefix: Bytes,
+        replaced: Option<Usage>,
+    ) -> Result<bool, Error> {
+        self.deny_unauthenticated(context)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let (range, auth) = (KeyRange::prefix(&prefix), store.enabled_access());
+        let permission = match replaced.is_some() || Permission::Undo(&range).check(context, auth).is_ok() {
+            true => Permission::Authenticated,
+            false => Permission::Read(&range),
+        };
+        self.0.authorizer.authorize_in(context, auth, permission)?;
+        let cost_bytes = replaced.map_or_else(|| scan_cost_bytes(&store, &range), |_| 0);
+        let fits = search(context, cost_bytes, move || match replaced {
+            Some(replaced) => store.can_undo_replace(&prefix, replaced),
+            None => store.can_undo_delete(&range),
+        })
+        .await?;
+        // Deleting on a full disk evicts the history.
+        let is_full = |blocker: &WriteBlocker| {
+            matches!(blocker, WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. })
+        };
+        Ok(fits && !self.handle().status().await?.write_blockers.iter().any(is_full))
     }
 
     /// Sets the limit of the history for the whole cluster, in bytes; 0 restores the default.

@@ -6,6 +6,7 @@ use std::future::ready;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use lograft_client::{Client, Entry, Error, Reason, key};
+use lograft_kv::Usage;
 use serde::Serialize;
 
 use super::file::{Contents, Invalid};
@@ -46,6 +47,10 @@ pub(super) struct Plan {
     pub(super) unchanged: usize,
     /// How many keys `--prune` keeps because they have a lease.
     pub(super) kept_leased: usize,
+    /// The keys that are changed or removed, with their present values.
+    pub(super) replaced: Usage,
+    /// Whether the history could not keep those values.
+    pub(super) irreversible: bool,
 }
 
 impl Plan {
@@ -84,10 +89,10 @@ impl Plan {
         while let Some(entry) = stored.try_next().await? {
             match missing.remove(entry.key()) {
                 Some(value) if value == entry.value() => plan.unchanged += 1,
-                Some(value) => plan.push(Action::Change, entry.key(), value, entry.revision()),
+                Some(value) => plan.replace(Action::Change, &entry, value),
                 None if !prune || contents.leased.contains(entry.key()) => {}
                 None if entry.lease().is_some() => plan.kept_leased += 1,
-                None => plan.push(Action::Remove, entry.key(), &Bytes::new(), entry.revision()),
+                None => plan.replace(Action::Remove, &entry, &Bytes::new()),
             }
         }
         for (key, value) in missing {
@@ -95,6 +100,12 @@ impl Plan {
         }
         plan.changes.sort_by_key(|change| (change.action == Action::Remove, change.key.clone()));
         Ok(plan)
+    }
+
+    fn replace(&mut self, action: Action, stored: &Entry, value: &Bytes) {
+        self.replaced.keys += 1;
+        self.replaced.bytes += (stored.key().len() + stored.value().len()) as u64;
+        self.push(action, stored.key(), value, stored.revision());
     }
 
     fn push(&mut self, action: Action, key: &[u8], value: &Bytes, compared_revision: u64) {

@@ -57,11 +57,17 @@ pub(super) fn plan(format: Format, plan: &Plan) -> String {
         #[serde(flatten)]
         counts: Counts,
         atomic: bool,
+        undoable: bool,
         keys: Vec<ChangeDoc<'a>>,
     }
     let (counts, transactions) = (Counts::new(&plan.changes, plan.unchanged), batches(&plan.changes).len());
     if format == Format::Json {
-        return line(&PlanDoc { counts, atomic: transactions <= 1, keys: documents(&plan.changes) });
+        return line(&PlanDoc {
+            counts,
+            atomic: transactions <= 1,
+            undoable: !plan.irreversible,
+            keys: documents(&plan.changes),
+        });
     }
     let keys = keys(format, &plan.changes, |action| match action {
         Action::Add => "add",

@@ -93,8 +93,15 @@ pub(super) async fn undo(call: Call, _: Parts, query: Query, _: Bytes) -> Handle
 }
 
 /// Returns the size and extent of the history.
-pub(super) async fn status(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
-    Ok(respond::json(StatusCode::OK, &call.history_status(v1::HistoryStatusRequest {}).await?))
+pub(super) async fn status(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let number = |name| query.number(name).map(Option::unwrap_or_default);
+    let request = v1::HistoryStatusRequest {
+        prefix_bytes: query.bytes("prefix"),
+        replaced_keys: number("replaced_keys")?,
+        replaced_bytes: number("replaced_bytes")?,
+        ..Default::default()
+    };
+    Ok(respond::json(StatusCode::OK, &call.history_status(request).await?))
 }
 
 /// Sets the limit of the history. The parameter is required, because a return to the default may discard history.

@@ -141,7 +141,8 @@ pub(super) const CHANGES: Operation =
         .request("ChangesRequest", selection!("limit", "values", "page_token", "serializable"));
 
 pub(super) const HISTORY_STATUS: Operation =
-    json("getHistoryStatus", "Show the size and extent of the history", "HistoryStatusResponse");
+    json("getHistoryStatus", "Show the size and extent of the history", "HistoryStatusResponse")
+        .request("HistoryStatusRequest", &["prefix", "replaced_keys", "replaced_bytes"]);
 
 pub(super) const HISTORY_LIMIT: Operation =
     json("setHistoryLimit", "Set the size limit of the history", "SetHistoryLimitResponse")

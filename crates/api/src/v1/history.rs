@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
-use lograft_kv::{KeyDiff, KeyRange, Metadata, PastChange, Version};
+use lograft_kv::{KeyDiff, KeyRange, Metadata, PastChange, Usage, Version};
 use lograft_proto::v1;
 use lograft_service::{
     Changes, ChangesToken, Diff, Error, Reply, Since, Undo, UndoAction, UndoKey, UndoProgress,
@@ -102,10 +102,15 @@ impl Call {
 
     pub(crate) async fn history_status(
         self,
-        _: v1::HistoryStatusRequest,
+        request: v1::HistoryStatusRequest,
     ) -> Result<v1::HistoryStatusResponse, Error> {
         let Reply { header: reply_header, value: status } =
             self.service().history_status(&self.context).await?;
+        let prefix = bound("prefix", (request.prefix, request.prefix_bytes), self.limits())?;
+        let replaced = Usage { keys: request.replaced_keys, bytes: request.replaced_bytes };
+        let replaced = (replaced != Usage::default()).then_some(replaced);
+        let has_change = replaced.is_some() || !prefix.is_empty();
+        let irreversible = has_change && !self.service().can_undo(&self.context, prefix, replaced).await?;
         Ok(v1::HistoryStatusResponse {
             header: header(reply_header),
             size_bytes: status.size_bytes,
@@ -114,6 +119,7 @@ impl Call {
             oldest_revision: status.oldest_revision.get(),
             oldest_time_ms: status.oldest_time_ms,
             compacted_revision: status.compacted.get(),
+            irreversible,
         })
     }
 

@@ -93,7 +93,16 @@ impl RawClient {
     /// # Errors
     /// See [`Error`].
     pub async fn history_status(&self) -> Result<v1::HistoryStatusResponse, Error> {
-        self.read("/lograft.v1.History/Status", &v1::HistoryStatusRequest {}).await
+        self.read("/lograft.v1.History/Status", &v1::HistoryStatusRequest::default()).await
+    }
+
+    /// Whether the change that a request describes could not be undone.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn is_irreversible(&self, request: v1::HistoryStatusRequest) -> Result<bool, Error> {
+        let status: v1::HistoryStatusResponse = self.read("/lograft.v1.History/Status", &request).await?;
+        Ok(status.irreversible)
     }
 
     /// Sets the maximum size of the history for the whole cluster; 0 restores the default.

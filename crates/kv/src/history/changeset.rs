@@ -36,6 +36,15 @@ impl Size {
         Self { record_bytes: allocated_bytes(MAX_NAME_BYTES), value_bytes: 0 }
     }
 
+    /// Returns an upper bound on the size of a changeset that replaces keys with this usage.
+    pub(super) const fn for_usage(replaced: crate::Usage) -> Self {
+        Self {
+            record_bytes: Self::for_longest_user().record_bytes
+                + replaced.keys * (RECORD_BYTES + ALLOCATION_BYTES),
+            value_bytes: replaced.keys * VALUE_BYTES + replaced.bytes,
+        }
+    }
+
     /// Adds a record, with the value that it retains.
     pub(super) fn add_record(&mut self, key: &[u8], stored: Option<&StoredValue>) {
         self.record_bytes += RECORD_BYTES + allocated_bytes(Key::heap_bytes(key));

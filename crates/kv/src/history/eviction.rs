@@ -111,6 +111,15 @@ impl History {
         group.is_none_or(|group| self.accounts.all.has_room(group, size, self.limit_bytes(data, rest)))
     }
 
+    /// Whether a revision that replaced keys with this prefix and usage now would keep their values.
+    pub(crate) fn has_room_for_usage(&self, prefix: &[u8], replaced: crate::Usage, data: DataSize) -> bool {
+        self.accounts.all.has_room(
+            Group::for_key(prefix),
+            Size::for_usage(replaced),
+            self.limit_bytes(data, data),
+        )
+    }
+
     /// Appends the changeset of the next revision, if any, and evicts what exceeds the limits after the data has changed
     /// from `before` to `now`. Returns the number of records visited.
     ///

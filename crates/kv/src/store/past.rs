@@ -16,6 +16,7 @@ use crate::effect::Page;
 use crate::history::changeset::{Author, Before, Record, Version};
 use crate::history::{Compacted, HistoryStatus};
 use crate::key::Key;
+use crate::ordered_map::Usage;
 use crate::selection::{KeyRange, Selection, Sort};
 use crate::state_hash::pair_hash;
 use crate::stored_value::StoredValue;
@@ -102,6 +103,14 @@ impl Store {
     /// Later writes can still evict them. Scans the range.
     pub fn can_undo_delete(&self, range: &KeyRange) -> bool {
         self.history.has_room_for_deletion(self.range(range), self.data_size())
+    }
+
+    /// Like [`Self::can_undo_delete`], for a change that deletes or overwrites only some keys with a prefix. It is an
+    /// estimate from their number and size. O(log n).
+    pub fn can_undo_replace(&self, prefix: &[u8], replaced: Usage) -> bool {
+        let all = self.usage(&KeyRange::default());
+        let replaced = Usage { keys: replaced.keys.min(all.keys), bytes: replaced.bytes.min(all.bytes) };
+        self.history.has_room_for_usage(prefix, replaced, self.data_size())
     }
 
     /// Whether history or tombstones await eviction at a time, in milliseconds since the Unix epoch. Every command evicts

@@ -6,7 +6,7 @@ import { count, parentOf, plural, showKey, size } from "./format.js";
 import { timeline } from "./history.js";
 import { canRead, canWrite } from "./session.js";
 import { exportDialog, importDialog } from "./transfer.js";
-import { undoDialog } from "./undo.js";
+import { undoDialog, undoOutlook } from "./undo.js";
 import { button, empty, facts, notice, openDialog, toast } from "./widgets.js";
 
 const POLL_MS = 2000;
@@ -35,7 +35,7 @@ export function paneHead(key, ...actions) {
  * Deletes the folder unless one of its keys was written after `revision`. Returns the revisions and the key count.
  * For a large folder, the check and each batch are separate requests, so a write between them is deleted too.
  */
-async function deleteUnchanged(prefix, { keys, header: { revision } }, dialog) {
+async function deleteUnchanged(prefix, { keys, header: { revision } }, canUndo, dialog) {
   if (keys <= DELETE_BATCH_KEYS) {
     const prefix64 = btoa(prefix);
     const done = await txn({
@@ -55,7 +55,8 @@ async function deleteUnchanged(prefix, { keys, header: { revision } }, dialog) {
   for (let batch; !batch || batch.more; ) {
     dialog.progress(`${count(result.deleted)} of ${plural(keys, "key")}`, result.deleted, keys);
     batch = await deleteBatch().catch((error) => {
-      throw new Error(`stopped after ${plural(result.deleted, "key")}, which History can undo: ${error.message}`);
+      const remedy = canUndo ? ", which History can undo" : "";
+      throw new Error(`stopped after ${plural(result.deleted, "key")}${remedy}: ${error.message}`);
     });
     result.revisions.push(batch.header.revision);
     result.deleted += batch.deleted;
@@ -68,11 +69,12 @@ function deleteDialog(prefix, changed) {
   dialog.prepare(async () => {
     const folder = await get("/v1/tree", { prefix, limit: 1 }, dialog.signal);
     if (!folder.keys) return { body: h("p", "The folder has no keys."), cancel: "Close" };
+    const { canUndo, note } = await undoOutlook({ prefix }, "the values", dialog.signal);
     const run = async () => {
-      const { revisions, deleted } = await deleteUnchanged(prefix, folder, dialog);
+      const { revisions, deleted } = await deleteUnchanged(prefix, folder, canUndo, dialog);
       const undo = () =>
         undoDialog({ prefix, from_revision: revisions[0] - 1, to_revision: revisions.at(-1) }, changed);
-      toast(`Deleted ${plural(deleted, "key")}`, { undo: deleted > 0 && undo });
+      toast(`Deleted ${plural(deleted, "key")}`, { undo: canUndo && deleted > 0 && undo });
       changed();
     };
     return {
@@ -84,11 +86,8 @@ function deleteDialog(prefix, changed) {
           `: ${plural(folder.keys, "key")} of ${size(folder.size_bytes)}.`,
         ),
         folder.keys > DELETE_BATCH_KEYS &&
-          notice(
-            "warning",
-            "This takes several steps, and may exceed what history can keep. Stop the clients that write here, and export the folder first.",
-          ),
-        h("p.soft", "You can undo this as long as history keeps the values."),
+          notice("warning", "This takes several steps. Stop the clients that write here first."),
+        note,
       ],
       actions: [{ label: `Delete ${plural(folder.keys, "key")}`, tone: "danger", run }],
     };

@@ -7,7 +7,7 @@ import { createEditor } from "./editor.js";
 import { paneHead } from "./folder.js";
 import { count, fileName, parentOf, parseKey, sameBytes, sentence, showKey, size } from "./format.js";
 import { canRead, canWrite, session } from "./session.js";
-import { undoNow } from "./undo.js";
+import { undoNow, undoOutlook } from "./undo.js";
 import {
   button,
   confirmDiscard,
@@ -59,17 +59,23 @@ function saveDialog(key, base, value, saved) {
   });
 }
 
-function deleteDialog(key, { mod_revision }, deleted, undone) {
-  const run = async () => {
+function deleteDialog(key, { mod_revision, value }, deleted, undone) {
+  const run = async (canUndo) => {
     const done = await txn({ compare: [isAt(key, mod_revision)], success: [{ delete: { key64: btoa(key) } }] });
     if (!done.succeeded)
       throw new Error("the key has changed meanwhile, so it was not deleted: close this dialog to see its new value");
-    toast(`Deleted ${showKey(key)}`, { undo: () => undoNow({ key, revision: done.header.revision }).then(undone) });
+    const undo = () => undoNow({ key, revision: done.header.revision }).then(undone);
+    toast(`Deleted ${showKey(key)}`, { undo: canUndo && undo });
     deleted();
   };
-  openDialog("Delete this key?").show({
-    body: [h("p", h("code.key", showKey(key))), h("p.soft", "You can undo this as long as history keeps the value.")],
-    actions: [{ label: "Delete key", tone: "danger", run }],
+  const dialog = openDialog("Delete this key?");
+  dialog.prepare(async () => {
+    const change = { prefix: key, replaced_keys: 1, replaced_bytes: key.length + value.length };
+    const { canUndo, note } = await undoOutlook(change, "the value", dialog.signal);
+    return {
+      body: [h("p", h("code.key", showKey(key))), note],
+      actions: [{ label: "Delete key", tone: "danger", run: () => run(canUndo) }],
+    };
   });
 }
 

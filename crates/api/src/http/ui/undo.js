@@ -1,9 +1,9 @@
 // Undo. A selection has the parameters of POST /v1/undo: a key or a prefix, and a revision or a period.
 
-import { events } from "./api.js";
+import { events, get } from "./api.js";
 import { h } from "./dom.js";
 import { count, keyOf, plural, showKey } from "./format.js";
-import { badge, openDialog, toast } from "./widgets.js";
+import { badge, notice, openDialog, toast } from "./widgets.js";
 
 const MAX_LISTED = 100;
 
@@ -15,6 +15,15 @@ const ACTIONS = {
   SKIP_CHANGED: ["changed later", "", "to leave alone"],
   SKIP_LEASE_EXPIRED: ["lease ended", "", "to leave alone"],
 };
+
+/** Whether a deletion could be undone, and the note that says so. `change` has the parameters of the history's status. */
+export async function undoOutlook(change, values, signal) {
+  const { irreversible } = await get("/v1/history/status", change, signal);
+  const note = irreversible
+    ? notice("warning", `This cannot be undone: history could not keep ${values}. Export first to have a copy.`)
+    : h("p.soft", `You can undo this as long as history keeps ${values}.`);
+  return { canUndo: !irreversible, note };
+}
 
 /** Runs an undo, or its dry run, to the end. */
 async function run(selection, signal, progress) {
