@@ -77,8 +77,22 @@ differences! {
         REQUEST_SIZE: "A value may have 1.5 MiB and a request 2 MiB. In etcd the whole write must fit into 1.5 MiB.",
             "Both of Lograft's APIs share `--max-value-bytes` and `--max-request-bytes`.";
         WRITE_SIZE: "A DeleteRange, or a transaction that can write, is refused if its ranges cover more than 100,000 \
-            keys or it would return more than 3 MiB. Reads have no such limit.",
+            keys or it would return more than 3 MiB.",
             "Every node applies the write in one step, and all other writes wait for it.";
+        READ_SIZE: "A read-only transaction is refused if it would visit more than a million keys besides its \
+            largest range. A sorted, filtered or past range visits all its keys, whatever its limit.",
+            "One request must not occupy a node for minutes.";
+        UNREAD_RESPONSE: "If a client pauses within a large range or revision that is then compacted, its call fails \
+            in the middle of the message. A stream that stays unread for a minute is reset with CANCEL.",
+            "The response is read from the history as the client receives it, and is never held whole.";
+        LARGE_REVISION: "The gateway sends a revision of more than 2 MiB as one line, but in several HTTP chunks.",
+            "The revision is never held whole.";
+        LAGGING_NODE: "A node that has been unable to apply committed entries for 3 seconds ends its watches, \
+            keep-alives, waiting locks and observers as UNAVAILABLE, and refuses new ones.",
+            "Its clients then move to a node that is up to date.";
+        UNAUTHENTICATED_WATCH: "Without a valid token, the responses that cancel watches have an empty header, and \
+            the stream fails after `--request-timeout`. A stream also fails when its token is revoked.",
+            "Only users may learn the revision, or keep a stream open.";
         TXN_SIZE: "Besides etcd's 128 entries per list, a transaction may have 512 comparisons and operations in total, \
             and 16 levels.",
             "This bounds the time to validate, authorize and apply it.";
