@@ -477,8 +477,15 @@ async fn a_watch_from_before_a_restore_is_sent_to_the_revision_of_the_restore() 
 
 #[tokio::test(start_paused = true)]
 async fn a_large_revision_is_read_from_the_history_one_fragment_at_a_time() {
-    // A compaction at the revision removes its previous values, and a later one the revision itself.
-    for compaction in [None, Some(0), Some(1)] {
+    // A compaction at the revision removes only its previous values.
+    type Loss = fn(Revision) -> Command;
+    let losses: [Option<Loss>; 4] = [
+        None,
+        Some(|revision| Command::Compact { revision }),
+        Some(|revision| Command::Compact { revision: revision.next() }),
+        Some(|_| Command::LimitHistory { limit_bytes: MIN_HISTORY_BYTES }),
+    ];
+    for loss in losses {
         let fixture = Fixture::with_auth().await;
         fixture.fill(1).await;
         let delete = Op::DeleteRange { range: KeyRange::default(), prev_kv: false };
@@ -489,8 +496,8 @@ async fn a_large_revision_is_read_from_the_history_one_fragment_at_a_time() {
         };
         assert!(unsent_bytes > 10 * LARGE_BYTES && fixture.admission.reserved_bytes() < LARGE_BYTES);
         fixture.fill(2).await;
-        if let Some(later) = compaction {
-            fixture.apply(Command::Compact { revision: Revision::new(deleted.get() + later) }).await;
+        if let Some(loss) = loss {
+            fixture.apply(loss(deleted)).await;
             pause().await;
             // The feed drops the history from before a compaction when it next publishes.
             fixture.fill(3).await;

@@ -62,8 +62,6 @@ impl LargeRevision {
     /// The client has a part of the revision, so any error must end the stream. The client can then resume the watch,
     /// and learns whether the revision was compacted.
     pub(super) async fn next(&mut self, watch: &mut Watch) -> Result<Fragment, Error> {
-        let compacted =
-            || Error::new(Reason::NodeLagging, "the revision was compacted while it was being sent");
         let (start, mut bytes) = (watch.subscription.watcher.position(), FRAGMENT_BYTES);
         let fragment = loop {
             // Reserve first, so that no fragment is in memory during a wait.
@@ -86,19 +84,21 @@ impl LargeRevision {
 
     async fn read(&self, watch: &mut Watch) -> Result<Fragment, Error> {
         let is_first = watch.subscription.watcher.position().is_whole();
-        let mut changes = Vec::new();
-        while changes.is_empty() && watch.subscription.watcher.position().complete < self.revision {
-            watch.subscription.queue.turn().await;
-            // With a limit of 0 bytes, a read ends after one revision.
-            let batch = match watch.subscription.read(0)? {
-                HistoryRead::ChangeBatch(batch) => Some(batch),
-                HistoryRead::Behind => watch.read_behind(0).await?,
-                HistoryRead::Nothing | HistoryRead::Early(_) | HistoryRead::Unfinished => None,
-            };
-            changes = batch.map_or_else(Vec::new, |batch| batch.changes);
-            watch.subscription.queue.spend(POLL_COST_BYTES + size_bytes(&changes));
-        }
+        watch.subscription.queue.turn().await;
+        // With a limit of one byte, a read ends after one revision.
+        let batch = match watch.subscription.read(1)? {
+            HistoryRead::ChangeBatch(batch) => Some(batch),
+            HistoryRead::Behind => watch.read_behind(1).await?,
+            HistoryRead::Nothing | HistoryRead::Early(_) | HistoryRead::Unfinished => None,
+        };
+        let changes =
+            batch.map(|batch| batch.changes).filter(|changes| !changes.is_empty()).ok_or_else(compacted)?;
+        watch.subscription.queue.spend(POLL_COST_BYTES + size_bytes(&changes));
         watch.reauthorize().await?;
         Ok(Fragment { changes, is_first, is_last: watch.subscription.watcher.position().is_whole() })
     }
+}
+
+fn compacted() -> Error {
+    Error::new(Reason::NodeLagging, "the revision was compacted while it was being sent")
 }

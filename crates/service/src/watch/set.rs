@@ -440,7 +440,12 @@ impl<T: Clone + Send> WatchSet<T> {
             WatchUpdate::LargeRevision(member.id, member.tag.clone(), large.unsent_bytes)
         };
         self.outbox.push_back(((header, update), ResponsePermit::default()));
-        self.large = (large.unsent_bytes > 0).then_some((subscription, large));
+        if large.unsent_bytes > 0 {
+            self.large = Some((subscription, large));
+        } else {
+            // The watch is the first in `awake`. The others are read before its next revision.
+            self.awake.rotate_left(1);
+        }
         Ok(())
     }
 
