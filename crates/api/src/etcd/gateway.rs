@@ -7,7 +7,6 @@ mod documents;
 mod json;
 mod known_fields;
 
-use std::convert::Infallible;
 use std::future::ready;
 
 use axum::body::Body;
@@ -171,17 +170,20 @@ async fn stream_response(
         Some(first) => stream::iter([Ok(first)]).chain(messages).boxed(),
         None => stream::empty().boxed(),
     };
-    let lines = stream::unfold(Some((call, descriptor, messages)), |state| async {
-        let (call, descriptor, mut messages) = state?;
+    let lines = stream::unfold(Some((call, descriptor, messages, false)), |state| async {
+        let (call, descriptor, mut messages, is_within_line) = state?;
         Some(match messages.next().await? {
-            Ok(piece) => (
-                json::write_piece(&call, descriptor.clone(), piece).await,
-                Some((call, descriptor, messages)),
-            ),
-            Err(failure) => (error_line(&failure.status()), None),
+            Ok(piece) => {
+                let text = json::write_piece(&call, descriptor.clone(), piece).await;
+                let is_within_line = !text.ends_with(b"\n");
+                (Ok(text), Some((call, descriptor, messages, is_within_line)))
+            }
+            // The line cannot be completed, so abort the response.
+            Err(failure) if is_within_line => (Err(failure.status()), None),
+            Err(failure) => (Ok(error_line(&failure.status())), None),
         })
     });
-    let mut response = respond::stream(JSON, Body::from_stream(lines.map(Ok::<_, Infallible>)));
+    let mut response = respond::stream(JSON, Body::from_stream(lines));
     // Some clients parse each HTTP chunk as one document. Only a large revision takes several.
     response.extensions_mut().insert(WholeFrames);
     Ok(response)
