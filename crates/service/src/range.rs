@@ -24,7 +24,7 @@ use crate::admission::Work;
 use crate::authorizer::Permission;
 use crate::history::View;
 use crate::kv::PAIR_OVERHEAD_BYTES;
-use crate::offload::{Slot, is_large, search};
+use crate::offload::{offload, search};
 use crate::parked::Parked;
 use crate::stream::StreamPermission;
 use crate::{Error, Reply, RequestContext, Service, validate};
@@ -187,21 +187,13 @@ impl Scanner {
 
     /// Returns the next chunk, and the cursor after it.
     async fn read(&self) -> Result<(Vec<KeyValue>, Cursor), Error> {
-        let view = async || match self.view.take() {
-            Some(store) => Ok(store),
-            None => self.service.0.node.await_view(&self.context).await,
+        let store = match self.view.take() {
+            Some(store) => store,
+            None => self.service.0.node.await_view(&self.context).await?,
         };
-        let (mut store, mut cursor, mut slot) = (view().await?, self.cursor.clone(), None);
-        if is_large(cursor.cost_bytes(&store)) {
-            self.view.put(store);
-            slot = Some(Slot::acquire(self.context.reservation.tenant()).await);
-            store = view().await?;
-        }
+        let (cost_bytes, mut cursor) = (self.cursor.cost_bytes(&store), self.cursor.clone());
         let read = move || (cursor.next(&store), cursor, store);
-        let (pairs, cursor, store) = match slot {
-            Some(slot) => slot.run(read).await,
-            None => read(),
-        };
+        let (pairs, cursor, store) = offload(&self.context, cost_bytes, read).await;
         self.view.put(store);
         let compacted = |Compacted| {
             let revision = cursor.revision;

@@ -371,11 +371,17 @@ impl Run {
 
     /// Returns the view of the remaining range. If the client has paused, it is a new one with the undo's own writes.
     async fn take_view(&self) -> Result<(View, PoolPermit), Error> {
-        let (context, range) = (self.context.next_step(), self.remaining.clone());
+        let range = self.remaining.clone();
         if let Some((store, slot)) = self.view.take() {
             return Ok((View { header: self.progress.header, store, range }, slot));
         }
-        let slot = self.service.undo_slot(&context).await?;
+        // An undo that has begun waits for as long as it takes.
+        let slot = loop {
+            if let Ok(slot) = self.service.undo_slot(&self.context.next_step()).await {
+                break slot;
+            }
+        };
+        let context = self.context.next_step();
         Ok((self.service.view_range(&context, range, Consistency::Linearizable).await?, slot))
     }
 
