@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lograft_types::{LeaseId, MAX_NAME_BYTES, Revision};
 
+use super::group::Group;
 use crate::effect::VersionedValue;
 use crate::key::Key;
 use crate::selection::KeyRange;
@@ -199,6 +200,8 @@ enum Records {
         records: Arc<[Record]>,
         /// The positions of the records, in key order.
         by_key: Arc<[u32]>,
+        /// Eviction needs it for each changeset that it removes behind this one.
+        group: Group,
     },
 }
 
@@ -225,14 +228,23 @@ impl Changeset {
             is_repeated
         });
         if repeated.is_empty() {
+            let group = Group::for_keys(records.iter().map(|record| &*record.key));
             return Self {
                 author,
-                records: Records::Many { records: records.into(), by_key: by_key.into() },
+                records: Records::Many { records: records.into(), by_key: by_key.into(), group },
             };
         }
         repeated.sort_unstable();
         let distinct = records.into_iter().enumerate().filter(|(at, _)| repeated.binary_search(at).is_err());
         Self::new(author, &mut distinct.map(|(_, record)| record).collect())
+    }
+
+    /// Returns the group of the keys. O(1).
+    pub(super) fn group(&self) -> Group {
+        match &self.records {
+            Records::One(record) => Group::for_key(&record.key),
+            Records::Many { group, .. } => *group,
+        }
     }
 
     /// Returns the records in the order of their operations.
@@ -260,7 +272,7 @@ impl Changeset {
     pub(crate) fn find(&self, key: &[u8]) -> Option<&Record> {
         match &self.records {
             Records::One(record) => (*record.key == *key).then_some(record),
-            Records::Many { records, by_key } => {
+            Records::Many { records, by_key, .. } => {
                 let found = by_key.binary_search_by(|at| (*records[*at as usize].key).cmp(key)).ok()?;
                 Some(&records[by_key[found] as usize])
             }
@@ -272,7 +284,7 @@ impl Changeset {
         match &self.records {
             Records::One(record) if range.contains(&record.key) => &[0],
             Records::One(_) => &[],
-            Records::Many { records, by_key } => {
+            Records::Many { records, by_key, .. } => {
                 let key = |at: &u32| &*records[*at as usize].key;
                 let from_start = &by_key[by_key.partition_point(|at| *key(at) < *range.start)..];
                 &from_start[..from_start.partition_point(|at| range.contains(key(at)))]

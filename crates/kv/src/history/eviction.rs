@@ -75,7 +75,7 @@ impl History {
 
     /// Charges a changeset that joins the log or, from a snapshot, the archive. Returns its group.
     pub(super) fn charge(&mut self, revision: Revision, changeset: &Changeset) -> Group {
-        let (group, size) = (Group::for_changeset(changeset), changeset.size());
+        let (group, size) = (changeset.group(), changeset.size());
         let accounts = Arc::make_mut(&mut self.accounts);
         accounts.all.add(group, size);
         if revision <= self.settings.retention.old {
@@ -131,7 +131,7 @@ impl History {
         mut max_work: usize,
     ) -> usize {
         if let Some(mut changeset) = changeset {
-            let (group, size) = (Group::for_changeset(&changeset), changeset.size());
+            let (group, size) = (changeset.group(), changeset.size());
             // Otherwise it would evict others, only to be evicted next.
             if !self.accounts.all.has_room(group, size, self.limit_bytes(before, now)) {
                 changeset.drop_values();
@@ -162,7 +162,7 @@ impl History {
         while let Some(last) = self.settings.retention.expired(self.settings.time_ms) {
             let (mut old, mut usage) = (self.settings.retention.old, self.accounts.old.clone());
             for (revision, changeset) in self.all_after(old).take_while(|(revision, _)| *revision <= last) {
-                usage.add(Group::for_changeset(changeset), changeset.size());
+                usage.add(changeset.group(), changeset.size());
                 (old, work) = (revision, work + changeset.records().len());
                 if work >= max_work {
                     break;
@@ -193,7 +193,7 @@ impl History {
         while work < max_work
             && let Some((usage, last)) = self.exceeded(data)
         {
-            let first = self.log.get(0).map_or(Group::MIXED, Group::for_changeset);
+            let first = self.log.get(0).map_or(Group::MIXED, Changeset::group);
             let largest = usage.largest(first);
             let drops_values = first != largest && usage.is_mostly_values(largest);
             work += if let Some((revision, changeset)) = self.archive.pop(largest) {
@@ -219,10 +219,10 @@ impl History {
     pub(crate) fn evict(&mut self, through: Revision) -> usize {
         let mut work = 0;
         while let Some((revision, changeset)) = self.archive.pop_through(through) {
-            work += self.discard(Group::for_changeset(&changeset), revision, &changeset);
+            work += self.discard(changeset.group(), revision, &changeset);
         }
         while self.floor < through
-            && let Some(group) = self.log.get(0).map(Group::for_changeset)
+            && let Some(group) = self.log.get(0).map(Changeset::group)
         {
             work += self.evict_first(group);
         }
@@ -247,7 +247,7 @@ impl History {
             return 0;
         };
         mark!(HistoryValuesDropped);
-        let (group, values) = (Group::for_changeset(changeset), Size { record_bytes: 0, ..changeset.size() });
+        let (group, values) = (changeset.group(), Size { record_bytes: 0, ..changeset.size() });
         for record in changeset.records() {
             let (hash, line_bytes) = ChangeLine::value_share(revision, record);
             self.hash_sum = self.hash_sum.wrapping_sub(hash);

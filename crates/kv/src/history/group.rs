@@ -3,8 +3,6 @@
 use itertools::Itertools;
 use twox_hash::XxHash3_64;
 
-use super::changeset::Changeset;
-
 /// First words are hashed into this many groups, which bounds the cost of finding the largest.
 const HASHED_GROUPS: usize = 64;
 
@@ -28,9 +26,5 @@ impl Group {
 
     pub(super) fn for_keys<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Self {
         keys.map(Self::for_key).all_equal_value().unwrap_or(Self::MIXED)
-    }
-
-    pub(super) fn for_changeset(changeset: &Changeset) -> Self {
-        Self::for_keys(changeset.records().iter().map(|record| &*record.key))
     }
 }
