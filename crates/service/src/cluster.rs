@@ -333,7 +333,7 @@ impl Service {
     }
 
     /// On a follower, asks the leader for its reasons to reject forwarded writes. Concurrent checks share one request.
-    async fn leader_blockers(&self, status: &Status) -> Vec<String> {
+    pub(crate) async fn leader_blockers(&self, status: &Status) -> Vec<String> {
         let leader = status.leader.filter(|leader| *leader != status.header.node);
         let Some(leader) = status.members.iter().find(|member| Some(member.id) == leader) else {
             return Vec::new();

@@ -14,6 +14,7 @@ use lograft_node::limits::MIB;
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
+use tokio::time::timeout_at;
 
 use crate::admission::Work;
 use crate::authorizer::{Freshness, Permission};
@@ -377,11 +378,13 @@ impl Service {
             None => store.can_undo_delete(&range),
         })
         .await?;
-        // Deleting on a full disk evicts the history.
+        // Deleting while the leader rejects other writes evicts the history.
         let is_full = |blocker: &WriteBlocker| {
             matches!(blocker, WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. })
         };
-        Ok(fits && !self.handle().status().await?.write_blockers.iter().any(is_full))
+        let status = self.handle().status().await?;
+        let at_leader = timeout_at(context.deadline, self.leader_blockers(&status)).await.unwrap_or_default();
+        Ok(fits && !status.write_blockers.iter().any(is_full) && at_leader.is_empty())
     }
 
     /// Sets the limit of the history for the whole cluster, in bytes; 0 restores the default.

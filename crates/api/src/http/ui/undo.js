@@ -18,7 +18,12 @@ const ACTIONS = {
 
 /** Whether a deletion could be undone, and the note that says so. `change` has the parameters of the history's status. */
 export async function undoOutlook(change, values, signal) {
-  const { irreversible } = await get("/v1/history/status", change, signal);
+  // A deletion may work where this read does not, and is the remedy for a full disk.
+  const status = await get("/v1/history/status", change, signal).catch((error) => {
+    if (signal.aborted) throw error;
+  });
+  if (!status) return { canUndo: false, note: notice("warning", "It is unknown whether this can be undone.") };
+  const { irreversible } = status;
   const note = irreversible
     ? notice("warning", `This cannot be undone: history could not keep ${values}. Export first to have a copy.`)
     : h("p.soft", `You can undo this as long as history keeps ${values}.`);
