@@ -14,7 +14,7 @@ storage:
   className: ""
 
 resources:
-  requests: {cpu: 250m, memory: 256Mi}
+  requests: {cpu: 250m, memory: 512Mi}
 
 # Name of a secret with ca.crt and each pod's NAME.crt and NAME.key. Enables TLS on the client and peer ports:
 #     lograft cert all lograft-0 lograft-1 lograft-2 \

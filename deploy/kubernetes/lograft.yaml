@@ -135,7 +135,7 @@ spec:
             tcpSocket: {port: metrics}
             periodSeconds: 10
             failureThreshold: 6
-          resources: {"requests":{"cpu":"250m","memory":"256Mi"}}
+          resources: {"requests":{"cpu":"250m","memory":"512Mi"}}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -1,8 +1,9 @@
 //! Evicts the history when disk space runs out.
 //!
 //! Deleted values move into the history, and stay in every snapshot. Deleting would then free no space, and the cluster
-//! would not accept writes again until an operator compacted it. A full disk alone evicts only what the
-//! default retention adds for recent revisions, so that overwriting a few keys cannot stop the writes of a small disk.
+//! would not accept writes again until an operator compacted it. A nearly full disk alone evicts the oldest
+//! revisions of all prefixes, and only while recent ones make the history large. Otherwise overwriting a few keys could
+//! stop the writes of a small disk.
 
 use lograft_kv::{Command, Store};
 use lograft_types::Revision;
