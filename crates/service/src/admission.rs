@@ -165,6 +165,7 @@ struct Held {
     body_bytes: usize,
     /// The memory reserved for the next part of the response.
     response: ResponsePermit,
+    is_revoked: bool,
 }
 
 /// Memory reserved for response bytes, released on drop. Small responses need none, so their permit is empty.
@@ -302,7 +303,12 @@ impl Connection {
     ) -> Result<Reservation, Error> {
         let request = self.take(account, REQUEST_OVERHEAD_BYTES + head_bytes)?;
         self.calls.fetch_add(usize::from(!account.is_stream()), Ordering::Relaxed);
-        let held = Mutex::new(Held { request, body_bytes: 0, response: ResponsePermit::default() });
+        let held = Mutex::new(Held {
+            request,
+            body_bytes: 0,
+            response: ResponsePermit::default(),
+            is_revoked: false,
+        });
         Ok(Reservation(Arc::new(ReservationState { connection: Arc::clone(self), account, held })))
     }
 
@@ -427,7 +433,14 @@ impl Reservation {
     /// Releases the request memory of a stream whose caller has lost permission. The client may never read the error,
     /// so the release cannot wait for the stream to close.
     pub(crate) fn revoke(&self) {
-        drop(self.held().request.split(usize::MAX));
+        let mut held = self.held();
+        held.is_revoked = true;
+        drop(held.request.split(usize::MAX));
+    }
+
+    /// Whether the request is a stream whose caller has lost permission. Its unread responses should be dropped.
+    pub fn is_revoked(&self) -> bool {
+        self.held().is_revoked
     }
 
     /// Reserves memory for a response if it is available now and no earlier request is waiting for it.

@@ -65,13 +65,14 @@ pub(crate) struct OutgoingBody {
     /// The most bytes that are passed to the HTTP library at once.
     part_bytes: usize,
     request: OpenRequest,
-    reservation: Option<Reservation>,
     /// Set while the body waits to be polled. The HTTP library stops polling while the client's flow-control window is
     /// full, so a waiting body counts as not read by the client.
     unpolled: Option<Unread>,
     /// The bytes of all frames so far.
     total_bytes: usize,
-    /// The end of a large response, while it waits for the data to be written.
+    /// Whether the body has had to wait for a frame, as a stream does.
+    has_waited: bool,
+    /// The end of the response, while it waits for the data to be written.
     end: Option<Option<Frame<Bytes>>>,
 }
 
@@ -81,15 +82,18 @@ impl OutgoingBody {
         request: OpenRequest,
         reservation: Option<Reservation>,
     ) -> Self {
+        if let Some(reservation) = reservation {
+            request.0.reservation.get_or_init(|| reservation);
+        }
         let unpolled = Some(request.0.count_unread(UNPOLLED_BYTES));
         Self {
             body,
             rest: Bytes::new(),
             part_bytes: PART_BYTES,
             request,
-            reservation,
             unpolled,
             total_bytes: 0,
+            has_waited: false,
             end: None,
         }
     }
@@ -110,7 +114,13 @@ impl OutgoingBody {
         let sent = Sent {
             bytes: value.clone(),
             _unread: self.request.0.count_unread(size_bytes),
-            _held: self.reservation.clone().map(|reservation| (ResponsePermit::default(), reservation)),
+            _held: self
+                .request
+                .0
+                .reservation
+                .get()
+                .cloned()
+                .map(|reservation| (ResponsePermit::default(), reservation)),
         };
         *value = HeaderValue::from_maybe_shared(Bytes::from_owner(sent)).expect("the value is unchanged");
         // HPACK never indexes a sensitive value. Its table would keep the reservation for the life of the connection.
@@ -118,14 +128,14 @@ impl OutgoingBody {
     }
 
     /// Whether the end of the response must wait until its data is written. The HTTP library cannot reset a stream
-    /// whose response it has received in full.
-    const fn is_large(&self) -> bool {
-        self.total_bytes > DEFAULT_WINDOW_BYTES
+    /// whose response it has received in full. A small unary response is exempt, because waiting costs it a write.
+    const fn delays_end(&self) -> bool {
+        self.has_waited || self.total_bytes > DEFAULT_WINDOW_BYTES
     }
 
     /// Returns [`Self::end`]: the trailers, or `None`.
     fn poll_end(&mut self, context: &Context<'_>) -> Poll<Option<Frame<Bytes>>> {
-        if self.is_large() {
+        if self.delays_end() {
             self.request.0.on_read.register(context.waker());
             if self.request.0.unread.total() > 0 {
                 return Poll::Pending;
@@ -149,9 +159,11 @@ impl Body for OutgoingBody {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         self.unpolled = None;
         if self.rest.is_empty() && self.end.is_none() {
-            match ready!(Pin::new(&mut self.body).poll_frame(context)).transpose()?.map(Frame::into_data) {
+            let frame = Pin::new(&mut self.body).poll_frame(context);
+            self.has_waited |= frame.is_pending();
+            match ready!(frame).transpose()?.map(Frame::into_data) {
                 Some(Ok(bytes)) => {
-                    let held = self.reservation.as_ref().map(|reservation| {
+                    let held = self.request.0.reservation.get().map(|reservation| {
                         self.request.0.connection.reset_flood_counter();
                         (reservation.take_response_permit(bytes.len()), reservation.clone())
                     });
@@ -173,7 +185,7 @@ impl Body for OutgoingBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream() && !self.is_large()
+        self.rest.is_empty() && self.body.is_end_stream() && !self.delays_end()
     }
 
     fn size_hint(&self) -> SizeHint {

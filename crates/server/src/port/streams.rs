@@ -8,10 +8,14 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
+use lograft_service::Reservation;
 use tokio::time::sleep;
 use tracing::debug;
 
 use super::usage::ConnectionUsage;
+
+/// How often a stream with unread bytes checks whether its caller has lost permission.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The executor of one connection's streams.
 #[derive(Clone, Debug)]
@@ -25,16 +29,23 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamE
     fn execute(&self, stream: F) {
         // The library starts a stream's task right after it has passed the stream's request to the service.
         let (request, period) = (self.usage.last_request(), self.unread_timeout / 2);
-        let (mut stream, mut timer) = (Box::pin(stream), None);
+        let (interval, mut waited) = (period.min(CHECK_INTERVAL), Duration::ZERO);
+        let (mut stream, mut timer, mut was_revoked) = (Box::pin(stream), None, false);
         tokio::spawn(poll_fn(move |context| {
             if stream.as_mut().poll(context).is_ready() {
                 return Poll::Ready(());
             }
             // Most streams never wait with unread bytes, and so never need the timer.
             while let Some(request) = request.as_ref().filter(|request| request.unread.total() > 0) {
-                ready!(timer.get_or_insert_with(|| Box::pin(sleep(period))).as_mut().poll(context));
-                timer = None;
-                if request.unread.next_period() == 2 {
+                ready!(timer.get_or_insert_with(|| Box::pin(sleep(interval))).as_mut().poll(context));
+                (timer, waited) = (None, waited + interval);
+                let is_stale = waited >= period && {
+                    waited = Duration::ZERO;
+                    request.unread.next_period() == 2
+                };
+                // A client that reads gets one interval to receive the denial.
+                let is_revoked = request.reservation.get().is_some_and(Reservation::is_revoked);
+                if std::mem::replace(&mut was_revoked, is_revoked) || is_stale {
                     debug!("resetting stream: the client is not reading its response");
                     return Poll::Ready(());
                 }

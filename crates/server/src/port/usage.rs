@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use futures_util::task::AtomicWaker;
 use lograft_actor::rate_limited_log::RateLimitedLog;
+use lograft_service::Reservation;
 use tracing::warn;
 
 /// The counters of one connection.
@@ -38,6 +39,8 @@ pub(super) struct RequestUsage {
     pub(super) unread: UnreadBytes,
     /// Woken whenever bytes have been read.
     pub(super) on_read: AtomicWaker,
+    /// Set once the response has begun, if the request was admitted.
+    pub(super) reservation: OnceLock<Reservation>,
 }
 
 /// A guard that counts a request as open, from the arrival of its headers until its response body is dropped.
@@ -62,7 +65,7 @@ impl ConnectionUsage {
         self.begun.fetch_add(1, Ordering::Relaxed);
         self.open.fetch_add(1, Ordering::Relaxed);
         let (connection, unread, on_read) = (Arc::clone(self), UnreadBytes::default(), AtomicWaker::new());
-        let request = Arc::new(RequestUsage { connection, unread, on_read });
+        let request = Arc::new(RequestUsage { connection, unread, on_read, reservation: OnceLock::new() });
         *self.started.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&request);
         OpenRequest(request)
     }

@@ -10,7 +10,7 @@ use lograft_proto::CLUSTER_ID;
 use tokio::task::JoinSet;
 
 use super::endings::{long_timeout_limits, long_timeouts, released};
-use super::wire::{Http2Connection, PROTOCOLS, Protocol, RawRequest, framed, store, until};
+use super::wire::{Http2Connection, PROTOCOLS, Protocol, RawRequest, TIMEOUT, framed, store, until};
 use super::*;
 use crate::port::connection::Timeouts;
 
@@ -97,8 +97,10 @@ async fn an_unread_refusal_of_a_request_that_was_not_admitted_has_a_time_limit()
     let timeouts = Timeouts { unread: Duration::from_millis(100), idle: hour, ..Timeouts::default() };
     let port = Port::open_with(long_timeout_limits(), 9, timeouts).await;
     let mut connection = Http2Connection::open(port.address).await;
-    let _unread = connection.begin(&for_another_cluster()).await;
-    connection.closed().await;
+    let (_response, mut request) = connection.begin(&for_another_cluster()).await;
+    let reset =
+        tokio::time::timeout(TIMEOUT, std::future::poll_fn(|context| request.poll_reset(context))).await;
+    assert_eq!(reset.expect("the stream is reset in time").unwrap(), h2::Reason::CANCEL);
 }
 
 /// A transaction whose comparison always fails: it would update the key `k`, but gets it instead.

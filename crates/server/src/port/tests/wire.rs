@@ -133,7 +133,7 @@ impl RawRequest {
 pub(super) struct Http2Connection {
     sender: SendRequest<Bytes>,
     window: Option<oneshot::Sender<()>>,
-    task: JoinSet<()>,
+    _task: JoinSet<()>,
 }
 
 impl Http2Connection {
@@ -154,7 +154,7 @@ impl Http2Connection {
         });
         // The settings can change only after the first ones were acknowledged.
         pings.ping(h2::Ping::opaque()).await.unwrap();
-        Self { sender, window: Some(window), task }
+        Self { sender, window: Some(window), _task: task }
     }
 
     /// Sends the head of a request.
@@ -165,11 +165,6 @@ impl Http2Connection {
 
     pub(super) fn open_window(&mut self) {
         self.window = None;
-    }
-
-    /// Waits until the server has closed the connection.
-    pub(super) async fn closed(&mut self) {
-        tokio::time::timeout(TIMEOUT, self.task.join_next()).await.expect("the connection is closed");
     }
 }
 
