@@ -285,7 +285,7 @@ impl<T: Clone + Send> WatchSet<T> {
         );
         let compacted = self.feed().history().compacted;
         if start.is_some_and(|start| start < compacted) {
-            self.end(subscription, WatchUpdate::Compacted(id, compacted));
+            self.end(subscription, WatchUpdate::Compacted(id, compacted.max(restored)));
             return Ok(());
         }
         self.awake.push_back(subscription);
