@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::{ArgGroup, Args};
 
 use super::args::{ClientArgs, Format, parse_revision};
-use super::confirm::confirm;
+use super::confirm::{confirm, warn_irreversible};
 use super::exit::{Code, Failure, print_stderr};
 use super::history::{Period, Selection, prefix_flag, suggest_oldest_revision};
 use super::output::{self, quoted_bytes};
@@ -81,6 +81,9 @@ pub fn undo(args: &UndoArgs) -> Result<(), Failure> {
         let plan = plan(&client, args).await?;
         if plan.keys.is_empty() {
             args.selection.suggest_prefix(&client).await;
+        }
+        if plan.irreversible {
+            warn_irreversible("undo");
         }
         if args.dry_run {
             return print(render::plan(format, &plan, usize::MAX));
@@ -212,9 +215,9 @@ impl Progress {
         Ok(())
     }
 
-    /// The shell command that reverts this undo. `None` if it wrote nothing, or if its revisions are unknown.
+    /// The shell command that reverts this undo. `None` if it wrote nothing, cannot be undone, or has unknown revisions.
     fn reverse_command(&self, args: &UndoArgs) -> Option<String> {
-        if self.was_resumed {
+        if self.was_resumed || self.report.irreversible {
             return None;
         }
         let selection = &args.selection;

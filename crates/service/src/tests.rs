@@ -515,3 +515,15 @@ async fn a_large_revision_is_read_from_the_history_one_fragment_at_a_time() {
         assert!(matches!(updates.try_next().await, Ok(Some(WatchUpdate::Events(..)))));
     }
 }
+
+#[tokio::test]
+async fn an_undo_reports_beforehand_whether_it_can_be_undone() {
+    for limit_bytes in [0, MIN_HISTORY_BYTES] {
+        let fixture = Fixture::with_auth().await;
+        let from = fixture.apply(Command::LimitHistory { limit_bytes }).await;
+        fixture.fill(1).await;
+        let undo = Undo { range: KeyRange::default(), since: Since::Revision(from), to: None, dry_run: true };
+        let mut responses = fixture.service.undo(&fixture.context("ann").await, undo).await.unwrap();
+        assert_eq!(responses.try_next().await.unwrap().unwrap().is_irreversible, limit_bytes > 0);
+    }
+}

@@ -12,7 +12,7 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use lograft_actor::tenants::PoolPermit;
 use lograft_kv::{
     Attachment, Command, Compacted, Compare, CompareTarget, Effect, KeyDiff, KeyRange, Op, OpEffect, Operand,
-    Ordering, Privilege, Store, StoredValue, Txn, Version, VersionedValue,
+    Ordering, Privilege, Store, StoredValue, Txn, Usage, Version, VersionedValue,
 };
 use lograft_node::limits::MIB;
 use lograft_node::{Consistency, Header};
@@ -60,6 +60,8 @@ pub struct UndoProgress {
     pub total_keys: u64,
     /// Whether all writes fit into one transaction.
     pub is_atomic: bool,
+    /// Whether the history would not keep the values that the undo deletes or overwrites.
+    pub is_irreversible: bool,
     /// The next keys, in key order.
     pub keys: Vec<UndoKey>,
 }
@@ -106,6 +108,18 @@ struct Step {
     value: Option<StoredValue>,
     /// The key's mod_revision in the view; 0 if it does not exist there.
     expected: Revision,
+}
+
+/// The summary of a plan.
+#[derive(Debug, Default)]
+struct Summary {
+    total_keys: u64,
+    /// Whether the writes need several transactions.
+    is_split: bool,
+    /// The keys that are deleted or overwritten.
+    replaced: Usage,
+    /// The first key that the user may not write. The other fields then cover only the keys before it.
+    forbidden: Option<Bytes>,
 }
 
 /// The actions that one pass over the range carries out.
@@ -172,10 +186,9 @@ impl Plan {
         lease != LeaseId::NONE && found.is_none_or(|found| found.granted_revision >= mod_revision)
     }
 
-    /// Checks that the history has everything that the plan needs. Returns the number of keys, whether they fit into
-    /// one transaction, and the first key that the user may not write, if any.
-    fn check(&self, store: &Store, range: &KeyRange) -> Result<(u64, bool, Option<Bytes>), Compacted> {
-        let (mut total_keys, mut is_atomic, mut size) = (0, true, TxnSize::default());
+    /// Checks that the history has everything that the plan needs.
+    fn check(&self, store: &Store, range: &KeyRange) -> Result<Summary, Compacted> {
+        let (mut summary, mut size) = (Summary::default(), TxnSize::default());
         let auth = store.enabled_access().zip(self.user.as_deref());
         let may_write =
             |range: KeyRange| auth.is_none_or(|(access, user)| access.has(user, &Privilege::Write(range)));
@@ -184,12 +197,18 @@ impl Plan {
             let step = step?;
             if step.report.action.is_write() && !may_write_all && !may_write(KeyRange::only(&step.report.key))
             {
-                return Ok((total_keys, is_atomic, Some(step.report.key)));
+                return Ok(Summary { forbidden: Some(step.report.key), ..summary });
             }
-            total_keys += 1;
-            is_atomic &= !step.report.action.is_write() || size.add(&step);
+            summary.total_keys += 1;
+            if step.report.action.is_write() {
+                summary.is_split |= !size.add(&step);
+                if let Some(stored) = store.get(&step.report.key) {
+                    summary.replaced.keys += 1;
+                    summary.replaced.bytes += (step.report.key.len() + stored.value().len()) as u64;
+                }
+            }
         }
-        Ok((total_keys, is_atomic, None))
+        Ok(summary)
     }
 
     /// Returns the steps of the next response: the writes of one transaction, or a limited number of skipped keys.
@@ -287,14 +306,23 @@ impl Service {
         let user = self.0.authorizer.authorize_in(context, auth, Permission::Authenticated)?.map(Arc::from);
         let plan = Plan { from, to, user };
         let checked = plan.clone();
-        let (total_keys, is_atomic, forbidden) = view
+        let Summary { total_keys, is_split, replaced, forbidden } = view
             .read(context, from, view.scan_cost_bytes(), move |store, range| checked.check(store, range))
             .await?;
         if let Some(key) = forbidden {
             self.0.authorizer.authorize_in(context, auth, Permission::Undo(&KeyRange::only(&key)))?;
         }
-        let progress =
-            UndoProgress { header: view.header, from, to, total_keys, is_atomic, keys: Vec::new() };
+        let is_atomic = !is_split;
+        let is_irreversible = replaced.keys > 0 && !view.store.can_undo_replace(&view.range.start, replaced);
+        let progress = UndoProgress {
+            header: view.header,
+            from,
+            to,
+            total_keys,
+            is_atomic,
+            is_irreversible,
+            keys: Vec::new(),
+        };
         let (service, context) = (self.clone(), context.next_step());
         Ok(Run {
             service,

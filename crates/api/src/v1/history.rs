@@ -199,6 +199,7 @@ fn undo_response(progress: UndoProgress) -> v1::UndoResponse {
         to_revision: progress.to.get(),
         total_keys: progress.total_keys,
         atomic: progress.is_atomic,
+        irreversible: progress.is_irreversible,
         keys: progress.keys.iter().map(undo_key).collect(),
     }
 }

@@ -33,13 +33,13 @@ export async function undoOutlook(change, values, signal) {
 /** Runs an undo, or its dry run, to the end. */
 async function run(selection, signal, progress) {
   const result = { listed: [], counts: new Map(), reverted: 0, skipped: 0 };
-  for await (const { keys, total_keys, from_revision, to_revision, atomic } of events(
+  for await (const { keys, total_keys, from_revision, to_revision, atomic, irreversible } of events(
     "POST",
     "/v1/undo",
     selection,
     signal,
   )) {
-    Object.assign(result, { total: total_keys, period: { from_revision, to_revision }, atomic });
+    Object.assign(result, { total: total_keys, period: { from_revision, to_revision }, atomic, irreversible });
     for (const key of keys) {
       const [, , summary] = ACTIONS[key.action];
       result.counts.set(summary, (result.counts.get(summary) ?? 0) + 1);
@@ -83,12 +83,9 @@ export function undoDialog({ key, prefix, ...period }, done) {
           plan.listed.map(item),
           plan.total > MAX_LISTED && h("li.soft", `and ${count(plan.total - MAX_LISTED)} more`),
         ),
-        h(
-          "p.soft",
-          plan.atomic
-            ? "An undo is a new change, so it can be undone too."
-            : "This takes several transactions, so clients may see a part of it.",
-        ),
+        plan.irreversible && notice("warning", "This cannot be undone: the current values exceed the history limit."),
+        !plan.atomic && h("p.soft", "This takes several transactions, so clients may see a part of it."),
+        plan.atomic && !plan.irreversible && h("p.soft", "An undo is a new change, so it can be undone too."),
       ],
       actions: plan.reverted ? [{ label: `Revert ${plural(plan.reverted, "key")}`, run: execute }] : [],
     };
