@@ -31,8 +31,8 @@ Times are in UTC. The user is \"-\" if auth was disabled, or if a lease expired.
 const KEEP_NOTES: &str = "\
 Examples:
   lograft history keep            show the size of the history, and how far back it reaches
-  lograft history keep 1GiB       set a hard limit for the whole cluster; every node needs this much memory
-  lograft history keep default    at least 256 MiB for the last ten minutes, and 32 MiB for older changes
+  lograft history keep 1GiB       set a hard limit for the cluster; each node needs 1.3 times this in memory
+  lograft history keep default    keep the last ten minutes and some older changes: 288 MiB for small data
 
 At the limit, the prefix that uses the most loses its oldest changes first.";
 

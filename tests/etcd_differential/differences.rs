@@ -83,7 +83,7 @@ differences! {
             largest range. A sorted, filtered or past range visits all its keys, whatever its limit.",
             "One request must not occupy a node for minutes.";
         UNREAD_RESPONSE: "If a client pauses within a large range or revision that is then compacted, its call fails \
-            in the middle of the message. A stream that stays unread for a minute is reset with CANCEL.",
+            in the middle of the message. A stream that stays unread for 60 to 90 s is reset with CANCEL.",
             "The response is read from the history as the client receives it, and is never held whole.";
         LARGE_REVISION: "The gateway sends a revision of more than 2 MiB as one line, but in several HTTP chunks.",
             "The revision is never held whole.";
