@@ -7,8 +7,8 @@ use super::exit::{Code, Failure, print_stderr};
 /// Warns that a planned change, such as a "deletion", could not be undone.
 pub(super) fn warn_irreversible(change: &str) {
     print_stderr(&format!(
-        "warning: this {change} cannot be undone: the old values exceed the history limit; export the keys first, or \
-         raise the limit with `lograft history keep`"
+        "warning: this {change} cannot be undone: the history has no room for the old values; export the keys \
+         first, or see `lograft history keep`"
     ));
 }
 

@@ -118,6 +118,8 @@ struct Summary {
     is_split: bool,
     /// The keys that are deleted or overwritten.
     replaced: Usage,
+    /// The first of them, which stands for their prefix.
+    first_replaced: Option<Bytes>,
     /// The first key that the user may not write. The other fields then cover only the keys before it.
     forbidden: Option<Bytes>,
 }
@@ -203,6 +205,7 @@ impl Plan {
             if step.report.action.is_write() {
                 summary.is_split |= !size.add(&step);
                 if let Some(stored) = store.get(&step.report.key) {
+                    summary.first_replaced.get_or_insert_with(|| step.report.key.clone());
                     summary.replaced.keys += 1;
                     summary.replaced.bytes += (step.report.key.len() + stored.value().len()) as u64;
                 }
@@ -306,14 +309,14 @@ impl Service {
         let user = self.0.authorizer.authorize_in(context, auth, Permission::Authenticated)?.map(Arc::from);
         let plan = Plan { from, to, user };
         let checked = plan.clone();
-        let Summary { total_keys, is_split, replaced, forbidden } = view
+        let Summary { total_keys, is_split, replaced, first_replaced, forbidden } = view
             .read(context, from, view.scan_cost_bytes(), move |store, range| checked.check(store, range))
             .await?;
         if let Some(key) = forbidden {
             self.0.authorizer.authorize_in(context, auth, Permission::Undo(&KeyRange::only(&key)))?;
         }
         let is_atomic = !is_split;
-        let is_irreversible = replaced.keys > 0 && !view.store.can_undo_replace(&view.range.start, replaced);
+        let is_irreversible = first_replaced.is_some_and(|key| !view.store.can_undo_replace(&key, replaced));
         let progress = UndoProgress {
             header: view.header,
             from,
