@@ -5,7 +5,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tokio::time::Instant;
+use lograft::proto::v1;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use crate::support::{Cluster, TIMEOUT, pause, run};
@@ -222,4 +223,28 @@ async fn a_backup_or_a_restore_to_a_full_disk_fails_clearly_and_leaves_nothing()
     disk.grow();
     let (code, _, errors) = run(&["restore", &whole, &flag]);
     assert_eq!(code, 0, "a retry into the same directory must succeed: {errors}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
+async fn a_follower_with_a_full_disk_serves_no_watch_until_it_has_caught_up() {
+    let mut cluster = Cluster::new(3);
+    let disk = SmallDisk::mount(&cluster.nodes[2].data_dir.with_extension("disk"), "size=8m");
+    cluster.nodes[2].data_dir = disk.0.join("data");
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.ready().await;
+    let mut kv = cluster.nodes[2].kv().await.expect("a connection");
+    let request = || v1::WatchRequest { key: "quiet".to_owned(), ..Default::default() };
+    let mut watch = kv.watch(request()).await.expect("a watch").into_inner();
+    watch.message().await.expect("the first response");
+    let value = "v".repeat(256 << 10);
+    for key in 0..64 {
+        cluster.nodes[0].eventually_sets(&format!("filler-{key}"), &value).await;
+    }
+    let ended = timeout(TIMEOUT, watch.message()).await.expect("the watch ends").expect_err("with an error");
+    let refused = kv.watch(request()).await.expect_err("no watch starts");
+    assert_eq!([ended.code(), refused.code()], [Code::Unavailable; 2]);
+    disk.grow();
+    cluster.nodes[2].eventually_logs("the node has caught up").await;
+    kv.watch(request()).await.expect("watches are served again");
 }
