@@ -7,7 +7,7 @@ use super::exit::{Code, Failure, print_stderr};
 /// Warns that a planned change, such as a "deletion", could not be undone.
 pub(super) fn warn_irreversible(change: &str) {
     print_stderr(&format!(
-        "warning: this {change} cannot be undone: the history has no room for the old values; export the keys \
+        "warning: this {change} cannot be undone: the history cannot keep the old values; export the keys \
          first, or see `lograft history keep`"
     ));
 }

@@ -168,7 +168,7 @@ async fn a_watch_without_a_valid_token_is_canceled_and_reveals_nothing() {
     ] {
         let (requests, mut responses) =
             cluster.nodes[0].with("token", token).stream("Watch/Watch").await.unwrap();
-        // The second range is empty, which only an authenticated client is told.
+        // The second range is empty, which is reported only to an authenticated client.
         for range_end in ["c", "a"] {
             let create =
                 pb::WatchCreateRequest { key: bytes("b"), range_end: bytes(range_end), ..Default::default() };

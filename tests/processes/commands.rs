@@ -250,7 +250,7 @@ async fn the_undo_command_covers_all_batches_or_is_not_offered() {
 
 #[tokio::test]
 async fn a_change_that_could_not_be_undone_warns_beforehand() {
-    const WARNING: &str = "cannot be undone: the history has no room for the old values";
+    const WARNING: &str = "cannot be undone: the history cannot keep the old values";
     let shell = Shell::start().await;
     shell.ok("lograft history keep 1MiB").await;
     for key in ["big/a", "big/b", "big/c", "small/a"] {

@@ -32,7 +32,7 @@ pub(super) struct Size {
 }
 
 impl Size {
-    /// Returns the size of a changeset without records, whoever its author is.
+    /// Returns the size of a changeset without records, for any author.
     pub(super) const fn for_longest_user() -> Self {
         Self { record_bytes: allocated_bytes(MAX_NAME_BYTES), value_bytes: 0 }
     }

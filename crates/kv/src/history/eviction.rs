@@ -96,7 +96,7 @@ impl History {
     }
 
     /// Whether a revision that deleted these pairs now would keep their values.
-    pub(crate) fn has_room_for_deletion<'a>(
+    pub(crate) fn can_retain_deletion<'a>(
         &self,
         pairs: impl Iterator<Item = (&'a [u8], &'a StoredValue)>,
         data: DataSize,
@@ -108,12 +108,12 @@ impl History {
             size.add_record(key, Some(stored));
             rest = DataSize { keys: rest.keys - 1, line_bytes: rest.line_bytes - stored.line_bytes(key) };
         }
-        group.is_none_or(|group| self.accounts.all.has_room(group, size, self.limit_bytes(data, rest)))
+        group.is_none_or(|group| self.accounts.all.can_retain(group, size, self.limit_bytes(data, rest)))
     }
 
     /// Whether a revision that replaced keys with this prefix and usage now would keep their values.
-    pub(crate) fn has_room_for_usage(&self, prefix: &[u8], replaced: crate::Usage, data: DataSize) -> bool {
-        self.accounts.all.has_room(
+    pub(crate) fn can_retain_usage(&self, prefix: &[u8], replaced: crate::Usage, data: DataSize) -> bool {
+        self.accounts.all.can_retain(
             Group::for_key(prefix),
             Size::for_usage(replaced),
             self.limit_bytes(data, data),
@@ -133,7 +133,7 @@ impl History {
         if let Some(mut changeset) = changeset {
             let (group, size) = (changeset.group(), changeset.size());
             // Otherwise it would evict others, only to be evicted next.
-            if !self.accounts.all.has_room(group, size, self.limit_bytes(before, now)) {
+            if !self.accounts.all.can_retain(group, size, self.limit_bytes(before, now)) {
                 changeset.drop_values();
             }
             max_work = max_work.saturating_add((size.total_bytes() / BYTES_PER_VISIT) as usize);

@@ -53,7 +53,7 @@ impl Usage {
 
     /// Whether a new changeset keeps its values: the limit is met by evicting the older changesets of its group, and by
     /// shortening the groups that are larger.
-    pub(super) fn has_room(&self, Group(group): Group, size: Size, limit_bytes: u64) -> bool {
+    pub(super) fn can_retain(&self, Group(group): Group, size: Size, limit_bytes: u64) -> bool {
         // Older records of the group may outlast the changeset's values.
         let older_bytes = self.record_bytes[group].min(size.value_bytes / VALUES_PER_RECORDS);
         let own_bytes = size.total_bytes() + older_bytes;

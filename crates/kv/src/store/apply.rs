@@ -34,7 +34,7 @@ use crate::txn::{MAX_RETURNED_BYTES, Op, Txn};
 /// command cheap when the tombstones of a large deletion leave the history all at once.
 const TRIMMED_TOMBSTONES: usize = 16;
 
-/// How many records a command visits to evict history, in addition to those that make room for its own changes. The
+/// How many records a command visits to evict history, in addition to those that offset its own changes. The
 /// limit keeps a small command cheap when many revisions become old at once.
 const TRIMMED_RECORDS: usize = 256;
 

@@ -102,7 +102,7 @@ impl Store {
     /// Whether the history would keep the values of a range if it were deleted now, so that the deletion could be undone.
     /// Later writes can still evict them. Scans the range.
     pub fn can_undo_delete(&self, range: &KeyRange) -> bool {
-        self.history.has_room_for_deletion(self.range(range), self.data_size())
+        self.history.can_retain_deletion(self.range(range), self.data_size())
     }
 
     /// Like [`Self::can_undo_delete`], for a change that deletes or overwrites only some keys with a prefix. It is an
@@ -110,7 +110,7 @@ impl Store {
     pub fn can_undo_replace(&self, prefix: &[u8], replaced: Usage) -> bool {
         let all = self.usage(&KeyRange::default());
         let replaced = Usage { keys: replaced.keys.min(all.keys), bytes: replaced.bytes.min(all.bytes) };
-        self.history.has_room_for_usage(prefix, replaced, self.data_size())
+        self.history.can_retain_usage(prefix, replaced, self.data_size())
     }
 
     /// Whether history or tombstones await eviction at a time, in milliseconds since the Unix epoch. Every command evicts
