@@ -1,9 +1,9 @@
 //! Recognizes the formats in which backup jobs store files. gzip is decompressed; the others are named, so that an
 //! operator does not take an intact backup for a corrupt one.
 
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
-use flate2::read::MultiGzDecoder;
+use flate2::bufread::GzDecoder;
 
 /// How many bytes are read to recognize a format: one header of tar.
 const HEAD_BYTES: u64 = 512;
@@ -42,7 +42,7 @@ impl Unpacked {
     pub fn new(mut reader: impl Read + 'static) -> io::Result<Self> {
         let head = read_head(&mut reader)?;
         let unpacked = if head.starts_with(&GZIP_MAGIC) {
-            let mut rest = Gunzip(MultiGzDecoder::new(io::Cursor::new(head).chain(reader)));
+            let mut rest = Gunzip(Some(GzDecoder::new(BufReader::new(io::Cursor::new(head).chain(reader)))));
             Self { head: read_head(&mut rest)?, rest: Box::new(rest), is_gzip: true }
         } else {
             Self { head, rest: Box::new(reader), is_gzip: false }
@@ -105,14 +105,54 @@ const fn is_session_key_packet(head: &[u8]) -> bool {
 }
 
 /// Decompresses all members of a gzip stream, and reports its faults as [`ArchiveError`]s.
-struct Gunzip<R>(MultiGzDecoder<R>);
+struct Gunzip<R>(Option<GzDecoder<R>>);
 
-impl<R: Read> Read for Gunzip<R> {
+impl<R: BufRead> Gunzip<R> {
+    fn read_members(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(member) = &mut self.0 {
+            let bytes = member.read(buffer)?;
+            if bytes > 0 || buffer.is_empty() {
+                return Ok(bytes);
+            }
+            // Like `gzip -d`, skip the zeros with which block devices pad a file.
+            let input = member.get_mut();
+            while input.fill_buf()?.first() == Some(&0) {
+                input.consume(1);
+            }
+            let has_more = !input.fill_buf()?.is_empty();
+            self.0 = self.0.take().filter(|_| has_more).map(|member| GzDecoder::new(member.into_inner()));
+        }
+        Ok(0)
+    }
+}
+
+impl<R: BufRead> Read for Gunzip<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).map_err(|error| match error.kind() {
+        self.read_members(buffer).map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof => io::Error::other(ArchiveError::Truncated),
             ErrorKind::InvalidInput => io::Error::other(ArchiveError::Corrupt(error)),
             _ => error,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use flate2::write::GzEncoder;
+
+    use super::*;
+
+    #[test]
+    fn zeros_after_a_gzip_member_are_padding_and_other_bytes_are_not() {
+        let mut encoder = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(b"data").unwrap();
+        let member = encoder.finish().unwrap();
+        let read = |parts: &[&[u8]]| {
+            io::read_to_string(Unpacked::new(io::Cursor::new(parts.concat()))?.into_reader())
+        };
+        assert_eq!(read(&[&member, &member, &[0; 20_000]]).unwrap(), "datadata");
+        read(&[&member, &[0; 512], b"something else"]).unwrap_err();
     }
 }
