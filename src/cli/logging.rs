@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn pitfall_81_a_blocked_log_pipe_blocks_no_caller_and_dropped_lines_are_counted() {
+    fn a_blocked_log_pipe_blocks_no_caller_and_dropped_lines_are_counted() {
         let pipe = Pipe::default();
         let blocked = pipe.gate.lock().unwrap();
         let queue = LogQueue::start(pipe.clone(), LogFormat::Console);

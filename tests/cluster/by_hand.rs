@@ -90,7 +90,7 @@ async fn a_stream_typed_by_hand_works_like_any_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_24_35_invalid_peer_messages_are_refused_counted_and_change_nothing() {
+async fn invalid_peer_messages_are_refused_counted_and_change_nothing() {
     let cluster = Nodes::with(1, 3, &[]).await;
     let hand = FakeLeader::new(&cluster.nodes[0]).await;
     hand.send(hand.append((0, 0), &[(1, 7, "a")], 1)).await.expect("the append is accepted");

@@ -55,7 +55,7 @@ async fn a_renewed_lease_survives_leader_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_109_a_request_is_recognized_after_failovers_restarts_and_snapshots() {
+async fn a_request_is_recognized_after_failovers_restarts_and_snapshots() {
     let mut cluster = Nodes::adjusted(3, 3, &[], small_files).await;
     let request = v1::SetRequest {
         key: "once".to_owned(),
@@ -90,7 +90,7 @@ async fn pitfall_109_a_request_is_recognized_after_failovers_restarts_and_snapsh
 
 /// Opens so many unread watches that their responses exceed what one connection can buffer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_123_a_lease_survives_beside_a_thousand_unread_watches() {
+async fn a_lease_survives_beside_a_thousand_unread_watches() {
     let cluster = Nodes::three().await;
     let client = client(&cluster);
     let ttl = Duration::from_secs(2);

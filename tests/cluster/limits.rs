@@ -13,7 +13,7 @@ async fn reads_back(cluster: &Nodes, key: &str, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_92_a_value_larger_than_the_first_segments_is_stored_and_holds_up_no_other() {
+async fn a_value_larger_than_the_first_segments_is_stored_and_holds_up_no_other() {
     let flags = [("max-value-bytes", "8MiB"), ("max-request-bytes", "9MiB"), ("request-timeout", "60s")];
     let cluster = Nodes::with(3, 3, &flags).await;
     let large = "x".repeat(8 * MIB);
@@ -30,7 +30,7 @@ async fn pitfall_92_a_value_larger_than_the_first_segments_is_stored_and_holds_u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_93_the_limits_of_a_node_bind_its_clients_and_not_its_peers() {
+async fn the_limits_of_a_node_bind_its_clients_and_not_its_peers() {
     let mut cluster = Nodes::with(2, 3, &[]).await;
     cluster.start_next_with(&[("max-value-bytes", "3MiB"), ("max-request-bytes", "4MiB")]).await;
     let large = "x".repeat(2 * MIB);

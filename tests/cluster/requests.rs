@@ -110,7 +110,7 @@ async fn pages_through_different_nodes_make_one_list() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_25_no_permit_is_refused_at_once_and_all_come_back() {
+async fn no_permit_is_refused_at_once_and_all_come_back() {
     let cluster = Nodes::with(3, 3, &[("max-pending-requests", "8")]).await;
     let mut refused = 0;
     for round in 0..5 {
@@ -154,7 +154,7 @@ async fn pitfall_25_no_permit_is_refused_at_once_and_all_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_79_values_of_the_largest_size_reach_a_node_that_was_behind() {
+async fn values_of_the_largest_size_reach_a_node_that_was_behind() {
     let mut cluster = Nodes::with(2, 3, &[]).await;
     // Control characters take six bytes each in the log, so one such entry exceeds the size of a batch.
     let value = "\u{1}".repeat(1 << 20);

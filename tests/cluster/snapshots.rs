@@ -84,7 +84,7 @@ async fn a_node_that_was_away_catches_up_although_its_peers_snapshots_are_corrup
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_42_43_44_a_node_that_was_away_comes_back_under_load_with_the_same_state() {
+async fn a_node_that_was_away_comes_back_under_load_with_the_same_state() {
     let mut cluster = Nodes::adjusted(3, 3, &[], small_files).await;
     let leader = cluster.leader().await;
     let away = (leader + 1) % 3;

@@ -104,7 +104,7 @@ async fn a_watch_receives_every_change_when_its_node_installs_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_56_a_watch_receives_a_diff_when_its_node_installs_a_compacted_snapshot() {
+async fn a_watch_receives_a_diff_when_its_node_installs_a_compacted_snapshot() {
     assert!(watch_through_an_install(true).await.diffs > 0, "expected a coalesced response");
 }
 

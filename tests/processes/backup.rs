@@ -123,7 +123,7 @@ async fn a_node_that_was_restored_alone_does_not_start_as_one_of_three() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
+async fn an_unwiped_node_cannot_join_the_restored_cluster() {
     let mut cluster = Cluster::start(3).await;
     load(&cluster).await;
     let dir = tempfile::tempdir().expect("a directory");

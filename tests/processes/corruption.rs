@@ -44,7 +44,7 @@ async fn a_node_whose_directory_is_swapped_acknowledges_nothing_more_and_must_no
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_68_a_flipped_bit_in_the_middle_refuses_the_start() {
+async fn a_flipped_bit_in_the_middle_refuses_the_start() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     node.set("first", "corrupt-value").await.expect("the write is acknowledged");
@@ -72,7 +72,7 @@ async fn pitfall_68_a_flipped_bit_in_the_middle_refuses_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_67_a_torn_tail_is_truncated_and_logged() {
+async fn a_torn_tail_is_truncated_and_logged() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     node.set("kept", "1").await.expect("the write is acknowledged");

@@ -46,7 +46,7 @@ async fn visit(port: u16) -> std::io::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_91_a_node_with_few_descriptors_stays_up_among_many_clients_and_hears_its_peers() {
+async fn a_node_with_few_descriptors_stays_up_among_many_clients_and_hears_its_peers() {
     raise_descriptor_limit().expect("this process may have more connections");
     let mut cluster = Cluster::new(3);
     cluster.nodes[0].start_with_descriptors(256);
@@ -78,7 +78,7 @@ async fn pitfall_91_a_node_with_few_descriptors_stays_up_among_many_clients_and_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_91_a_lack_of_descriptors_is_waited_out_and_logged_twice() {
+async fn a_lack_of_descriptors_is_waited_out_and_logged_twice() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     let open = || {

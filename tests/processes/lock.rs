@@ -139,7 +139,7 @@ async fn check_history(endpoint: String, key: String) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_57_a_holder_that_was_stopped_for_too_long_writes_nothing_more() {
+async fn a_holder_that_was_stopped_for_too_long_writes_nothing_more() {
     let stopped =
         std::env::var("LOGRAFT_STOPPED_HOLDERS").map_or(LOCKS, |count| count.parse().expect("a number"));
     let begun = Instant::now();

@@ -33,7 +33,7 @@ fn wipe(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_89_an_empty_directory_in_place_of_a_voters_does_not_start_and_nothing_is_lost() {
+async fn an_empty_directory_in_place_of_a_voters_does_not_start_and_nothing_is_lost() {
     let mut cluster = three().await;
     cluster.nodes[0].kill();
     cluster.nodes[1].eventually_sets("kept", "yes").await;
@@ -55,7 +55,7 @@ async fn pitfall_89_an_empty_directory_in_place_of_a_voters_does_not_start_and_n
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_89_two_empty_directories_of_three_do_not_bootstrap_the_cluster_again() {
+async fn two_empty_directories_of_three_do_not_bootstrap_the_cluster_again() {
     let mut cluster = three().await;
     cluster.nodes.iter_mut().for_each(Node::kill);
     wipe(&cluster.nodes[0]);
@@ -330,7 +330,7 @@ fn is_outdated(node: &mut Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_34_a_directory_put_back_from_an_older_copy_stops_and_nothing_is_lost() {
+async fn a_directory_put_back_from_an_older_copy_stops_and_nothing_is_lost() {
     let mut cluster = three().await;
     let data_dir = cluster.nodes[1].data_dir.clone();
     let older = data_dir.with_extension("older");
@@ -353,7 +353,7 @@ async fn pitfall_34_a_directory_put_back_from_an_older_copy_stops_and_nothing_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_35_a_copied_directory_does_not_run_in_place_of_its_frozen_original() {
+async fn a_copied_directory_does_not_run_in_place_of_its_frozen_original() {
     let mut cluster = three().await;
     cluster.nodes[1].kill();
     let mut copy = cluster.nodes[1].copy();

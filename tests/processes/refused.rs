@@ -99,7 +99,7 @@ async fn a_directory_of_an_older_format() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_35_a_directory_of_another_node() {
+async fn a_directory_of_another_node() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes.iter_mut().for_each(|node| assert!(node.terminate().success()));
     let theirs = format!("--data-dir={}", cluster.nodes[1].data_dir.display());

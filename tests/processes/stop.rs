@@ -95,7 +95,7 @@ async fn a_second_signal_stops_a_node_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_35_a_second_process_on_a_data_directory_does_not_start() {
+async fn a_second_process_on_a_data_directory_does_not_start() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     let arguments = node.arguments();

@@ -107,7 +107,7 @@ fn the_checker_finds_an_answer_without_its_flushes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs strace: cargo test --test processes -- --ignored strace"]
-async fn pitfall_14_no_set_is_answered_before_a_majority_has_flushed_it() {
+async fn no_set_is_answered_before_a_majority_has_flushed_it() {
     let mut cluster = Cluster::new(3);
     for node in &mut cluster.nodes {
         let mut command = Command::new("strace");

@@ -102,7 +102,7 @@ pub(super) fn six_ports() -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_34_a_member_never_starts_with_an_empty_directory_in_place_of_its_own() {
+async fn a_member_never_starts_with_an_empty_directory_in_place_of_its_own() {
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start(&data.path().join("data"), six_ports());
     cluster.wait_for_log("the cluster is ready", 0).await;

@@ -138,7 +138,7 @@ async fn ticks_advance_under_continuous_peer_traffic() {
 }
 
 #[tokio::test]
-async fn pitfall_76_after_a_pause_peer_messages_are_processed_before_ticks() {
+async fn after_a_pause_peer_messages_are_processed_before_ticks() {
     let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(actor.tick);
     // Block the thread, so that its timers cannot fire.
@@ -322,7 +322,7 @@ async fn a_forwarded_request_has_the_time_that_its_client_still_has() {
 }
 
 #[tokio::test]
-async fn pitfall_87_a_full_mailbox_holds_up_no_peer_and_no_flush() {
+async fn a_full_mailbox_holds_up_no_peer_and_no_flush() {
     let limits = Limits { max_pending_requests: 2, ..Limits::default() };
     let Bench { mut actor, handle, peers, _data, .. } = bench(3, limits);
     let waiting: Vec<_> = ["a", "b"]
@@ -349,7 +349,7 @@ async fn pitfall_87_a_full_mailbox_holds_up_no_peer_and_no_flush() {
 }
 
 #[tokio::test]
-async fn pitfall_25_permits_come_back_with_the_answers() {
+async fn permits_come_back_with_the_answers() {
     let limits = Limits { max_pending_requests: 4, ..Limits::default() };
     let Bench { actor, handle, _data, .. } = bench(1, limits);
     let actor = tokio::spawn(actor.run(std::future::pending()));
@@ -376,7 +376,7 @@ async fn pitfall_25_permits_come_back_with_the_answers() {
 }
 
 #[tokio::test]
-async fn pitfall_54_the_actor_is_killed_and_every_caller_is_answered() {
+async fn the_actor_is_killed_and_every_caller_is_answered() {
     let Bench { actor, handle, peers, _data, .. } = bench(3, Limits::default());
     let actor = tokio::spawn(actor.run(std::future::pending()));
     let (writer, reader, candidate) = (handle.clone(), handle.clone(), peers.clone());
@@ -398,7 +398,7 @@ async fn pitfall_54_the_actor_is_killed_and_every_caller_is_answered() {
 }
 
 #[tokio::test]
-async fn pitfall_54_the_log_fails_and_every_caller_is_answered() {
+async fn the_log_fails_and_every_caller_is_answered() {
     let (reports, log_reports) = watch::channel(empty_report());
     // A log that never reports anything durable.
     let Bench { actor, handle, _data, .. } = bench_with(1, Limits::default(), log_reports, |_| {});
@@ -420,7 +420,7 @@ async fn pitfall_54_the_log_fails_and_every_caller_is_answered() {
 }
 
 #[tokio::test]
-async fn pitfall_54_the_node_halts_if_the_log_thread_dies_silently() {
+async fn the_node_halts_if_the_log_thread_dies_silently() {
     let (reports, log_reports) = watch::channel(empty_report());
     let Bench { actor, handle, _data, .. } = bench_with(1, Limits::default(), log_reports, |_| {});
     let written = tokio::spawn(async move { handle.request(set("k"), RequestOptions::default()).await });
@@ -433,7 +433,7 @@ async fn pitfall_54_the_node_halts_if_the_log_thread_dies_silently() {
 }
 
 #[tokio::test]
-async fn pitfall_34_the_next_handshake_carries_the_disk_watermark_of_the_peer() {
+async fn the_next_handshake_carries_the_disk_watermark_of_the_peer() {
     let Bench { mut actor, peers, mut begins, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(actor.tick);
     assert_eq!(actor.next_turn(&mut clock).await, None);

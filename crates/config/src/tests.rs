@@ -398,7 +398,7 @@ fn limits_that_do_not_fit_each_other_are_refused() {
 }
 
 #[test]
-fn pitfall_79_whatever_is_configured_the_peers_messages_hold_each_entry_and_each_batch() {
+fn whatever_is_configured_the_peers_messages_hold_each_entry_and_each_batch() {
     fuzzing::assert_limits_fit(&Limits::default());
     for (key, value, segment) in
         [("1", "1", "128KiB"), ("1MiB", "16MiB", "64MiB"), ("1MiB", "256MiB", "1GiB")]
@@ -528,7 +528,7 @@ fn only_the_advertise_flag_counts_as_a_given_peer_url() {
 }
 
 #[test]
-fn pitfall_35_a_directory_of_another_node_is_refused_and_a_cluster_mismatch_warns() {
+fn a_directory_of_another_node_is_refused_and_a_cluster_mismatch_warns() {
     let first = three("n1");
     let new = first.bootstrap_identity(1).unwrap();
     let existing = stored(&first, &new);

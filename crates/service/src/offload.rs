@@ -154,7 +154,7 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "the page cannot be made")]
-    async fn pitfall_54_a_panic_comes_back() {
+    async fn a_panic_comes_back() {
         run("any", || panic!("the page cannot be made")).await
     }
 }

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn pitfall_34_a_member_whose_directory_is_gone_gets_no_empty_one() {
+    fn a_member_whose_directory_is_gone_gets_no_empty_one() {
         let dir = tempfile::tempdir().unwrap();
         let plan = plan(dir.path());
         plan.bootstrap().unwrap();

@@ -12,7 +12,7 @@ const EVERYDAY_RECOVERIES: u64 = 50_000;
 const EVERYDAY_KIB: u64 = 4;
 
 #[test]
-fn pitfall_60_71_73_what_was_promised_survives_every_power_cut_and_those_in_recovery_too() {
+fn what_was_promised_survives_every_power_cut_and_those_in_recovery_too() {
     let (counts, failure) = images::run(0, EVERYDAY_RECOVERIES, JOBS);
     if let Some(failure) = failure {
         panic!("{failure}");
@@ -44,7 +44,7 @@ fn crash_images_are_the_same_however_many_threads_make_them() {
 }
 
 #[test]
-fn pitfall_68_any_bit_flip_is_detected_or_loses_nothing_known_to_be_durable() {
+fn any_bit_flip_is_detected_or_loses_nothing_known_to_be_durable() {
     // In the first log, the last write ends a segment and begins the next one. In the second it does not.
     for seed in [4, 0] {
         let flips = bits::run(seed, EVERYDAY_KIB, JOBS).unwrap_or_else(|failure| panic!("{failure}"));

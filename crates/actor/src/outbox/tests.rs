@@ -43,7 +43,7 @@ fn forward(id: u64, bytes: usize, timeout_ms: u64) -> Forward {
 }
 
 #[test]
-fn pitfall_78_the_queue_to_a_peer_that_takes_nothing_stays_bounded() {
+fn the_queue_to_a_peer_that_takes_nothing_stays_bounded() {
     let limits = Limits::default();
     let outbox = linked(&limits);
     for request_id in 1..=10_000 {
@@ -76,7 +76,7 @@ fn a_full_inflight_window_is_delivered_in_order() {
 }
 
 #[test]
-fn pitfall_78_requests_for_a_leader_that_takes_none_are_given_back_at_the_bound() {
+fn requests_for_a_leader_that_takes_none_are_given_back_at_the_bound() {
     let limits = Limits { max_pending_requests: 10, max_pending_bytes: 1000, ..Limits::default() };
     let outbox = linked(&limits);
     let taken = (0..100).filter(|id| outbox.push_forward(forward(*id, 10, 5000)).is_ok()).count();
@@ -91,7 +91,7 @@ fn pitfall_78_requests_for_a_leader_that_takes_none_are_given_back_at_the_bound(
 }
 
 #[test]
-fn pitfall_80_heartbeats_and_votes_wait_behind_nothing() {
+fn heartbeats_and_votes_wait_behind_nothing() {
     let outbox = linked(&Limits::default());
     for id in 0..50 {
         outbox.push(entries(id, KIB));

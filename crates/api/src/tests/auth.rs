@@ -249,7 +249,7 @@ async fn the_write_permission_covers_conditions_leases_and_fencing_but_not_the_p
 }
 
 #[tokio::test]
-async fn pitfall_127_a_lease_is_there_only_for_its_owner_and_for_operators() {
+async fn a_lease_is_there_only_for_its_owner_and_for_operators() {
     let api = Client::new().with_auth().await;
     api.user("ann").grant(grant(7)).await.unwrap();
     api.user("root").grant(grant(8)).await.unwrap();

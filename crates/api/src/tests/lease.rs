@@ -88,7 +88,7 @@ async fn leases_are_listed_page_by_page() {
 }
 
 #[tokio::test]
-async fn pitfall_57_a_write_under_a_lease_that_has_ended_is_refused() {
+async fn a_write_under_a_lease_that_has_ended_is_refused() {
     let api = granted(7).await;
     let set = |if_lease| v1::SetRequest { key: "k".to_owned(), if_lease, ..Default::default() };
     api.set(set(Some(7))).await.unwrap();

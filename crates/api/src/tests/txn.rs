@@ -95,7 +95,7 @@ async fn a_transaction_that_is_too_long_or_too_deep_is_refused() {
 
 /// Followers would reject a larger entry, so the leader must not append it.
 #[tokio::test]
-async fn pitfall_79_a_transaction_fits_into_an_entry_whatever_the_limits_of_the_node_are() {
+async fn a_transaction_fits_into_an_entry_whatever_the_limits_of_the_node_are() {
     let value = Bytes::from(vec![0; LARGEST_VALUE_BYTES / 2]);
     let set = |key: &str| {
         let set = v1::SetRequest { key: key.to_owned(), value_bytes: value.clone(), ..Default::default() };

@@ -42,7 +42,7 @@ async fn waiters_acquire_a_lock_in_order() {
 }
 
 #[tokio::test]
-async fn pitfall_124_deleting_its_key_removes_a_lock_holder_or_waiter() {
+async fn deleting_its_key_removes_a_lock_holder_or_waiter() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_secs(60);
@@ -196,7 +196,7 @@ async fn a_lease_that_cannot_be_renewed_is_reported_lost_in_time() {
 }
 
 #[tokio::test]
-async fn pitfall_57_lease_validity_counts_from_the_request_not_the_response() {
+async fn lease_validity_counts_from_the_request_not_the_response() {
     // If the lease expires before its renewal, the run is inconclusive: a slow machine needs a longer TTL.
     for ttl in [1, 4, 16, 64].map(Duration::from_secs) {
         if let Some((received, until)) = renew_with_a_late_response(ttl).await {
@@ -230,7 +230,7 @@ async fn renew_with_a_late_response(ttl: Duration) -> Option<(Instant, Instant)>
 }
 
 #[tokio::test]
-async fn pitfall_57_a_lock_is_not_acquired_with_a_lost_lease() {
+async fn a_lock_is_not_acquired_with_a_lost_lease() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let _first =

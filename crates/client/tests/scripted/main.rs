@@ -104,7 +104,7 @@ fn ids(port: &Port) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn pitfall_52_a_write_whose_response_is_lost_is_sent_again_with_its_id() {
+async fn a_write_whose_response_is_lost_is_sent_again_with_its_id() {
     let (lost, slow, port) = (
         Port::open(Limits::default()).await,
         Port::open(Limits::default()).await,
@@ -134,7 +134,7 @@ async fn a_write_carries_its_issued_revision_only_on_retry() {
 }
 
 #[tokio::test]
-async fn pitfall_51_a_write_rejected_on_retry_may_have_been_applied_before() {
+async fn a_write_rejected_on_retry_may_have_been_applied_before() {
     let (lost, full) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     full.script.fail_with(RequestError::DiskFull { node: "n2".to_owned() });
@@ -594,7 +594,7 @@ async fn a_watch_resumes_from_its_position_at_another_endpoint() {
 }
 
 #[tokio::test]
-async fn pitfall_120_a_watch_with_a_partial_initial_snapshot_restarts_elsewhere() {
+async fn a_watch_with_a_partial_initial_snapshot_restarts_elsewhere() {
     /// Each value fills a response, and together they exceed the flow-control window.
     const KEYS: usize = 60;
     let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);

@@ -309,7 +309,7 @@ fn attach(key: &str, lease: LeaseId) -> Command {
 }
 
 #[test]
-fn pitfall_127_another_users_lease_is_invisible() {
+fn another_users_lease_is_invisible() {
     let mut bench = Bench::new();
     let (lease, missing) = (LeaseId::new(1), LeaseId::new(2));
     with_a_lease(&mut bench, lease);
@@ -384,7 +384,7 @@ fn a_lease_keeps_its_owner_across_checkpoints_and_snapshots() {
 }
 
 #[test]
-fn pitfall_127_a_request_id_belongs_to_its_user() {
+fn a_request_id_belongs_to_its_user() {
     let mut bench = Bench::new();
     let with_request_id = |key: &str| {
         let request_id = crate::RequestId { id: "1".to_owned(), issued: None };

@@ -129,7 +129,7 @@ fn what_cannot_be_kept_or_attached_is_refused() {
 
 /// Once a lock's lease is revoked, the state machine refuses the former holder's fenced writes to other keys.
 #[test]
-fn pitfall_57_a_late_write_is_refused_by_the_state_machine() {
+fn a_late_write_is_refused_by_the_state_machine() {
     let mut store = store();
     let Command::Txn(txn) = set("c", Some("fenced"), Attachment::None) else { unreachable!() };
     let fenced = Command::Txn(Txn { if_lease: Some(LEASE), ..txn.clone() });

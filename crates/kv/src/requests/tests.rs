@@ -28,7 +28,7 @@ fn run(store: &mut Store, command: &Command) -> Outcome {
 }
 
 #[test]
-fn pitfall_52_a_retried_request_gets_the_first_response() {
+fn a_retried_request_gets_the_first_response() {
     let mut store = Store::new();
     let first = run(&mut store, &with_request_id("a", set("k", "1")));
     assert_eq!(first, Outcome { revision: Revision::new(2), effect: Effect::Set { prev: None } });
@@ -113,7 +113,7 @@ fn an_id_belongs_to_one_request() {
 }
 
 #[test]
-fn pitfall_109_request_records_round_trip_through_snapshot_lines() {
+fn request_records_round_trip_through_snapshot_lines() {
     let mut store = Store::new();
     run(&mut store, &with_request_id("a \"quoted\" id", set("k", "1")));
     let txn = Txn { success: vec![Op::Delete { key: bytes("k"), prev_kv: true }], ..Txn::default() };
@@ -139,7 +139,7 @@ fn pitfall_109_request_records_round_trip_through_snapshot_lines() {
 }
 
 #[test]
-fn pitfall_109_a_request_is_refused_if_its_record_may_have_expired() {
+fn a_request_is_refused_if_its_record_may_have_expired() {
     let mut requests = Requests::default();
     let outcome =
         |revision| Outcome { revision: Revision::new(revision), effect: Effect::Set { prev: None } };
@@ -204,7 +204,7 @@ fn a_clone_has_the_same_request_records() {
 }
 
 #[test]
-fn pitfall_127_a_long_response_is_not_remembered() {
+fn a_long_response_is_not_remembered() {
     let mut store = Store::new();
     run(&mut store, &set("long", &"x".repeat(5000)));
     let keep = Op::Set { key: bytes("long"), value: None, lease: crate::Attachment::None, prev_kv: true };

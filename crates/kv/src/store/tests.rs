@@ -297,7 +297,7 @@ proptest! {
     /// The same log gives the same state on every node, including one whose store was cloned on the way (which makes
     /// the map copy nodes at other moments) and one that applies commands as they were before they were encoded.
     #[test]
-    fn pitfall_55_the_same_log_gives_the_same_hash_at_every_index(
+    fn the_same_log_gives_the_same_hash_at_every_index(
         history in history(),
         clone_at in 0..60_usize,
     ) {

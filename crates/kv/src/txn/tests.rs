@@ -88,7 +88,7 @@ fn a_transaction_that_changes_nothing_takes_no_revision() {
 
 /// As in etcd, an operation's changes do not affect the comparisons of a later nested transaction.
 #[test]
-fn pitfall_110_everything_is_compared_before_anything_is_done() {
+fn everything_is_compared_before_anything_is_done() {
     let mut store = store();
     let inner = Txn {
         compare: vec![is("a", "1")],
@@ -128,7 +128,7 @@ fn a_missing_key_has_numbers_of_zero_and_no_value() {
 }
 
 #[test]
-fn pitfall_110_a_key_that_may_change_twice_is_found_in_either_branch() {
+fn a_key_that_may_change_twice_is_found_in_either_branch() {
     let txn = |success: Vec<Op>, failure: Vec<Op>| Txn { success, failure, ..Txn::default() };
     let nested = |success, failure| Op::Txn(txn(success, failure));
     let allowed = [
@@ -183,7 +183,7 @@ fn a_transaction_that_would_remove_too_many_keys_changes_nothing() {
 }
 
 #[test]
-fn pitfall_79_a_transaction_that_would_return_too_much_changes_nothing() {
+fn a_transaction_that_would_return_too_much_changes_nothing() {
     let mut store = store();
     let half = "x".repeat(MAX_RETURNED_BYTES / 2);
     let txn_over = |keys: &[&str], op: fn(&str) -> Op| Txn {

@@ -173,7 +173,7 @@ fn a_new_watcher_receives_the_current_keys_and_then_changes() {
 }
 
 #[test]
-fn pitfall_56_a_watcher_that_missed_compacted_tombstones_starts_over() {
+fn a_watcher_that_missed_compacted_tombstones_starts_over() {
     let mut bench = Bench::new(1);
     for key in ["a", "b", "c"] {
         bench.set(key, "value");
@@ -222,7 +222,7 @@ fn an_interrupted_diff_resumes_without_older_changes() {
 }
 
 #[test]
-fn pitfall_120_a_watcher_with_a_partial_initial_state_starts_over_at_the_next_node() {
+fn a_watcher_with_a_partial_initial_state_starts_over_at_the_next_node() {
     let mut bench = Bench::new(10_000);
     for key in ["a", "b", "c"] {
         bench.set(key, "value");
@@ -288,7 +288,7 @@ fn delete_range(prefix: &str) -> Command {
 }
 
 #[test]
-fn pitfall_121_a_heavy_writer_does_not_evict_the_history_of_other_ranges() {
+fn a_heavy_writer_does_not_evict_the_history_of_other_ranges() {
     const KIB: usize = 1 << 10;
     let mut bench = Bench::new(8 << 20);
     bench.set("mine", "1");

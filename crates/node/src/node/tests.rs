@@ -25,7 +25,7 @@ use super::*;
 use crate::*;
 
 #[test]
-fn pitfall_14_a_node_alone_acknowledges_only_what_is_durable() {
+fn a_node_alone_acknowledges_only_what_is_durable() {
     let mut bench = alone();
     let token = bench.ask(set("a", "1"));
     assert_eq!(bench.applied(token), None, "the entry was handed to the log, but is not durable yet");
@@ -80,7 +80,7 @@ fn a_waiter_outlives_a_lost_leadership() {
 }
 
 #[test]
-fn pitfall_51_a_write_in_the_log_that_times_out_has_an_unknown_outcome() {
+fn a_write_in_the_log_that_times_out_has_an_unknown_outcome() {
     let mut bench = three_nodes();
     bench.elect();
     let token = bench.token();
@@ -90,7 +90,7 @@ fn pitfall_51_a_write_in_the_log_that_times_out_has_an_unknown_outcome() {
 }
 
 #[test]
-fn pitfall_76_a_node_that_was_busy_or_asleep_starts_no_election() {
+fn a_node_that_was_busy_or_asleep_starts_no_election() {
     let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     bench.persist();
@@ -248,7 +248,7 @@ fn a_write_that_the_leader_did_not_take_is_sent_again_at_the_next_tick() {
 }
 
 #[test]
-fn pitfall_50_a_follower_reads_at_the_leaders_index_only_when_it_has_applied_it() {
+fn a_follower_reads_at_the_leaders_index_only_when_it_has_applied_it() {
     let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry(1, 1, payload("a", "1"))], 0));
     bench.persist();
@@ -285,7 +285,7 @@ fn a_confirmed_read_that_times_out_reports_that_this_node_is_behind() {
 }
 
 #[test]
-fn pitfall_25_whatever_a_request_waits_for_it_leaves_no_trace_when_it_times_out() {
+fn whatever_a_request_waits_for_it_leaves_no_trace_when_it_times_out() {
     let mut bench = three_nodes();
     let ask = |bench: &mut Bench, request: ClientRequest| {
         let token = bench.token();
@@ -382,7 +382,7 @@ fn forwarded_requests_are_rejected_if_leadership_is_lost_within_the_turn() {
 }
 
 #[test]
-fn pitfall_93_a_leaders_entry_may_be_larger_than_what_clients_of_this_node_may_send() {
+fn a_leaders_entry_may_be_larger_than_what_clients_of_this_node_may_send() {
     let limits = Limits { max_key_bytes: 4, max_value_bytes: 4, ..Limits::default() };
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), limits);
     bench.report_credit(16 << 20, false);
@@ -392,7 +392,7 @@ fn pitfall_93_a_leaders_entry_may_be_larger_than_what_clients_of_this_node_may_s
 }
 
 #[test]
-fn pitfall_97_a_member_that_lost_what_it_had_acknowledged_is_counted_in_the_status() {
+fn a_member_that_lost_what_it_had_acknowledged_is_counted_in_the_status() {
     let mut bench = three_nodes();
     bench.elect();
     let losses =
@@ -447,7 +447,7 @@ fn a_leader_that_rejects_forwards_is_probed_with_one_write_per_tick() {
 }
 
 #[test]
-fn pitfall_35_messages_that_are_not_for_this_node_change_nothing_and_are_counted() {
+fn messages_that_are_not_for_this_node_change_nothing_and_are_counted() {
     let mut bench = three_nodes();
     let ours = Envelope { cluster: CLUSTER, from: N2, to: N1, incarnation: 0 };
     let request = append(N2, 9, (0, 0), Vec::new(), 0);
@@ -464,7 +464,7 @@ fn pitfall_35_messages_that_are_not_for_this_node_change_nothing_and_are_counted
 }
 
 #[test]
-fn pitfall_24_entries_out_of_sequence_are_refused() {
+fn entries_out_of_sequence_are_refused() {
     let mut bench = three_nodes();
     let any = |term, index| entry(term, index, payload("k", "v"));
     let gap = vec![any(1, 1), any(1, 3)];
@@ -481,7 +481,7 @@ fn pitfall_24_entries_out_of_sequence_are_refused() {
 }
 
 #[test]
-fn pitfall_66_numbers_that_no_cluster_reaches_are_refused() {
+fn numbers_that_no_cluster_reaches_are_refused() {
     let mut bench = three_nodes();
     let refusal = bench.peer(N2, append(N2, u64::MAX, (0, 0), Vec::new(), 0));
     assert!(matches!(refusal, Some(Refusal::ImplausibleNumber { what: "term", .. })));
@@ -498,7 +498,7 @@ fn pitfall_66_numbers_that_no_cluster_reaches_are_refused() {
 }
 
 #[test]
-fn pitfall_66_an_answer_with_a_term_that_no_cluster_reaches_is_refused() {
+fn an_answer_with_a_term_that_no_cluster_reaches_is_refused() {
     let mut bench = three_nodes();
     bench.elect();
     let term = Term::new(u64::MAX);
@@ -519,7 +519,7 @@ fn pitfall_66_an_answer_with_a_term_that_no_cluster_reaches_is_refused() {
 }
 
 #[test]
-fn pitfall_54_a_shutdown_answers_every_waiter_with_its_known_outcome() {
+fn a_shutdown_answers_every_waiter_with_its_known_outcome() {
     let mut bench = three_nodes();
     bench.elect();
     let proposed = bench.ask(set("a", "1"));

@@ -110,7 +110,7 @@ fn a_file_being_freed_is_not_found_but_a_locked_file_opens() {
 }
 
 #[test]
-fn pitfall_61_each_new_level_of_the_path_is_durable_before_the_next_one() {
+fn each_new_level_of_the_path_is_durable_before_the_next_one() {
     let temporary = tempfile::tempdir().unwrap();
     let root = fs::canonicalize(temporary.path()).unwrap();
     let path = root.join("a/../b/c/n1.lograft");

@@ -27,7 +27,7 @@ fn log(terms: &[u64]) -> LogView {
 }
 
 #[test]
-fn pitfall_22_what_is_not_in_the_log_has_no_term() {
+fn what_is_not_in_the_log_has_no_term() {
     let log = log(&[2, 3, 3]);
     let terms: Vec<_> = (4..=9).map(|index| log.term_at(LogIndex::new(index)).map(Term::get)).collect();
     assert_eq!(terms, [Err(NoTerm::Compacted), Ok(2), Ok(2), Ok(3), Ok(3), Err(NoTerm::Unavailable)]);
@@ -64,7 +64,7 @@ fn messages_are_filled_within_both_bounds() {
 }
 
 #[test]
-fn pitfall_21_a_flush_does_not_cover_entries_that_replaced_its_own() {
+fn a_flush_does_not_cover_entries_that_replaced_its_own() {
     let mut log = log(&[]);
     for index in 6..=8 {
         log.append(entry(3, index), WriteSeq::new(1));
@@ -81,7 +81,7 @@ fn pitfall_21_a_flush_does_not_cover_entries_that_replaced_its_own() {
 }
 
 #[test]
-fn pitfall_22_a_dropped_prefix_leaves_the_log_start_and_no_other_term() {
+fn a_dropped_prefix_leaves_the_log_start_and_no_other_term() {
     let mut log = log(&[2, 3, 3, 4, 4]);
     log.compact(LogIndex::new(7));
     assert_eq!(log.log_start(), id(3, 7));
@@ -104,7 +104,7 @@ fn what_is_not_durable_is_not_dropped() {
 }
 
 #[test]
-fn pitfall_40_nothing_is_durable_until_the_write_of_a_new_log_start_is() {
+fn nothing_is_durable_until_the_write_of_a_new_log_start_is() {
     let mut log = log(&[2, 3]);
     log.append(entry(3, 8), WriteSeq::new(1));
     log.reset(id(4, 20), (LogIndex::new(20), voter(2)), WriteSeq::new(2));
@@ -121,7 +121,7 @@ fn pitfall_40_nothing_is_durable_until_the_write_of_a_new_log_start_is() {
 }
 
 #[test]
-fn pitfall_37_a_configuration_counts_from_its_entry_on_and_goes_with_it() {
+fn a_configuration_counts_from_its_entry_on_and_goes_with_it() {
     let mut log = log(&[2, 2]);
     for (index, node) in [(8, 2), (9, 3)] {
         log.append(entry(3, index), WriteSeq::new(1));

@@ -124,7 +124,7 @@ fn a_conflict_always_leads_back_and_never_behind_the_match() {
 }
 
 #[test]
-fn pitfall_20_answers_from_before_a_reset_do_not_count() {
+fn answers_from_before_a_reset_do_not_count() {
     let log = log(&[1; 9]);
     let mut progress = replicating(3, &log);
     let before = progress.next_append(&log, &config(), HEADER).expect("entries");
@@ -209,7 +209,7 @@ fn a_commit_notice_is_sent_once_and_follows_the_match_index() {
 }
 
 #[test]
-fn pitfall_97_a_peer_whose_log_ends_before_what_it_acknowledged_is_found_out_and_sent_everything_again() {
+fn a_peer_whose_log_ends_before_what_it_acknowledged_is_found_out_and_sent_everything_again() {
     let log = log(&[1; 5]);
     let mut progress = replicating(3, &log);
     progress.link_lost(&log);
@@ -223,7 +223,7 @@ fn pitfall_97_a_peer_whose_log_ends_before_what_it_acknowledged_is_found_out_and
 }
 
 #[test]
-fn pitfall_97_a_conflict_that_left_before_the_acknowledgement_arrived_proves_no_loss() {
+fn a_conflict_that_left_before_the_acknowledgement_arrived_proves_no_loss() {
     let log = log(&[1; 5]);
     let mut progress = Progress::new(index(4), 0);
     // The peer answers two probes before the entries from an older stream arrive.
@@ -246,7 +246,7 @@ fn compacted(through: u64) -> LogView {
 }
 
 #[test]
-fn pitfall_23_every_path_leads_to_a_snapshot_when_the_next_entry_is_gone() {
+fn every_path_leads_to_a_snapshot_when_the_next_entry_is_gone() {
     let (whole, short) = (log(&[1; 9]), compacted(6));
     let sent = || {
         let mut progress = replicating(3, &whole);
@@ -321,7 +321,7 @@ fn no_snapshot_is_sent_to_a_silent_peer_until_it_responds() {
 }
 
 #[test]
-fn pitfall_18_heartbeats_to_a_peer_that_needs_a_snapshot_follow_only_what_it_has() {
+fn heartbeats_to_a_peer_that_needs_a_snapshot_follow_only_what_it_has() {
     let (whole, short) = (log(&[1; 9]), compacted(6));
     let header = LeaderHeader { commit: index(9), ..HEADER };
     let mut progress = replicating(3, &whole);
@@ -340,7 +340,7 @@ fn pitfall_18_heartbeats_to_a_peer_that_needs_a_snapshot_follow_only_what_it_has
 }
 
 #[test]
-fn pitfall_97_a_peer_that_lost_what_is_gone_from_the_log_is_found_out() {
+fn a_peer_that_lost_what_is_gone_from_the_log_is_found_out() {
     let (whole, short) = (log(&[1; 9]), compacted(6));
     let mut progress = replicating(3, &whole);
     progress.link_lost(&short);
@@ -370,7 +370,7 @@ fn an_acknowledgement_of_what_was_in_flight_may_make_a_snapshot_unnecessary() {
 }
 
 #[test]
-fn pitfall_43_a_snapshot_behind_the_log_start_is_followed_by_a_newer_one() {
+fn a_snapshot_behind_the_log_start_is_followed_by_a_newer_one() {
     let mut log = compacted(4);
     let mut progress = Progress::new(index(2), 0);
     progress.compacted(&log);

@@ -81,7 +81,7 @@ fn when_the_term_moves_on_requests_are_dropped_and_answers_refuse() {
 }
 
 #[test]
-fn pitfall_41_a_withheld_snapshot_ack_becomes_a_refusal_in_a_new_term() {
+fn a_withheld_snapshot_ack_becomes_a_refusal_in_a_new_term() {
     let response = |term, installed| {
         let commit = lograft_types::LogIndex::new(9);
         let response = InstallSnapshotResponse { term: Term::new(term), commit, installed };

@@ -30,7 +30,7 @@ fn some_voters() -> impl Strategy<Value = BTreeSet<u64>> {
 
 proptest! {
     #[test]
-    fn pitfall_15_the_quorum_index_agrees_with_brute_force(
+    fn the_quorum_index_agrees_with_brute_force(
         voters in some_voters(),
         outgoing in option::of(some_voters()),
         values in prop::array::uniform9(0_u64..6),
@@ -49,7 +49,7 @@ proptest! {
     }
 
     #[test]
-    fn pitfall_15_the_vote_result_agrees_with_brute_force(
+    fn the_vote_result_agrees_with_brute_force(
         voters in some_voters(),
         outgoing in option::of(some_voters()),
         votes in prop::array::uniform9(option::of(any::<bool>())),

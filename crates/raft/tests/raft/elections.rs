@@ -291,7 +291,7 @@ fn grants_of_earlier_terms_do_not_count_in_later_rounds() {
 }
 
 #[test]
-fn pitfall_20_votes_of_earlier_terms_do_not_count() {
+fn votes_of_earlier_terms_do_not_count() {
     let mut cluster = Cluster::new(5);
     for node in [1, 2, 3, 1] {
         cluster.elect(node);

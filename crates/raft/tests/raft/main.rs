@@ -3,10 +3,10 @@
 
 mod cluster;
 mod elections;
+mod known_failures;
 mod liveness;
 mod paper;
 mod partitions;
-mod pitfalls;
 mod random;
 mod script;
 mod scripts;

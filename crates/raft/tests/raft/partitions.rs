@@ -48,7 +48,7 @@ fn survives(size: u64, pattern: u64, first_leader: u64) {
 }
 
 #[test]
-fn pitfall_09_every_pattern_of_one_way_links_among_three_nodes() {
+fn every_pattern_of_one_way_links_among_three_nodes() {
     for pattern in 0..1 << 6 {
         for leader in 1..=3 {
             survives(3, pattern, leader);
@@ -57,7 +57,7 @@ fn pitfall_09_every_pattern_of_one_way_links_among_three_nodes() {
 }
 
 #[test]
-fn pitfall_09_a_sample_of_one_way_links_among_five_nodes() {
+fn a_sample_of_one_way_links_among_five_nodes() {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(9);
     for _ in 0..150 {
         // Cut half of the links on average, then a quarter.

@@ -1,5 +1,4 @@
 //! Tests of snapshots in the core: compacted logs, peers that need a snapshot, and snapshots that arrive at any time.
-//! Numbers in test names refer to the project's list of pitfalls.
 
 use lograft_raft::{
     Config, Configuration, Halt, Input, InstallSnapshot, InstallSnapshotResponse, LogView, NoTerm, Raft,
@@ -93,7 +92,7 @@ fn a_follower_behind_a_compaction_is_sent_a_snapshot_and_then_the_rest_of_the_lo
 }
 
 #[test]
-fn pitfall_38_a_stale_snapshot_changes_nothing_and_is_answered_with_the_commit_index() {
+fn a_stale_snapshot_changes_nothing_and_is_answered_with_the_commit_index() {
     let mut cluster = Cluster::new(3);
     cluster.ask(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1, 1], 3));
     for last in [2, 3] {
@@ -108,7 +107,7 @@ fn pitfall_38_a_stale_snapshot_changes_nothing_and_is_answered_with_the_commit_i
 }
 
 #[test]
-fn pitfall_38_a_stale_snapshot_is_acknowledged_once_what_is_committed_is_durable() {
+fn a_stale_snapshot_is_acknowledged_once_what_is_committed_is_durable() {
     let mut cluster = Cluster::new(3);
     cluster.request(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1], 3));
     assert_eq!(cluster.raft(1).commit(), index(3));
@@ -119,7 +118,7 @@ fn pitfall_38_a_stale_snapshot_is_acknowledged_once_what_is_committed_is_durable
 }
 
 #[test]
-fn pitfall_19_a_snapshot_that_contradicts_what_is_committed_halts() {
+fn a_snapshot_that_contradicts_what_is_committed_halts() {
     let mut cluster = Cluster::with_logs(&[(2, &[1, 1, 1]), (2, &[]), (2, &[])]);
     cluster.ask(2, 1, append(2, at(1, 3), &[], 3));
     assert_eq!(cluster.request(2, 1, install(2, at(2, 2))), []);
@@ -128,7 +127,7 @@ fn pitfall_19_a_snapshot_that_contradicts_what_is_committed_halts() {
 }
 
 #[test]
-fn pitfall_39_a_log_that_has_the_last_entry_of_a_snapshot_stays() {
+fn a_log_that_has_the_last_entry_of_a_snapshot_stays() {
     let mut cluster = Cluster::with_logs(&[(2, &[1, 1, 2, 2]), (2, &[]), (2, &[])]);
     assert_eq!(cluster.ask(2, 1, install(3, at(2, 3))), installed(3, 3));
     assert_eq!(cluster.terms(1), [1, 1, 2, 2], "entry 4 may have been acknowledged");
@@ -137,7 +136,7 @@ fn pitfall_39_a_log_that_has_the_last_entry_of_a_snapshot_stays() {
 }
 
 #[test]
-fn pitfall_39_a_kept_log_is_acknowledged_once_the_last_entry_of_the_snapshot_is_durable() {
+fn a_kept_log_is_acknowledged_once_the_last_entry_of_the_snapshot_is_durable() {
     let mut cluster = Cluster::new(3);
     cluster.request(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1], 0));
     cluster.request(2, 1, append(1, at(1, 3), &[1], 0));
@@ -151,7 +150,7 @@ fn pitfall_39_a_kept_log_is_acknowledged_once_the_last_entry_of_the_snapshot_is_
 }
 
 #[test]
-fn pitfall_39_a_log_that_lacks_the_last_entry_of_a_snapshot_is_discarded() {
+fn a_log_that_lacks_the_last_entry_of_a_snapshot_is_discarded() {
     let logs: [&[u64]; 4] = [&[], &[1, 1], &[1, 1, 1, 1], &[1, 1, 1, 1, 1]];
     for log in logs {
         let mut cluster = Cluster::with_logs(&[(2, log), (2, &[]), (2, &[])]);
@@ -165,7 +164,7 @@ fn pitfall_39_a_log_that_lacks_the_last_entry_of_a_snapshot_is_discarded() {
 }
 
 #[test]
-fn pitfall_40_an_install_is_acknowledged_only_when_the_log_start_is_durable() {
+fn an_install_is_acknowledged_only_when_the_log_start_is_durable() {
     let mut cluster = Cluster::with_logs(&[(1, &[1]), (1, &[]), (1, &[])]);
     assert_eq!(cluster.request(2, 1, install(1, at(1, 5))), []);
     // Until the log reset is durable, the node acknowledges neither heartbeats nor entries that the snapshot covers.
@@ -180,7 +179,7 @@ fn pitfall_40_an_install_is_acknowledged_only_when_the_log_start_is_durable() {
 }
 
 #[test]
-fn pitfall_40_a_crash_at_any_step_of_an_install_loses_nothing() {
+fn a_crash_at_any_step_of_an_install_loses_nothing() {
     for flushed in [false, true] {
         let mut cluster = behind_a_compaction();
         let file = run_to_transfer(&mut cluster);
@@ -262,7 +261,7 @@ fn a_snapshot_from_the_term_of_a_candidate_ends_its_campaign_and_one_from_a_seco
 }
 
 #[test]
-fn pitfall_41_a_snapshot_that_outlives_its_leader_is_refused_and_the_next_leader_sends_its_own() {
+fn a_snapshot_that_outlives_its_leader_is_refused_and_the_next_leader_sends_its_own() {
     let mut cluster = behind_a_compaction();
     let old = run_to_transfer(&mut cluster);
     cluster.elect(2);
@@ -279,7 +278,7 @@ fn pitfall_41_a_snapshot_that_outlives_its_leader_is_refused_and_the_next_leader
 }
 
 #[test]
-fn pitfall_41_a_promise_that_waits_is_refused_in_a_later_term_and_the_snapshot_stays() {
+fn a_promise_that_waits_is_refused_in_a_later_term_and_the_snapshot_stays() {
     let mut cluster = Cluster::new(3);
     assert_eq!(cluster.request(2, 1, install(1, at(1, 5))), []);
     assert_eq!(cluster.request(3, 1, heartbeat(2)), []);
@@ -293,7 +292,7 @@ fn pitfall_41_a_promise_that_waits_is_refused_in_a_later_term_and_the_snapshot_s
 }
 
 #[test]
-fn pitfall_41_two_snapshots_in_quick_succession_leave_the_newer_one() {
+fn two_snapshots_in_quick_succession_leave_the_newer_one() {
     for files in [[4, 6], [6, 4]] {
         let mut cluster = Cluster::new(3);
         for last in files {
@@ -309,7 +308,7 @@ fn pitfall_41_two_snapshots_in_quick_succession_leave_the_newer_one() {
 }
 
 #[test]
-fn pitfall_43_a_follower_converges_while_the_log_moves_on_faster_than_snapshots_arrive() {
+fn a_follower_converges_while_the_log_moves_on_faster_than_snapshots_arrive() {
     let mut cluster = behind_a_compaction();
     for _ in 0..5 {
         let file = run_to_transfer(&mut cluster);
@@ -328,7 +327,7 @@ fn pitfall_43_a_follower_converges_while_the_log_moves_on_faster_than_snapshots_
 }
 
 #[test]
-fn pitfall_46_a_transfer_that_ends_early_is_asked_for_again() {
+fn a_transfer_that_ends_early_is_asked_for_again() {
     let mut cluster = behind_a_compaction();
     for _ in 0..3 {
         let file = run_to_transfer(&mut cluster);
@@ -342,7 +341,7 @@ fn pitfall_46_a_transfer_that_ends_early_is_asked_for_again() {
 }
 
 #[test]
-fn pitfall_46_a_crashed_sender_or_receiver_does_not_stall_replication() {
+fn a_crashed_sender_or_receiver_does_not_stall_replication() {
     let mut cluster = behind_a_compaction();
     let file = run_to_transfer(&mut cluster);
     cluster.crash(3);
@@ -399,7 +398,7 @@ fn a_leader_stays_leader_while_a_snapshot_is_sent() {
 }
 
 #[test]
-fn pitfall_97_a_follower_that_lost_what_it_acknowledged_is_reported_and_sent_a_snapshot() {
+fn a_follower_that_lost_what_it_acknowledged_is_reported_and_sent_a_snapshot() {
     // The leader has compacted some of the entries that the follower acknowledged, all of them, or even more.
     for through in [4, 6, 8] {
         let mut cluster = Cluster::new(3);
@@ -476,7 +475,7 @@ fn a_commit_index_before_the_log_start_is_a_bug() {
 }
 
 #[test]
-fn pitfall_29_a_configuration_counts_when_appended_and_is_rolled_back_with_its_entry() {
+fn a_configuration_counts_when_appended_and_is_rolled_back_with_its_entry() {
     let mut cluster = Cluster::new(4);
     cluster.configurations.insert(at(1, 2), voters(&[1, 2]));
     cluster.configurations.insert(at(2, 2), voters(&[1, 4]));
@@ -493,7 +492,7 @@ fn pitfall_29_a_configuration_counts_when_appended_and_is_rolled_back_with_its_e
 }
 
 #[test]
-fn pitfall_37_an_installed_snapshot_brings_its_configuration_and_no_older_one_survives() {
+fn an_installed_snapshot_brings_its_configuration_and_no_older_one_survives() {
     let mut cluster = Cluster::new(4);
     cluster.configurations.insert(at(1, 2), voters(&[1, 2]));
     cluster.configurations.insert(at(1, 5), voters(&[1, 3, 4]));
@@ -520,7 +519,7 @@ fn pitfall_37_an_installed_snapshot_brings_its_configuration_and_no_older_one_su
 }
 
 #[test]
-fn pitfall_37_the_configuration_of_a_dropped_prefix_goes_along_with_the_snapshot() {
+fn the_configuration_of_a_dropped_prefix_goes_along_with_the_snapshot() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1, 1]), (1, &[1, 1, 1]), (1, &[])]);
     let learner = voters(&[1, 2, 3]).with_learners([id(9)]);
     cluster.configurations.insert(at(1, 2), learner.clone());

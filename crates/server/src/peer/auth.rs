@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pitfall_88_members_that_lag_refuse_a_new_one_only_as_a_majority() {
+    async fn members_that_lag_refuse_a_new_one_only_as_a_majority() {
         let claims =
             PeerClaims { in_handshake: NodeId::new(5), with_votes: NodeId::new(5), protocol: PROTOCOL };
         let lagging = testing::peer(claims).await;

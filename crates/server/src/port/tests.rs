@@ -330,7 +330,7 @@ async fn each_error_of_the_node_has_its_code_and_outcome() {
 }
 
 #[tokio::test]
-async fn pitfall_51_a_write_whose_outcome_is_unknown_is_never_reported_as_failed() {
+async fn a_write_whose_outcome_is_unknown_is_never_reported_as_failed() {
     let (port, mut kv) = port().await;
     port.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     let status = kv.set(set("k", "v")).await.unwrap_err();

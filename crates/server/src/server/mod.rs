@@ -465,7 +465,7 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "the link is broken")]
-    async fn pitfall_54_a_task_that_panics_takes_the_node_down() {
+    async fn a_task_that_panics_takes_the_node_down() {
         let mut tasks = JoinSet::new();
         tasks.spawn(async {});
         tasks.spawn(async { panic!("the link is broken") });

@@ -177,7 +177,7 @@ fn an_empty_prepared_segment_is_ignored() {
 }
 
 #[test]
-fn pitfall_84_the_vote_is_in_the_newest_segment() {
+fn the_vote_is_in_the_newest_segment() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, Some(hard_state(5, 3)), entries(1..=400, 5))).unwrap();
@@ -319,7 +319,7 @@ fn a_larger_segment_for_which_there_is_no_space_is_denied_and_no_other() {
 }
 
 #[test]
-fn pitfall_63_a_full_disk_is_an_error_when_a_segment_is_prepared_and_heals() {
+fn a_full_disk_is_an_error_when_a_segment_is_prepared_and_heals() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     assert!(!log.credit().disk_full);
@@ -347,7 +347,7 @@ fn pitfall_63_a_full_disk_is_an_error_when_a_segment_is_prepared_and_heals() {
 }
 
 #[test]
-fn pitfall_91_reading_and_rolling_take_no_file_descriptor() {
+fn reading_and_rolling_take_no_file_descriptor() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(1..=300, 1))).unwrap();
@@ -372,7 +372,7 @@ fn pitfall_91_reading_and_rolling_take_no_file_descriptor() {
 }
 
 #[test]
-fn pitfall_91_other_errors_are_not_reported_as_a_full_disk() {
+fn other_errors_are_not_reported_as_a_full_disk() {
     for (errno, is_full) in [
         (Errno::NOSPC, true),
         (Errno::DQUOT, true),

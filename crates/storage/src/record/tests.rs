@@ -52,7 +52,7 @@ proptest! {
     }
 
     #[test]
-    fn pitfall_66_decoding_arbitrary_bytes_never_panics(
+    fn decoding_arbitrary_bytes_never_panics(
         bytes in proptest::collection::vec(any::<u8>(), 0..200),
         offset in any::<u64>(),
         seed in any::<u32>(),

@@ -283,7 +283,7 @@ fn a_refusal_changes_nothing() {
 }
 
 #[test]
-fn pitfall_67_a_payload_is_never_mistaken_for_a_record() {
+fn a_payload_is_never_mistaken_for_a_record() {
     // A value that holds the bytes of a record of another log, in a torn tail.
     let os = two_segments(b'a');
     let image = load(&os, dir(), 1, Some(IDENTITY)).unwrap();
@@ -306,7 +306,7 @@ fn pitfall_67_a_payload_is_never_mistaken_for_a_record() {
 }
 
 #[test]
-fn pitfall_66_a_valid_record_with_an_implausible_term_or_index_is_corrupt() {
+fn a_valid_record_with_an_implausible_term_or_index_is_corrupt() {
     let far = |term, index| (Term::new(term), LogIndex::new(index));
     for (kind, (term, index)) in [
         (RecordKind::Reset, far(1, u64::MAX)),

@@ -195,7 +195,7 @@ fn a_full_disk_is_reported_and_heals_by_itself() {
 }
 
 #[test]
-fn pitfall_91_a_lack_of_descriptors_is_waited_out_and_is_no_full_disk() {
+fn a_lack_of_descriptors_is_waited_out_and_is_no_full_disk() {
     let os = MemOs::new();
     let (log, _) = open(&os);
     os.fail_opening(Some(rustix::io::Errno::MFILE.raw_os_error()));
@@ -251,7 +251,7 @@ fn a_write_beyond_the_credit_waits_for_the_segment_or_fails_the_log() {
 }
 
 #[test]
-fn pitfall_86_handing_in_never_waits_for_the_disk() {
+fn handing_in_never_waits_for_the_disk() {
     let os = MemOs::new();
     let (thread, reports, gate) = spawn_gated(&os);
     wait_for(&reports, |_| true);

@@ -57,7 +57,7 @@ async fn the_etag_is_the_mod_revision_and_a_condition_of_writes() {
 }
 
 #[tokio::test]
-async fn pitfall_52_a_write_with_an_idempotency_key_can_be_sent_again() {
+async fn a_write_with_an_idempotency_key_can_be_sent_again() {
     let edge = Edge::new();
     let key = [("idempotency-key", "\"a\"")];
     let first = edge.with("PUT", "/v1/kv/k", &key, "1").await;

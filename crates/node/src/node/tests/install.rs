@@ -144,7 +144,7 @@ fn entries_are_taken_and_acknowledged_while_the_map_is_loaded() {
 }
 
 #[test]
-fn pitfall_40_an_install_is_acknowledged_and_older_snapshots_are_removed_only_when_its_reset_is_durable() {
+fn an_install_is_acknowledged_and_older_snapshots_are_removed_only_when_its_reset_is_durable() {
     let mut bench = with_files(&[N1, N2, N3], &[4, 2], (0, 4), 4);
     bench.turn([]);
     bench.retained_snapshots = None;
@@ -177,7 +177,7 @@ fn older_snapshots_stay_until_the_installed_one_is_loaded() {
 }
 
 #[test]
-fn pitfall_39_a_snapshot_whose_last_entry_the_log_holds_leaves_the_rest_of_the_log() {
+fn a_snapshot_whose_last_entry_the_log_holds_leaves_the_rest_of_the_log() {
     let mut bench = follower();
     bench.peer(N2, append(N2, 1, (1, 3), (4..=8).map(nth).collect(), 3));
     bench.persist();
@@ -190,7 +190,7 @@ fn pitfall_39_a_snapshot_whose_last_entry_the_log_holds_leaves_the_rest_of_the_l
 }
 
 #[test]
-fn pitfall_37_an_install_brings_the_configuration() {
+fn an_install_brings_the_configuration() {
     let mut bench = three_nodes();
     let mut other = membership();
     other.voters.pop();
@@ -223,7 +223,7 @@ fn membership_changes_complete_only_once_the_new_map_is_loaded() {
 }
 
 #[test]
-fn pitfall_42_writes_that_an_installed_snapshot_covers_have_an_unknown_outcome() {
+fn writes_that_an_installed_snapshot_covers_have_an_unknown_outcome() {
     let mut bench = three_nodes();
     bench.elect();
     let term = bench.node.raft().term().get();
@@ -243,7 +243,7 @@ fn pitfall_42_writes_that_an_installed_snapshot_covers_have_an_unknown_outcome()
 }
 
 #[test]
-fn pitfall_41_of_two_installs_in_quick_succession_the_later_one_counts() {
+fn of_two_installs_in_quick_succession_the_later_one_counts() {
     let mut bench = follower();
     receive(&mut bench, 9);
     receive(&mut bench, 12);
@@ -287,7 +287,7 @@ fn an_installed_snapshot_that_cannot_be_read_stops_the_node() {
 }
 
 #[test]
-fn pitfall_38_a_stale_snapshot_is_answered_without_being_sent() {
+fn a_stale_snapshot_is_answered_without_being_sent() {
     let mut bench = follower();
     assert_eq!(bench.peer(N2, install(N2, 1, id(3), None)), None);
     assert_eq!(answers(&mut bench), [(1, 3, true)], "n1 has committed entry 3");
@@ -303,7 +303,7 @@ fn pitfall_38_a_stale_snapshot_is_answered_without_being_sent() {
 }
 
 #[test]
-fn pitfall_24_an_impossible_snapshot_is_refused() {
+fn an_impossible_snapshot_is_refused() {
     let mut bench = follower();
     let file = |term, index| EntryId::new(Term::new(term), LogIndex::new(index));
     for last in [file(1, 0), file(0, 4), file(3, 4)] {
@@ -634,7 +634,7 @@ fn a_snapshot_with_lines_of_a_newer_version_is_refused_as_newer() {
 }
 
 #[test]
-fn pitfall_99_a_bad_sector_is_an_error() {
+fn a_bad_sector_is_an_error() {
     let store = large();
     let os = MemOs::new();
     let mut writer = snapshot_writer(os.clone(), Path::new(DIR), header(&store), lines(&store));

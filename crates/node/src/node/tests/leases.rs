@@ -116,7 +116,7 @@ fn a_lease_whose_revocation_is_in_the_log_cannot_be_kept_alive() {
 }
 
 #[test]
-fn pitfall_122_a_busy_leader_measures_real_time() {
+fn a_busy_leader_measures_real_time() {
     let mut bench = granted(1000);
     for _ in 0..3 {
         bench.turn([Event::Ticks(30)]);
@@ -152,7 +152,7 @@ fn a_keep_alive_that_waits_for_a_busy_leader_saves_its_lease() {
 }
 
 #[test]
-fn pitfall_108_a_keep_alive_counts_only_after_a_majority_has_confirmed_the_leader() {
+fn a_keep_alive_counts_only_after_a_majority_has_confirmed_the_leader() {
     let mut bench = leader_of_three(1000);
     bench.ticks(20);
     let token = bench.ask(keep_alive());
@@ -162,7 +162,7 @@ fn pitfall_108_a_keep_alive_counts_only_after_a_majority_has_confirmed_the_leade
 }
 
 #[test]
-fn pitfall_57_a_node_that_does_not_lead_neither_renews_nor_expires_leases() {
+fn a_node_that_does_not_lead_neither_renews_nor_expires_leases() {
     let mut bench = leader_of_three(100);
     let term = bench.node.raft().term().get();
     let token = bench.ask(keep_alive());
@@ -372,7 +372,7 @@ fn clock_checkpoints_become_rare_as_a_term_ages() {
 }
 
 #[test]
-fn pitfall_57_an_idle_lease_is_checkpointed_and_a_keep_alive_clears_its_deadline_first() {
+fn an_idle_lease_is_checkpointed_and_a_keep_alive_clears_its_deadline_first() {
     let mut bench = granted(1000);
     pass(&mut bench, 49);
     assert_eq!(logged_left_ms(&bench), None);

@@ -123,7 +123,7 @@ fn a_follower_appends_the_entries_that_fit_and_reports_busy() {
 }
 
 #[test]
-fn pitfall_94_a_new_leaders_first_entry_needs_no_credit() {
+fn a_new_leaders_first_entry_needs_no_credit() {
     let mut bench = three_nodes();
     let known = entry(1, 1, payload("k", "v"));
     bench.report_credit(credit::cost(EntryKind::Normal, &known.payload), true);
@@ -142,7 +142,7 @@ fn pitfall_94_a_new_leaders_first_entry_needs_no_credit() {
 }
 
 #[test]
-fn pitfall_96_each_clipped_append_is_answered_as_busy_whatever_its_id() {
+fn each_clipped_append_is_answered_as_busy_whatever_its_id() {
     let mut bench = three_nodes();
     let any = |term, index| entry(term, index, payload("k", "v"));
     bench.report_credit(credit::cost(EntryKind::Normal, &any(1, 1).payload), true);

@@ -73,7 +73,7 @@ fn a_membership_change_is_reported_once() {
 }
 
 #[test]
-fn pitfall_88_a_leader_that_the_configuration_lacks_is_linked_until_another_node_leads() {
+fn a_leader_that_the_configuration_lacks_is_linked_until_another_node_leads() {
     let mut bench = three_nodes();
     bench.turn([handshake_with_url(N4, "http://n4:1"), handshake_with_url(N5, "http://n5:1")]);
     assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]), "neither n4 nor n5 is known to be the leader");

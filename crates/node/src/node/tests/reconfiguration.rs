@@ -505,7 +505,7 @@ fn a_full_disk_leaves_no_change_half_made() {
 }
 
 #[test]
-fn pitfall_37_a_snapshot_has_the_configuration_of_its_own_index() {
+fn a_snapshot_has_the_configuration_of_its_own_index() {
     let mut bench = leading();
     let before = bench.node.memberships.latest().clone();
     bench.ask(set("k", "v"));

@@ -50,7 +50,7 @@ fn disable_history(bench: &mut Bench) {
 }
 
 #[test]
-fn pitfall_37_an_added_node_writes_no_snapshot_with_the_membership_from_its_join() {
+fn an_added_node_writes_no_snapshot_with_the_membership_from_its_join() {
     // With the second interval, only the waiting request causes the snapshot.
     [1, 1000].into_iter().for_each(added_node_defers_its_snapshot);
 }
@@ -222,7 +222,7 @@ fn a_clone_waits_until_its_last_entry_is_durable_here() {
 }
 
 #[test]
-fn pitfall_100_replicas_do_not_write_at_the_same_moment() {
+fn replicas_do_not_write_at_the_same_moment() {
     let mut bench = three_nodes();
     bench.elect();
     let turns = |bench: &Bench| [N1, N2, N3].map(|node| turn_among_replicas(bench.node.raft(), node));
@@ -252,7 +252,7 @@ fn due_after(seconds: usize) -> Bench {
 }
 
 #[test]
-fn pitfall_100_the_leader_waits_for_as_long_as_its_followers_write() {
+fn the_leader_waits_for_as_long_as_its_followers_write() {
     let mut bench = due_after(2);
     // The leader waits 128 ms for each of its two followers.
     bench.ticks(24);
@@ -309,7 +309,7 @@ fn a_clients_request_takes_the_clone_out_of_the_queue() {
 }
 
 #[test]
-fn pitfall_45_a_trigger_is_not_lost_while_a_snapshot_is_written() {
+fn a_trigger_is_not_lost_while_a_snapshot_is_written() {
     let mut bench = alone_within(every(4));
     (0..2).for_each(|_| write(&mut bench, "v"));
     let first = bench.snapshot.take().expect("a snapshot is due");
@@ -320,7 +320,7 @@ fn pitfall_45_a_trigger_is_not_lost_while_a_snapshot_is_written() {
 }
 
 #[test]
-fn pitfall_45_after_a_failure_there_is_a_pause_and_the_growth_is_not_forgotten() {
+fn after_a_failure_there_is_a_pause_and_the_growth_is_not_forgotten() {
     let mut bench = alone_within(every(4));
     (0..2).for_each(|_| write(&mut bench, "v"));
     assert_eq!(ordered(&bench), Some(4));
@@ -379,7 +379,7 @@ fn a_snapshot_request_fails_if_nothing_was_applied() {
 }
 
 #[test]
-fn pitfall_54_a_shutdown_answers_pending_snapshot_requests() {
+fn a_shutdown_answers_pending_snapshot_requests() {
     let mut bench = alone_within(every(1_000_000));
     let token = bench.ask(ClientRequest::Snapshot);
     bench.client_responses = bench.node.shut_down().client_responses;
@@ -450,7 +450,7 @@ fn the_tail_is_shorter_by_what_the_log_grew_while_the_snapshot_was_written() {
 }
 
 #[test]
-fn pitfall_41_entries_covered_by_an_installed_snapshot_are_compacted_only_when_durable() {
+fn entries_covered_by_an_installed_snapshot_are_compacted_only_when_durable() {
     let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), (1..=6).map(nth).collect(), 0));
     bench.retained_snapshots = None;

@@ -75,7 +75,7 @@ fn each_node_restores_the_same_bytes_and_keeps_the_state() {
 }
 
 #[test]
-fn pitfall_101_a_restored_cluster_has_an_id_that_no_other_has() {
+fn a_restored_cluster_has_an_id_that_no_other_has() {
     let bench = Bench::new(10, 10);
     let restored = bench.restore("n1").unwrap().meta;
     // Nodes with the same flags that did not restore the backup get another cluster id.

@@ -48,7 +48,7 @@ fn refusal(membership: &Membership, asks: &v1::JoinRequest) -> String {
 }
 
 #[test]
-fn pitfall_89_an_empty_directory_under_a_members_name_is_refused_whatever_its_flags() {
+fn an_empty_directory_under_a_members_name_is_refused_whatever_its_flags() {
     for bootstrap_cluster in [0, CLUSTER.get(), 77] {
         let why = refusal(&membership(), &asks("n2", 99, bootstrap_cluster));
         assert!(

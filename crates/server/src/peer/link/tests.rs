@@ -256,7 +256,7 @@ async fn assert_closed_in_order<Q, A>(stream: &mut testing::Stream<Q, A>) {
 }
 
 #[tokio::test]
-async fn pitfall_95_a_requests_outcome_is_reported_although_the_link_breaks_while_the_lane_is_full() {
+async fn a_requests_outcome_is_reported_although_the_link_breaks_while_the_lane_is_full() {
     let mut bench = Bench::new().await;
     let (appends, mut forwards) = bench.opened().await;
     bench.forward(1, 60_000).await;

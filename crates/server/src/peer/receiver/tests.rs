@@ -257,7 +257,7 @@ async fn a_file_that_the_node_does_not_need_is_not_received() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_41_46_a_transfer_resumes_where_the_sender_died_even_under_another_leader() {
+async fn a_transfer_resumes_where_the_sender_died_even_under_another_leader() {
     let (mut bench, source) = (Bench::new().await, Source::new(300).await);
     let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
     let offset = sending.send_up_to(&source, offset, 2 * CHUNK).await;
@@ -279,7 +279,7 @@ async fn pitfall_41_46_a_transfer_resumes_where_the_sender_died_even_under_anoth
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_41_another_snapshot_replaces_a_partial_one() {
+async fn another_snapshot_replaces_a_partial_one() {
     let (mut bench, first, second) = (Bench::new().await, Source::new(300).await, Source::new(310).await);
     let (mut sending, offset) = bench.wanted(&first, LEADER, 3).await;
     sending.send_up_to(&first, offset, 2 * CHUNK).await;
@@ -290,7 +290,7 @@ async fn pitfall_41_another_snapshot_replaces_a_partial_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_41_a_file_that_arrived_under_an_old_leader_is_not_sent_again() {
+async fn a_file_that_arrived_under_an_old_leader_is_not_sent_again() {
     let (mut bench, source) = (Bench::new().await, Source::new(100).await);
     let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
     sending.send_up_to(&source, offset, source.info.size_bytes).await;

@@ -263,7 +263,7 @@ async fn expect_forward(mailbox: &mut mpsc::Receiver<ClientMessage>) -> PendingF
 }
 
 #[tokio::test]
-async fn pitfall_54_a_shutdown_sends_the_last_responses_and_then_the_shutdown_status() {
+async fn a_shutdown_sends_the_last_responses_and_then_the_shutdown_status() {
     let limits = Limits::default();
     let (handle, mut mailbox) = scripted_node::handle(limits);
     let (mut client, _lane, stop, server) = open_for(handle).await;

@@ -124,7 +124,7 @@ async fn is_lost(asked: JoinHandle<Result<ClientResponse, RequestError>>) {
 }
 
 #[tokio::test]
-async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_and_the_others_stay() {
+async fn links_come_and_go_with_a_leader_outside_the_configuration_and_the_others_stay() {
     let mut bench = Bench::new().await;
     let (_appends, mut to_n2) = bench.n2.opened().await;
     let (mut here, mut there) = (peer(N4).await, peer(N4).await);
@@ -206,7 +206,7 @@ fn idle() -> (Supervisor, mpsc::UnboundedSender<PeerQueueHandle>, tempfile::Temp
 
 #[tokio::test]
 #[should_panic(expected = "the link is broken")]
-async fn pitfall_54_a_link_that_panics_takes_the_supervisor_with_it() {
+async fn a_link_that_panics_takes_the_supervisor_with_it() {
     let (mut supervisor, _begun, _data) = idle();
     supervisor.tasks.spawn(async {});
     supervisor.tasks.spawn(async { panic!("the link is broken") });

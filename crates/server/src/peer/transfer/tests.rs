@@ -294,7 +294,7 @@ async fn a_transfer_resumes_at_the_peers_offset_and_stays_within_its_window() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_46_each_transfer_that_breaks_is_reported_once_and_the_next_one_works() {
+async fn each_transfer_that_breaks_is_reported_once_and_the_next_one_works() {
     let mut bench = Bench::new().await;
     let ended = |incoming: Incoming| async move { drop(incoming) };
     bench.want(3);
@@ -382,7 +382,7 @@ async fn corruption_found_by_a_peer_is_reported_only_if_the_local_snapshot_is_co
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_41_46_a_transfer_of_a_later_term_replaces_the_running_one() {
+async fn a_transfer_of_a_later_term_replaces_the_running_one() {
     let mut bench = Bench::new().await;
     bench.want(3);
     let mut old = bench.begins(3).await;
@@ -412,7 +412,7 @@ async fn closing_the_link_fails_the_transfer_and_stops_the_snapshot_sender() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_80_heartbeats_do_not_wait_behind_a_transfer() {
+async fn heartbeats_do_not_wait_behind_a_transfer() {
     let mut bench = Bench::new().await;
     let outbox = Arc::new(Outbox::new(&Limits::default()));
     let (log, _) =

@@ -110,7 +110,7 @@ async fn a_connection_over_the_limit_gets_the_reason_and_a_free_slot_is_reused()
 }
 
 #[tokio::test]
-async fn pitfall_123_watches_leave_capacity_for_other_calls_on_their_connection() {
+async fn watches_leave_capacity_for_other_calls_on_their_connection() {
     let port = Port::open_with(Limits::default(), 1, LONG).await;
     let mut kv = KvClient::new(port.channel().await);
     let mut watches = Vec::new();

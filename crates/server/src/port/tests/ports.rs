@@ -166,7 +166,7 @@ async fn the_peer_port_responds_that_it_is_not_for_clients() {
 }
 
 #[tokio::test]
-async fn pitfall_82_broken_connections_do_not_end_the_accept_loop() {
+async fn broken_connections_do_not_end_the_accept_loop() {
     let (port, mut kv) = port().await;
     for garbage in
         [&b""[..], b"\0\0\0", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nnot a frame", b"\xff garbage\r\n\r\n"]

@@ -105,7 +105,7 @@ fn where_the_log_begins_is_never_guessed() {
 }
 
 #[test]
-fn pitfall_62_a_power_cut_between_two_removals_leaves_no_gap() {
+fn a_power_cut_between_two_removals_leaves_no_gap() {
     for steps in 0..12 {
         for seed in 0..8 {
             let (os, mut log) = long_log();
@@ -168,7 +168,7 @@ fn nothing_is_removed_that_a_power_cut_may_bring_back() {
 }
 
 #[test]
-fn pitfall_40_an_install_that_was_cut_short_is_finished_at_the_next_start() {
+fn an_install_that_was_cut_short_is_finished_at_the_next_start() {
     for (snapshot, expected) in [
         // The log ends before the snapshot's index.
         (id(900, 5), vec![]),
@@ -276,7 +276,7 @@ fn markers_and_new_segments_record_the_commit_index_never_ahead_of_the_log() {
 }
 
 #[test]
-fn pitfall_19_a_committed_entry_is_never_replaced() {
+fn a_committed_entry_is_never_replaced() {
     let (os, mut log) = long_log();
     log.commit(LogIndex::new(200));
     let before = os.counts();

@@ -37,7 +37,7 @@ fn a_torn_tail_is_cut_at_every_byte_of_the_last_record() {
 }
 
 #[test]
-fn pitfall_65_garbage_behind_the_end_is_cut_and_does_not_come_back() {
+fn garbage_behind_the_end_is_cut_and_does_not_come_back() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(1..=3, 1))).unwrap();
@@ -61,7 +61,7 @@ fn pitfall_65_garbage_behind_the_end_is_cut_and_does_not_come_back() {
 }
 
 #[test]
-fn pitfall_70_a_missing_copied_or_foreign_segment_is_detected() {
+fn a_missing_copied_or_foreign_segment_is_detected() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(1..=800, 1))).unwrap();
@@ -106,7 +106,7 @@ fn a_log_whose_files_are_all_gone_is_not_begun_again() {
 }
 
 #[test]
-fn pitfall_02_term_and_vote_are_old_or_new_and_nothing_else() {
+fn term_and_vote_are_old_or_new_and_nothing_else() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, Some(hard_state(4, 3)), vec![])).unwrap();
@@ -128,7 +128,7 @@ fn pitfall_02_term_and_vote_are_old_or_new_and_nothing_else() {
 }
 
 #[test]
-fn pitfall_64_66_any_bytes_are_refused_or_read_and_never_a_panic() {
+fn any_bytes_are_refused_or_read_and_never_a_panic() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, Some(hard_state(1, 1)), entries(1..=100, 1))).unwrap();

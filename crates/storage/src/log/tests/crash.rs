@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn pitfall_61_a_start_makes_the_names_that_it_finds_durable() {
+fn a_start_makes_the_names_that_it_finds_durable() {
     let os = MemOs::new();
     drop(open(&os));
     let syncs = os.counts().dir_syncs;
@@ -12,7 +12,7 @@ fn pitfall_61_a_start_makes_the_names_that_it_finds_durable() {
 }
 
 #[test]
-fn pitfall_85_a_power_cut_while_the_log_rolls_is_no_corruption() {
+fn a_power_cut_while_the_log_rolls_is_no_corruption() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     let mut seq = 0;
@@ -37,7 +37,7 @@ fn pitfall_85_a_power_cut_while_the_log_rolls_is_no_corruption() {
 }
 
 #[test]
-fn pitfall_61_62_74_a_crash_at_every_operation_of_the_first_start_and_of_a_roll() {
+fn a_crash_at_every_operation_of_the_first_start_and_of_a_roll() {
     let mut steps = 0;
     loop {
         let os = MemOs::new();
@@ -68,7 +68,7 @@ fn pitfall_61_62_74_a_crash_at_every_operation_of_the_first_start_and_of_a_roll(
 }
 
 #[test]
-fn pitfall_69_a_segment_is_durable_before_anything_is_written_into_it() {
+fn a_segment_is_durable_before_anything_is_written_into_it() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.prepare_next().unwrap();
@@ -80,7 +80,7 @@ fn pitfall_69_a_segment_is_durable_before_anything_is_written_into_it() {
 }
 
 #[test]
-fn pitfall_58_59_a_flush_that_fails_closes_the_log_and_is_not_trusted() {
+fn a_flush_that_fails_closes_the_log_and_is_not_trusted() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(1..=2, 1))).unwrap();
@@ -100,7 +100,7 @@ fn pitfall_58_59_a_flush_that_fails_closes_the_log_and_is_not_trusted() {
 }
 
 #[test]
-fn pitfall_71_72_recovery_trusts_the_disk_and_not_the_cache() {
+fn recovery_trusts_the_disk_and_not_the_cache() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(1..=2, 1))).unwrap();
@@ -124,7 +124,7 @@ fn pitfall_71_72_recovery_trusts_the_disk_and_not_the_cache() {
 }
 
 #[test]
-fn pitfall_60_a_flush_covers_every_page_that_was_written_before() {
+fn a_flush_covers_every_page_that_was_written_before() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.prepare_next().unwrap();

@@ -45,7 +45,7 @@ fn started_again(os: &MemOs) -> MemOs {
 }
 
 #[test]
-fn pitfall_40_a_power_cut_at_each_step_of_writing_leaves_the_old_file_or_the_new_one() {
+fn a_power_cut_at_each_step_of_writing_leaves_the_old_file_or_the_new_one() {
     let os = MemOs::new();
     write(&os, 10, 5);
     os.record();
@@ -56,7 +56,7 @@ fn pitfall_40_a_power_cut_at_each_step_of_writing_leaves_the_old_file_or_the_new
 }
 
 #[test]
-fn pitfall_61_the_name_of_the_first_file_is_durable_when_it_is_done() {
+fn the_name_of_the_first_file_is_durable_when_it_is_done() {
     let os = MemOs::new();
     os.record();
     write(&os, 20, 30);
@@ -65,7 +65,7 @@ fn pitfall_61_the_name_of_the_first_file_is_durable_when_it_is_done() {
 }
 
 #[test]
-fn pitfall_40_a_power_cut_at_each_step_of_receiving_and_installing_leaves_the_old_file_or_the_new_one() {
+fn a_power_cut_at_each_step_of_receiving_and_installing_leaves_the_old_file_or_the_new_one() {
     let os = MemOs::new();
     write(&os, 10, 5);
     let bytes = file_bytes(20, 30);
@@ -98,7 +98,7 @@ fn a_power_cut_while_leftovers_and_half_a_file_are_given_up_leaves_the_old_file(
 }
 
 #[test]
-fn pitfall_62_each_removal_is_durable_before_the_next_and_the_kept_files_stay() {
+fn each_removal_is_durable_before_the_next_and_the_kept_files_stay() {
     let files = [(10, 5), (20, 6), (30, 7), (40, 8)];
     let os = MemOs::new();
     for (number, keys) in files {
@@ -145,7 +145,7 @@ fn a_file_is_not_trusted_before_its_name_is_durable() {
 }
 
 #[test]
-fn pitfall_41_a_receiver_that_starts_again_begins_anew() {
+fn a_receiver_that_starts_again_begins_anew() {
     let (sender, os) = (MemOs::new(), MemOs::new());
     let bytes = file_bytes(20, 30);
     let id = write(&sender, 20, 30).id();

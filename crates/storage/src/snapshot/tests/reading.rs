@@ -222,7 +222,7 @@ fn a_file_from_another_cluster_is_refused() {
 }
 
 #[test]
-fn pitfall_99_a_bad_sector_is_an_error_and_an_older_file_is_used() {
+fn a_bad_sector_is_an_error_and_an_older_file_is_used() {
     let whole = file_bytes(20, 30);
     for sector in 0..whole.len().div_ceil(512) as u64 {
         let os = MemOs::new();

@@ -76,7 +76,7 @@ fn chunks_are_taken_in_order_and_once() {
 }
 
 #[test]
-fn pitfall_41_another_sender_of_the_same_file_resumes_the_transfer() {
+fn another_sender_of_the_same_file_resumes_the_transfer() {
     let (bytes, id) = sent();
     let (_, other_leader_bytes) = sent();
     assert_eq!(id, other_leader_bytes, "every node writes the same file");
@@ -89,7 +89,7 @@ fn pitfall_41_another_sender_of_the_same_file_resumes_the_transfer() {
 }
 
 #[test]
-fn pitfall_41_a_newer_file_replaces_a_partial_transfer() {
+fn a_newer_file_replaces_a_partial_transfer() {
     let (bytes, id) = sent();
     let os = MemOs::new();
     let mut receiver = begin(&os, &bytes, id);

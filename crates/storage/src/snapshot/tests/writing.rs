@@ -42,7 +42,7 @@ fn a_file_has_a_fixed_form() {
 }
 
 #[test]
-fn pitfall_98_two_nodes_write_equal_bytes_however_the_lines_come() {
+fn two_nodes_write_equal_bytes_however_the_lines_come() {
     let expected = file_bytes(20, 40);
     for portion in [1, 2, 13, 100] {
         let os = MemOs::new();

@@ -26,7 +26,7 @@ fn sending() -> Bench {
 }
 
 #[test]
-fn pitfall_46_a_transfer_ends_even_if_its_answer_is_refused() {
+fn a_transfer_ends_even_if_its_answer_is_refused() {
     let mut bench = sending();
     bench.respond(N3, installed(2, MAX_COUNTER));
     assert_eq!(bench.node.status().refused_messages, 1);
@@ -40,7 +40,7 @@ fn pitfall_46_a_transfer_ends_even_if_its_answer_is_refused() {
 }
 
 #[test]
-fn pitfall_43_entries_after_a_transferred_snapshot_stay_until_its_peer_has_them() {
+fn entries_after_a_transferred_snapshot_stay_until_its_peer_has_them() {
     let mut bench = sending();
     let transfer = bench.transfers[0];
     assert_eq!((transfer.to, transfer.term, transfer.id), (N3, Term::new(2), info(id(6)).id));

@@ -42,7 +42,7 @@ fn appends_to(cluster: &Cluster, to: u64) -> Vec<AppendEntries> {
 }
 
 #[test]
-fn pitfall_96_an_answer_to_a_request_of_an_earlier_leadership_does_not_count() {
+fn an_answer_to_a_request_of_an_earlier_leadership_does_not_count() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, 2);
@@ -62,7 +62,7 @@ fn pitfall_96_an_answer_to_a_request_of_an_earlier_leadership_does_not_count() {
 }
 
 #[test]
-fn pitfall_96_a_clipped_request_is_answered_as_busy() {
+fn a_clipped_request_is_answered_as_busy() {
     let mut cluster = Cluster::new(3);
     let Request::AppendEntries(request) = append(1, EntryId::ORIGIN, &[1, 1], 0) else { unreachable!() };
     let clipped = Request::AppendEntries(AppendEntries { clipped: true, ..request });
@@ -73,7 +73,7 @@ fn pitfall_96_a_clipped_request_is_answered_as_busy() {
 }
 
 #[test]
-fn pitfall_01_a_vote_waits_for_its_flush_and_survives_a_crash() {
+fn a_vote_waits_for_its_flush_and_survives_a_crash() {
     let mut cluster = Cluster::new(3);
     assert_eq!(cluster.request(2, 1, vote(1, EntryId::ORIGIN)), []);
     cluster.crash(1);
@@ -86,7 +86,7 @@ fn pitfall_01_a_vote_waits_for_its_flush_and_survives_a_crash() {
 }
 
 #[test]
-fn pitfall_01_the_own_vote_counts_only_when_durable() {
+fn the_own_vote_counts_only_when_durable() {
     let mut cluster = Cluster::new(1);
     cluster.tick(1, LONG);
     assert_eq!(cluster.raft(1).role(), RoleName::Candidate);
@@ -95,7 +95,7 @@ fn pitfall_01_the_own_vote_counts_only_when_durable() {
 }
 
 #[test]
-fn pitfall_03_a_refusal_with_a_higher_term_changes_the_term_and_no_vote() {
+fn a_refusal_with_a_higher_term_changes_the_term_and_no_vote() {
     let mut cluster = Cluster::new(3);
     cluster.start_campaign(1);
     let refusal = RequestVoteResponse { term: term(9), granted: false, pre_vote: false };
@@ -105,14 +105,14 @@ fn pitfall_03_a_refusal_with_a_higher_term_changes_the_term_and_no_vote() {
 }
 
 #[test]
-fn pitfall_04_the_last_term_counts_before_the_length() {
+fn the_last_term_counts_before_the_length() {
     let mut cluster = Cluster::with_logs(&[(3, &[1, 3]), (3, &[]), (3, &[])]);
     assert!(!granted(cluster.ask(2, 1, vote(4, at(2, 100)))));
     assert!(granted(cluster.ask(3, 1, vote(4, at(3, 2)))));
 }
 
 #[test]
-fn pitfall_05_a_pre_vote_has_no_side_effect() {
+fn a_pre_vote_has_no_side_effect() {
     let mut cluster = Cluster::new(3);
     cluster.tick(1, 1);
     let before = format!("{:?}", cluster.raft(1));
@@ -122,7 +122,7 @@ fn pitfall_05_a_pre_vote_has_no_side_effect() {
 }
 
 #[test]
-fn pitfall_06_nodes_with_diverged_terms_elect() {
+fn nodes_with_diverged_terms_elect() {
     for terms in [[1, 5, 9], [9, 5, 1], [5, 9, 1], [1, 1, 9]] {
         let mut cluster = Cluster::with_logs(&terms.map(|last_term| (last_term, &[1][..])));
         cluster.run(4 * LONG);
@@ -131,7 +131,7 @@ fn pitfall_06_nodes_with_diverged_terms_elect() {
 }
 
 #[test]
-fn pitfall_06_a_granted_pre_vote_repeats_the_term_that_was_asked() {
+fn a_granted_pre_vote_repeats_the_term_that_was_asked() {
     let mut cluster = Cluster::with_logs(&[(2, &[]), (2, &[]), (2, &[])]);
     let Response::RequestVote(answer) = cluster.ask(2, 1, pre_vote(8, EntryId::ORIGIN)) else { panic!() };
     assert_eq!((answer.granted, answer.term), (true, term(8)));
@@ -140,7 +140,7 @@ fn pitfall_06_a_granted_pre_vote_repeats_the_term_that_was_asked() {
 }
 
 #[test]
-fn pitfall_07_a_node_with_a_higher_term_is_not_stuck() {
+fn a_node_with_a_higher_term_is_not_stuck() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     // Node 3 rejoins in a later term, after a campaign that no other node saw.
@@ -156,7 +156,7 @@ fn pitfall_07_a_node_with_a_higher_term_is_not_stuck() {
 }
 
 #[test]
-fn pitfall_08_a_node_that_was_cut_off_does_not_raise_terms() {
+fn a_node_that_was_cut_off_does_not_raise_terms() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(3);
@@ -168,7 +168,7 @@ fn pitfall_08_a_node_that_was_cut_off_does_not_raise_terms() {
 }
 
 #[test]
-fn pitfall_08_a_voter_that_hears_its_leader_refuses_and_keeps_its_term() {
+fn a_voter_that_hears_its_leader_refuses_and_keeps_its_term() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     for voter in [1, 2] {
@@ -180,7 +180,7 @@ fn pitfall_08_a_voter_that_hears_its_leader_refuses_and_keeps_its_term() {
 }
 
 #[test]
-fn pitfall_11_a_late_pre_vote_does_not_restart_an_election() {
+fn a_late_pre_vote_does_not_restart_an_election() {
     let mut cluster = Cluster::new(5);
     cluster.elect(1);
     let late = RequestVoteResponse { term: term(1), granted: true, pre_vote: true };
@@ -197,7 +197,7 @@ fn pitfall_11_a_late_pre_vote_does_not_restart_an_election() {
 }
 
 #[test]
-fn pitfall_12_timeouts_differ_after_a_simultaneous_restart() {
+fn timeouts_differ_after_a_simultaneous_restart() {
     let mut in_lockstep = 0;
     for seed in 0..100 {
         let timeout = |node: u64| {
@@ -214,7 +214,7 @@ fn pitfall_12_timeouts_differ_after_a_simultaneous_restart() {
 }
 
 #[test]
-fn pitfall_13_an_old_entry_on_a_majority_is_not_committed() {
+fn an_old_entry_on_a_majority_is_not_committed() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1]), (1, &[1, 1]), (1, &[1, 1])]);
     cluster.win(1);
     // A majority is known to hold entries 1..=2, all of term 1, and nothing of term 2.
@@ -227,7 +227,7 @@ fn pitfall_13_an_old_entry_on_a_majority_is_not_committed() {
 }
 
 #[test]
-fn pitfall_14_a_leader_counts_itself_only_after_its_flush() {
+fn a_leader_counts_itself_only_after_its_flush() {
     let mut cluster = Cluster::new(1);
     cluster.elect(1);
     cluster.propose(1, 1);
@@ -247,7 +247,7 @@ fn pitfall_14_a_leader_counts_itself_only_after_its_flush() {
 }
 
 #[test]
-fn pitfall_16_an_old_append_drops_nothing() {
+fn an_old_append_drops_nothing() {
     let mut cluster = Cluster::new(3);
     cluster.ask(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1, 1], 0));
     assert_eq!(result(cluster.ask(2, 1, append(1, EntryId::ORIGIN, &[1, 1], 0))), matched(2));
@@ -256,14 +256,14 @@ fn pitfall_16_an_old_append_drops_nothing() {
 }
 
 #[test]
-fn pitfall_17_commit_goes_to_the_last_new_entry_at_most() {
+fn commit_goes_to_the_last_new_entry_at_most() {
     let mut cluster = Cluster::with_logs(&[(2, &[1, 1, 1, 1]), (2, &[]), (2, &[])]);
     cluster.ask(2, 1, append(2, at(1, 1), &[1], 4));
     assert_eq!(cluster.raft(1).commit(), index(2), "entries 3 and 4 may not be the leader's");
 }
 
 #[test]
-fn pitfall_18_heartbeats_follow_and_commit_only_what_matched() {
+fn heartbeats_follow_and_commit_only_what_matched() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1, 1]), (1, &[1, 1, 1]), (1, &[])]);
     cluster.isolate(3);
     cluster.elect(1);
@@ -280,7 +280,7 @@ fn pitfall_18_heartbeats_follow_and_commit_only_what_matched() {
 }
 
 #[test]
-fn pitfall_19_a_conflict_with_what_is_committed_halts() {
+fn a_conflict_with_what_is_committed_halts() {
     let mut cluster = Cluster::new(3);
     cluster.ask(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1], 2));
     assert_eq!(cluster.request(3, 1, append(5, at(1, 1), &[5], 0)), []);
@@ -290,7 +290,7 @@ fn pitfall_19_a_conflict_with_what_is_committed_halts() {
 }
 
 #[test]
-fn pitfall_19_two_leaders_in_a_term_halt() {
+fn two_leaders_in_a_term_halt() {
     let mut cluster = Cluster::new(3);
     cluster.ask(2, 1, heartbeat(1));
     cluster.request(3, 1, heartbeat(1));
@@ -305,7 +305,7 @@ fn pitfall_19_two_leaders_in_a_term_halt() {
 }
 
 #[test]
-fn pitfall_20_an_acknowledgement_of_another_time_does_not_count() {
+fn an_acknowledgement_of_another_time_does_not_count() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, 2);
@@ -332,7 +332,7 @@ fn pitfall_20_an_acknowledgement_of_another_time_does_not_count() {
 }
 
 #[test]
-fn pitfall_20_a_withheld_acknowledgement_turns_into_a_refusal_when_the_term_moves_on() {
+fn a_withheld_acknowledgement_turns_into_a_refusal_when_the_term_moves_on() {
     let mut cluster = Cluster::new(3);
     assert_eq!(cluster.request(2, 1, append(1, EntryId::ORIGIN, &[1, 1], 0)), []);
     assert_eq!(cluster.request(3, 1, append(2, EntryId::ORIGIN, &[2], 0)), []);
@@ -349,7 +349,7 @@ fn pitfall_20_a_withheld_acknowledgement_turns_into_a_refusal_when_the_term_move
 }
 
 #[test]
-fn pitfall_21_an_older_flush_does_not_make_a_replaced_entry_durable() {
+fn an_older_flush_does_not_make_a_replaced_entry_durable() {
     let mut cluster = Cluster::new(3);
     cluster.request(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1], 0));
     cluster.request(3, 1, append(2, at(1, 1), &[2], 0));
@@ -368,7 +368,7 @@ fn pitfall_21_an_older_flush_does_not_make_a_replaced_entry_durable() {
 }
 
 #[test]
-fn pitfall_22_a_compacted_index_has_no_term() {
+fn a_compacted_index_has_no_term() {
     let log_start = at(3, 10);
     let entries = log_of(&[3; 12]).split_off(10);
     let voters = Configuration::new((1..=3).map(id));
@@ -391,7 +391,7 @@ fn pitfall_22_a_compacted_index_has_no_term() {
 }
 
 #[test]
-fn pitfall_23_a_probe_finds_a_peer_when_everything_is_compacted() {
+fn a_probe_finds_a_peer_when_everything_is_compacted() {
     let voters = || Configuration::new((1..=2).map(id));
     let start = |node, seed| {
         let hard_state = HardState { term: term(3), vote: None };
@@ -445,14 +445,14 @@ fn collect(into: &mut Vec<Packet>, from: lograft_types::NodeId, messages: Vec<lo
 
 #[test]
 #[should_panic(expected = "entries must be contiguous")]
-fn pitfall_24_entries_with_a_gap_do_not_enter_the_log() {
+fn entries_with_a_gap_do_not_enter_the_log() {
     let mut entries = log_of(&[1, 1, 1]);
     entries.remove(1);
     LogView::new(EntryId::ORIGIN, [(LogIndex::ZERO, Configuration::new([id(1)]))], entries);
 }
 
 #[test]
-fn pitfall_25_nothing_stays_in_flight() {
+fn nothing_stays_in_flight() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     for round in 0..50 {
@@ -476,7 +476,7 @@ fn pitfall_25_nothing_stays_in_flight() {
 }
 
 #[test]
-fn pitfall_26_the_smallest_batches_commit_in_order() {
+fn the_smallest_batches_commit_in_order() {
     let smallest = |node| Config {
         max_append_bytes: 1,
         max_append_entries: 1,
@@ -506,7 +506,7 @@ fn pitfall_26_the_smallest_batches_commit_in_order() {
 }
 
 #[test]
-fn pitfall_27_a_read_sees_nothing_uncommitted() {
+fn a_read_sees_nothing_uncommitted() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, 5);
@@ -520,7 +520,7 @@ fn pitfall_27_a_read_sees_nothing_uncommitted() {
 }
 
 #[test]
-fn pitfall_32_a_learner_votes() {
+fn a_learner_votes() {
     let mut cluster = Cluster::new(3);
     // Node 3 does not know yet that it was promoted.
     cluster.reconfigure(3, Configuration::new([id(1), id(2)]).with_learners([id(3)]));
@@ -530,7 +530,7 @@ fn pitfall_32_a_learner_votes() {
 }
 
 #[test]
-fn pitfall_47_a_read_waits_for_the_first_commit_of_the_own_term() {
+fn a_read_waits_for_the_first_commit_of_the_own_term() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1]), (1, &[1, 1]), (1, &[1, 1])]);
     cluster.win(1);
     let read = cluster.read(1);
@@ -544,7 +544,7 @@ fn pitfall_47_a_read_waits_for_the_first_commit_of_the_own_term() {
 }
 
 #[test]
-fn pitfall_48_an_answer_to_an_older_round_confirms_nothing() {
+fn an_answer_to_an_older_round_confirms_nothing() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     let first = cluster.read(1);
@@ -570,7 +570,7 @@ fn pitfall_48_an_answer_to_an_older_round_confirms_nothing() {
 }
 
 #[test]
-fn pitfall_49_a_leader_that_was_paused_serves_no_read() {
+fn a_leader_that_was_paused_serves_no_read() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     // The leader's clock stops, so its check-quorum timer never expires.
@@ -589,7 +589,7 @@ fn pitfall_49_a_leader_that_was_paused_serves_no_read() {
 }
 
 #[test]
-fn pitfall_53_a_deposed_leader_commits_nothing() {
+fn a_deposed_leader_commits_nothing() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -606,7 +606,7 @@ fn pitfall_53_a_deposed_leader_commits_nothing() {
 }
 
 #[test]
-fn pitfall_76_a_burst_of_ticks_is_not_disruptive() {
+fn a_burst_of_ticks_is_not_disruptive() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(3, 10 * TIMEOUT);
@@ -618,7 +618,7 @@ fn pitfall_76_a_burst_of_ticks_is_not_disruptive() {
 }
 
 #[test]
-fn pitfall_83_nothing_but_a_pre_vote_leaves_in_a_term_that_is_not_durable() {
+fn nothing_but_a_pre_vote_leaves_in_a_term_that_is_not_durable() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1]), (1, &[1]), (1, &[1])]);
     cluster.start_campaign(1);
     cluster.deliver_all();
@@ -637,7 +637,7 @@ fn pitfall_83_nothing_but_a_pre_vote_leaves_in_a_term_that_is_not_durable() {
 }
 
 #[test]
-fn pitfall_83_votes_not_yet_requested_do_not_count() {
+fn votes_not_yet_requested_do_not_count() {
     let mut cluster = Cluster::new(5);
     cluster.start_campaign(1);
     cluster.deliver_all();
@@ -653,7 +653,7 @@ fn pitfall_83_votes_not_yet_requested_do_not_count() {
 }
 
 #[test]
-fn pitfall_88_a_node_outside_the_configuration_is_obeyed_and_voted_for() {
+fn a_node_outside_the_configuration_is_obeyed_and_voted_for() {
     let mut cluster = Cluster::new(4);
     for node in [1, 2, 3] {
         cluster.reconfigure(node, Configuration::new((1..=3).map(id)));
