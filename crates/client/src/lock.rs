@@ -3,7 +3,7 @@
 //! Each candidate creates its own key, attached to its lease, and waits only for its predecessor's key to be deleted.
 //! The lock is therefore fair, and a release wakes only one candidate.
 //!
-//! A candidate's key is the name, a slash and the lease id. Other keys with that prefix are ignored. A key that was
+//! [`lock_key`] defines a candidate's key. Other keys under the lock's name are ignored. A key that was
 //! overwritten without its lease is ignored too, which removes its candidate from the queue. etcd's locks and
 //! elections use the same layout, so their candidates share the queue.
 
@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use lograft_types::{LeaseId, lock_key};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -140,7 +141,7 @@ impl LockRequest {
             return Err(Error::Invalid("a lock needs a name, but the given name is empty".into()));
         }
         let lease = client.lease_for(&name, ttl).await?;
-        let key = candidate_key(&name, lease.id());
+        let key = lock_key::candidate(&name, LeaseId::new(lease.id()));
         let revision = match client.set(&key, value).lease(&lease).if_absent().await {
             Ok(revision) => revision,
             Err(error) => {
@@ -281,7 +282,9 @@ impl RawClient {
             header = header.or(found.header);
             request.revision = header.map_or(0, |header| header.revision);
             let ends = [found.kvs.first(), found.kvs.last()].map(|kv| kv.map_or(0, |kv| kv.create_revision));
-            let is_candidate = |kv: &v1::KeyValue| is_candidate_key(kv.raw_key(), name, kv.lease);
+            let is_candidate = |kv: &v1::KeyValue| {
+                lock_key::lock_name(kv.raw_key(), LeaseId::new(kv.lease)) == Some(name.as_bytes())
+            };
             line.extend(found.kvs.into_iter().filter(is_candidate));
             if line.len() >= wanted || !found.more {
                 line.truncate(wanted);
@@ -305,18 +308,6 @@ impl RawClient {
             }
         }
     }
-}
-
-/// The key of a candidate with this lease.
-fn candidate_key(name: &str, lease: u64) -> String {
-    format!("{name}/{lease:016x}")
-}
-
-/// Whether `key` is that of a candidate with this lease. etcd's clients write the id as a signed number without padding.
-fn is_candidate_key(key: &[u8], name: &str, lease: u64) -> bool {
-    let id = lease.cast_signed();
-    let unpadded = format!("{name}/{}{:x}", if id < 0 { "-" } else { "" }, id.unsigned_abs());
-    key == candidate_key(name, lease).as_bytes() || lease != 0 && key == unpadded.as_bytes()
 }
 
 /// Whether a candidate's key is still there after these changes, and attached to its lease.

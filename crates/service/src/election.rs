@@ -20,7 +20,7 @@ use lograft_kv::{
     Ordering, RequestId, Revisions, Selection, Sort, Txn, TxnEffect,
 };
 use lograft_node::{Consistency, Header};
-use lograft_types::{LeaseId, Reason, Revision};
+use lograft_types::{LeaseId, Reason, Revision, lock_key};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -176,9 +176,7 @@ impl Service {
         let may_wait =
             self.0.authorizer.authorize(context, Permission::Read(queue), Freshness::ConfirmDenial);
         may_wait.await.map_err(Error::not_applied)?;
-        let id = lease.get().cast_signed();
-        let suffix = format!("{}{:x}", if id < 0 { "-" } else { "" }, id.unsigned_abs());
-        let key = Bytes::from([&queue.start, suffix.as_bytes()].concat());
+        let key = Bytes::from([&queue.start, lock_key::etcd_suffix(lease).as_bytes()].concat());
         let set =
             Op::Set { key: key.clone(), value: Some(value), lease: Attachment::To(lease), prev_kv: false };
         let txn = Txn { success: vec![set, Op::List(first_key(KeyRange::only(&key)))], ..Txn::default() };

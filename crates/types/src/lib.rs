@@ -10,6 +10,7 @@
 
 pub mod file;
 pub mod level;
+pub mod lock_key;
 pub mod marks;
 mod membership;
 mod names;

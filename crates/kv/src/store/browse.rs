@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use lograft_types::lock_key::lock_name;
 use lograft_types::{LeaseId, Revision};
 use memchr::memmem::Finder;
 
@@ -124,8 +125,8 @@ impl Store {
         let mut locks = BTreeMap::<_, Vec<_>>::new();
         for (lease, _) in self.leases_after(LeaseId::NONE) {
             for key in self.attached_keys(lease) {
-                if let Some(name) =
-                    lock_name(key, lease).filter(|name| names.contains(name) && is_visible(key))
+                if let Some(name) = lock_name(key, lease)
+                    .filter(|name| !name.is_empty() && names.contains(name) && is_visible(key))
                 {
                     let stored = self.get(key).expect("a key attached to a lease should exist");
                     locks.entry(name).or_default().push(LockCandidate {
@@ -155,16 +156,6 @@ impl Store {
 fn folder(prefix: &[u8], key: &[u8]) -> Option<Bytes> {
     let slash = memchr::memchr(b'/', key.strip_prefix(prefix)?)?;
     Some(Bytes::copy_from_slice(&key[..=prefix.len() + slash]))
-}
-
-/// Returns the name of the lock for which `key` is a candidate: the key is the name, a slash, and its lease id in
-/// hexadecimal. Lograft's clients pad the id, and etcd's write it as a signed number.
-fn lock_name(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
-    let slash = memchr::memrchr(b'/', key).filter(|slash| *slash > 0)?;
-    let digits = str::from_utf8(&key[slash + 1..]).ok()?;
-    let id =
-        u64::from_str_radix(digits, 16).or_else(|_| i64::from_str_radix(digits, 16).map(i64::cast_unsigned));
-    (id == Ok(lease.get())).then_some(&key[..slash])
 }
 
 #[cfg(test)]
