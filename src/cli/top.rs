@@ -147,8 +147,7 @@ impl View {
         let names: Vec<String> = answers.iter().map(|(name, _)| name.clone()).collect();
         let reporter = self.reporter.take().filter(|reporter| reporter.names() == names);
         let mut reporter = reporter.unwrap_or_else(|| EventReporter::new(names));
-        let seen: Vec<_> =
-            answers.iter().map(|(_, answer)| answer.as_ref().ok().cloned().map(Into::into)).collect();
+        let seen: Vec<_> = answers.iter().map(|(_, answer)| answer.as_ref().ok()).collect();
         reporter.observe(&seen).into_iter().for_each(|line| self.events.push_front(line));
         self.events.truncate(MAX_HISTORY);
         self.reporter = Some(reporter);
@@ -328,7 +327,7 @@ mod tests {
         for expected in [
             "n1 leads; 2 of 2 members responding",
             "changes per second: 150",
-            "n1 leads (term 3)",
+            "n1 leads in term 3",
             "follower",
         ] {
             assert!(shown.contains(expected), "{expected:?} is missing:\n{shown}");

@@ -40,6 +40,7 @@
 
 mod applier;
 mod cache;
+pub mod cluster_events;
 mod cluster_view;
 mod commit_monitor;
 mod config;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use lograft_actor::metrics::{Interval, SlowRequest};
 use lograft_actor::tasks::blocking;
+use lograft_node::cluster_events::{ClusterEvent, EventTracker, Observation};
 use lograft_node::{MemberStatus, Status, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::{file_system, process};
@@ -145,7 +146,7 @@ impl Service {
     async fn record_events(&self) {
         let mut changes = Changes::default();
         while let Ok(status) = self.status_with_blockers().await {
-            for (is_problem, text) in changes.after(status) {
+            for ClusterEvent { is_problem, text } in changes.after(status) {
                 let event = Event { time_ms: unix_time_ms(), is_problem, text };
                 push(&mut self.0.monitor.records().events, event, MAX_EVENTS);
             }
@@ -154,35 +155,32 @@ impl Service {
     }
 }
 
-/// Derives events from consecutive statuses of a node.
+/// Adds changes of membership, replication and snapshots to the events of an [`EventTracker`].
 #[derive(Default)]
 struct Changes {
+    tracker: EventTracker,
     previous: Option<Status>,
     /// The members that this node, as the leader, has reported as unresponsive.
     unresponsive: Vec<String>,
 }
 
 impl Changes {
-    /// Returns each event since the previous status: whether it is a problem, and its description.
-    fn after(&mut self, now: Status) -> Vec<(bool, String)> {
+    /// Returns the events since the previous status.
+    fn after(&mut self, now: Status) -> Vec<ClusterEvent> {
         let (name, mut events) = (&now.name, Vec::new());
         let before = self.previous.take();
         if before.is_none() {
-            events.push((false, format!("{name} started")));
+            events.push(ClusterEvent::notice(format!("{name} started")));
         }
-        let leadership = |status: &Status| status.leader.map(|leader| (leader, status.header.term));
-        if leadership(&now) != before.as_ref().and_then(leadership) {
-            events.push(match now.members.iter().find(|member| Some(member.id) == now.leader) {
-                Some(leader) => (false, format!("{} leads in term {}", leader.name, now.header.term)),
-                None => (true, format!("{name} has no leader")),
-            });
-        }
+        events.extend(self.tracker.observe(&[observation(&now)]));
         if let Some(before) = &before {
-            events.extend(blocker_changes(before, &now));
             events.extend(member_changes(before, &now));
             events.extend(self.replication_changes(before, &now));
             if now.snapshot_index > before.snapshot_index {
-                events.push((false, format!("{name} has a new snapshot at index {}", now.snapshot_index)));
+                events.push(ClusterEvent::notice(format!(
+                    "{name} has a new snapshot at index {}",
+                    now.snapshot_index
+                )));
             }
         }
         self.previous = Some(now);
@@ -190,7 +188,7 @@ impl Changes {
     }
 
     /// On the leader: the members that have stopped or resumed replicating.
-    fn replication_changes(&mut self, before: &Status, now: &Status) -> Vec<(bool, String)> {
+    fn replication_changes(&mut self, before: &Status, now: &Status) -> Vec<ClusterEvent> {
         self.unresponsive.retain(|name| now.members.iter().any(|member| member.name == *name));
         let mut events = Vec::new();
         for member in &now.members {
@@ -201,14 +199,14 @@ impl Changes {
                 // A new leader probes every member briefly.
                 (Some("probe"), Some("probe"), None) => {
                     self.unresponsive.push(name.clone());
-                    events.push((true, format!("{name} does not respond to {leader}")));
+                    events.push(ClusterEvent::problem(format!("{name} does not respond to {leader}")));
                 }
                 (_, Some("replicate"), Some(position)) => {
                     self.unresponsive.remove(position);
-                    events.push((false, format!("{name} responds to {leader} again")));
+                    events.push(ClusterEvent::notice(format!("{name} responds to {leader} again")));
                 }
                 (_, Some("snapshot"), _) if was != member.progress => {
-                    events.push((false, format!("{leader} sends a snapshot to {name}")));
+                    events.push(ClusterEvent::notice(format!("{leader} sends a snapshot to {name}")));
                 }
                 _ => {}
             }
@@ -221,24 +219,23 @@ fn find<'a>(status: &'a Status, member: &MemberStatus) -> Option<&'a MemberStatu
     status.members.iter().find(|known| known.id == member.id)
 }
 
-fn blocker_changes(before: &Status, now: &Status) -> Vec<(bool, String)> {
-    let only_in = |one: &Status, other: &Status| {
-        let blockers = one.write_blockers.iter().filter(|blocker| **blocker != WriteBlocker::NoLeader);
-        blockers.filter(|blocker| !other.write_blockers.contains(blocker)).cloned().collect::<Vec<_>>()
-    };
-    let begun = only_in(now, before).into_iter().map(|blocker| (true, format!("{}: {blocker}", now.name)));
-    let ended = only_in(before, now)
-        .into_iter()
-        .map(|blocker| (false, format!("{} has recovered: {blocker}", now.name)));
-    begun.chain(ended).collect()
+fn observation(status: &Status) -> Observation {
+    let leader = status.members.iter().find(|member| Some(member.id) == status.leader);
+    let blockers = status.write_blockers.iter().filter(|blocker| **blocker != WriteBlocker::NoLeader);
+    Observation {
+        name: status.name.clone(),
+        term: status.header.term.get(),
+        leader: leader.map(|leader| leader.name.clone()),
+        write_blockers: blockers.map(ToString::to_string).collect(),
+    }
 }
 
-fn member_changes(before: &Status, now: &Status) -> Vec<(bool, String)> {
+fn member_changes(before: &Status, now: &Status) -> Vec<ClusterEvent> {
     let removed = before.members.iter().filter(|member| find(now, member).is_none());
     let removed = removed.map(|member| format!("{} was removed", member.name));
     let changed = now.members.iter().filter_map(|member| match find(before, member) {
         None => Some(format!("{} was added", member.name)),
         Some(was) => (was.learner && !member.learner).then(|| format!("{} became a voter", member.name)),
     });
-    removed.chain(changed).map(|text| (false, text)).collect()
+    removed.chain(changed).map(ClusterEvent::notice).collect()
 }

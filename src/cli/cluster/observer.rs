@@ -10,7 +10,7 @@ use tokio::time::{self, MissedTickBehavior};
 use lograft_client::{Error, Options, RawClient, TlsFiles};
 use lograft_proto::v1;
 
-use crate::cli::events::{EventReporter, Observation};
+use crate::cli::events::EventReporter;
 
 use super::child::Event;
 use super::plan::Plan;
@@ -34,8 +34,7 @@ pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
         // With auth enabled, an unauthenticated client can only find out whether a node is serving.
         let needs_token = statuses.iter().any(is_denied);
         if !needs_token {
-            let seen: Vec<Option<Observation>> =
-                statuses.into_iter().map(|status| status.ok().map(Observation::from)).collect();
+            let seen: Vec<_> = statuses.iter().map(|status| status.as_ref().ok()).collect();
             for line in reporter.observe(&seen) {
                 if events.send(Event::Observed(line)).await.is_err() {
                     return;
