@@ -17,19 +17,19 @@ use lograft_types::{LeaseId, Reason, Revision};
 pub(crate) use event::AuditEvent;
 pub use log::AuditLog;
 
-use crate::node::Node;
+use crate::node_client::NodeClient;
 use crate::principal::Denial;
 use crate::{Error, RequestContext, WriteOutcome};
 
 #[derive(Debug)]
 pub(crate) struct Audit {
     log: Option<Arc<AuditLog>>,
-    node: Arc<Node>,
+    node: Arc<NodeClient>,
     denials: RateLimitedLog,
 }
 
 impl Audit {
-    pub(crate) fn new(log: Option<Arc<AuditLog>>, node: Arc<Node>) -> Self {
+    pub(crate) fn new(log: Option<Arc<AuditLog>>, node: Arc<NodeClient>) -> Self {
         Self { log, node, denials: RateLimitedLog::default() }
     }
 

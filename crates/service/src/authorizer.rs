@@ -14,7 +14,7 @@ use lograft_node::{ClientRequest, ResponseBody};
 use tokio::time::sleep;
 
 use crate::audit::{Audit, AuditEvent};
-use crate::node::Node;
+use crate::node_client::NodeClient;
 use crate::principal::{Denial, Principal, now_s};
 use crate::{Error, Remote, RequestContext, WriteOutcome};
 
@@ -71,7 +71,7 @@ pub(crate) struct Identity {
 
 #[derive(Debug)]
 pub(crate) struct Authorizer {
-    node: Arc<Node>,
+    node: Arc<NodeClient>,
     audit: Arc<Audit>,
 }
 
@@ -109,7 +109,7 @@ impl Permission<'_> {
 }
 
 impl Authorizer {
-    pub(crate) const fn new(node: Arc<Node>, audit: Arc<Audit>) -> Self {
+    pub(crate) const fn new(node: Arc<NodeClient>, audit: Arc<Audit>) -> Self {
         Self { node, audit }
     }
 

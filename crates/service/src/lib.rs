@@ -35,7 +35,7 @@ mod maintenance;
 mod memory;
 mod metrics;
 mod monitor;
-mod node;
+mod node_client;
 mod offload;
 mod parked;
 mod pipeline;
@@ -83,7 +83,7 @@ pub use watch::{WatchBatch, WatchOptions, WatchStart};
 
 use audit::{Audit, AuditLog};
 use authorizer::Authorizer;
-use node::Node;
+use node_client::NodeClient;
 
 /// The client-facing operations of one node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -91,7 +91,7 @@ pub struct Service(Arc<Parts>);
 
 #[derive(Debug)]
 struct Parts {
-    node: Arc<Node>,
+    node: Arc<NodeClient>,
     authorizer: Authorizer,
     audit: Arc<Audit>,
     files: SnapshotFiles,
@@ -153,7 +153,7 @@ impl Service {
     pub fn new(config: ServiceConfig) -> Self {
         let ServiceConfig { handle, files, audit_log, environment, version, timing } = config;
         let quota_gauges = metrics::QuotaGauges::new(handle.metrics());
-        let node = Arc::new(Node::new(handle));
+        let node = Arc::new(NodeClient::new(handle));
         let audit = Arc::new(Audit::new(audit_log, Arc::clone(&node)));
         let service = Self(Arc::new(Parts {
             authorizer: Authorizer::new(Arc::clone(&node), Arc::clone(&audit)),

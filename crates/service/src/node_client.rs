@@ -25,8 +25,9 @@ const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 /// The pause before a stream retries reading the store of a busy node.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// Sends requests to the local node on behalf of callers.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct NodeClient {
     handle: NodeHandle,
     confirmation: SingleFlight<bool>,
     /// Whether the node has caught up with the commit index since startup, and so knows whether auth is enabled.
@@ -34,7 +35,7 @@ pub(crate) struct Node {
     catch_up_deadline: OnceLock<Instant>,
 }
 
-impl Node {
+impl NodeClient {
     pub(crate) fn new(handle: NodeHandle) -> Self {
         Self {
             handle,
