@@ -11,7 +11,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::Either;
 use lograft_actor::rate_limited_log::RateLimitedLog;
 use lograft_kv::{Access, Effect, Store};
-use lograft_node::{ClientRequest, ClientResponse, ResponseBody, WriteBlocker};
+use lograft_node::{ClientResponse, RequestError, ResponseBody, WriteBlocker};
 use lograft_types::{LeaseId, Reason, Revision};
 
 pub(crate) use event::AuditEvent;
@@ -52,25 +52,25 @@ impl Audit {
         self.log.as_ref()?.write_blocker()
     }
 
-    /// Submits a change to the node and then records it in the audit log. With `--audit-log-required`, the change is
-    /// also recorded beforehand.
+    /// Awaits `change`, a request to the node that has not been polled yet, and records it in the audit log. With
+    /// `--audit-log-required`, it is also recorded beforehand, and is never sent if that fails.
     ///
     /// `describe` builds the audit event. It receives the result of the change, or `None` if the result is not known.
-    pub(crate) fn submit(
+    pub(crate) fn record_change(
         &self,
         context: &RequestContext,
-        request: ClientRequest,
+        change: impl Future<Output = Result<ClientResponse, RequestError>>,
         describe: impl Fn(Option<&Effect>) -> Option<AuditEvent>,
     ) -> impl Future<Output = Result<ClientResponse, Error>> {
-        let submitted = self.node.request(context, request).err_into::<Error>();
-        let Some(log) = &self.log else { return Either::Left(submitted) };
+        let change = change.err_into::<Error>();
+        let Some(log) = &self.log else { return Either::Left(change) };
         Either::Right(Box::pin(async move {
             let event = describe(None).map(|event| self.attribute(context, None, event));
             if let Some(event) = &event {
                 announce(log, context, event)?;
             }
             let mut pending = PendingEvent { log, context, event, revision: None };
-            let result = submitted.await;
+            let result = change.await;
             match &result {
                 Ok(response) => {
                     let (effect, revision) = match &response.body {

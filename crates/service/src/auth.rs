@@ -185,7 +185,8 @@ impl Service {
         let describe = |effect: Option<&Effect>| {
             (!matches!(effect, Some(Effect::Refused(_)))).then(AuditEvent::auth_force_disabled)
         };
-        match self.0.audit.submit(context, ClientRequest::Write(command), describe).await?.body {
+        let request = self.0.node.request(context, ClientRequest::Write(command));
+        match self.0.audit.record_change(context, request, describe).await?.body {
             ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) => Err((&refusal).into()),
             _ => Ok(true),
         }

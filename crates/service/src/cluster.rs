@@ -249,9 +249,12 @@ impl Service {
         if let [MemberChange::Update { member, peer_urls }] = &changes[..] {
             self.check_scheme(member, peer_urls).await?;
         }
-        let request = ClientRequest::ChangeMembers(changes.clone());
-        let response =
-            self.0.audit.submit(context, request, |_| Some(AuditEvent::member_change(&changes))).await?;
+        let request = self.0.node.request(context, ClientRequest::ChangeMembers(changes.clone()));
+        let response = self
+            .0
+            .audit
+            .record_change(context, request, |_| Some(AuditEvent::member_change(&changes)))
+            .await?;
         self.members_reply(response.header, response.body).await
     }
 
@@ -274,9 +277,9 @@ impl Service {
                 format!("no member has the name or id {}: the members are {}", quote(to), names.join(", "));
             return Err(Error::new(Reason::MemberNotFound, message));
         }
-        let request = ClientRequest::HandOver { to: successor };
+        let request = self.0.node.request(context, ClientRequest::HandOver { to: successor });
         let response =
-            self.0.audit.submit(context, request, |_| Some(AuditEvent::leader_transfer(to))).await?;
+            self.0.audit.record_change(context, request, |_| Some(AuditEvent::leader_transfer(to))).await?;
         let ResponseBody::HandedOver { leader, term } = response.body else {
             return Err(Error::unexpected_response());
         };

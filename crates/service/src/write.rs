@@ -98,8 +98,9 @@ impl Service {
             true => None,
             false => Some(Box::pin(self.reserve(context, command, worst)).await?),
         };
-        let request = ClientRequest::Write(command.clone());
-        let result = self.0.audit.submit(context, request, |effect| AuditEvent::write(command, effect)).await;
+        let request = self.0.node.request(context, ClientRequest::Write(command.clone()));
+        let result =
+            self.0.audit.record_change(context, request, |effect| AuditEvent::write(command, effect)).await;
         let is_settled =
             result.as_ref().err().is_none_or(|error| error.outcome == Some(WriteOutcome::NotApplied));
         let permit = in_flight.filter(|_| is_settled).map(InFlight::finish);
