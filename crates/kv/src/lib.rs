@@ -50,7 +50,7 @@ pub use key::Key;
 pub use lease::{Attachment, Checkpoint, Label, Lease, RemainingTtl};
 pub use leases::MAX_LEASE_KEYS;
 pub use line::parse::LineError;
-pub use ordered_map::{MapValue, OrderError, OrderedMap, Range, Usage};
+pub use ordered_map::Usage;
 pub use position::Position;
 pub use requests::{MAX_REQUESTS, MAX_REQUESTS_BYTES, RequestMark};
 pub use selection::{KeyRange, Revisions, Selection, Sort};

@@ -40,7 +40,7 @@ const MAX_SLOTS: usize = 24;
 const MIN_SLOTS: usize = MAX_SLOTS / 4;
 
 /// A map value with a modification revision and a size.
-pub trait MapValue {
+pub(crate) trait MapValue {
     /// The revision of the last change.
     fn revised_at(&self) -> Revision;
 
@@ -107,7 +107,7 @@ impl Sum for Usage {
 /// An ordered map from bytes to values, with an O(1) clone. `V` is cloned when a shared leaf is copied, so it should
 /// be cheap to clone.
 #[derive(Clone, Debug)]
-pub struct OrderedMap<V> {
+pub(crate) struct OrderedMap<V> {
     root: Arc<Node<V>>,
     len: usize,
 }
@@ -115,7 +115,7 @@ pub struct OrderedMap<V> {
 /// The keys are not strictly ascending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("keys are not in strictly ascending order")]
-pub struct OrderError;
+pub(crate) struct OrderError;
 
 #[derive(Clone, Debug)]
 enum Node<V> {
@@ -143,28 +143,28 @@ impl<V> Default for OrderedMap<V> {
 
 impl<V> OrderedMap<V> {
     /// How many keys there are.
-    pub const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
     /// Whether there are no keys.
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// The value of a key.
-    pub fn get(&self, key: &[u8]) -> Option<&V> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&V> {
         self.root.get(&SearchKey::new(key))
     }
 
     /// The pairs from a key on, in bytewise order of the keys. Finds the first pair in O(log n).
-    pub fn range_from<'a>(&'a self, start: Bound<&[u8]>) -> Range<'a, V> {
+    pub(crate) fn range_from<'a>(&'a self, start: Bound<&[u8]>) -> Range<'a, V> {
         self.range_since(start, Revision::new(0))
     }
 
     /// Like [`Self::range_from`], but skips most pairs last changed before `since`. The caller must filter out the
     /// rest.
-    pub fn range_since<'a>(&'a self, start: Bound<&[u8]>, since: Revision) -> Range<'a, V> {
+    pub(crate) fn range_since<'a>(&'a self, start: Bound<&[u8]>, since: Revision) -> Range<'a, V> {
         let start = start.map(SearchKey::new);
         let mut inner = Vec::new();
         let mut node = &*self.root;
@@ -191,7 +191,7 @@ impl<V> OrderedMap<V> {
     }
 
     /// The pairs before a key, or all pairs, in reverse order. Finds the first one in O(log n).
-    pub fn reversed_before<'a>(&'a self, end: Option<&[u8]>) -> Range<'a, V> {
+    pub(crate) fn reversed_before<'a>(&'a self, end: Option<&[u8]>) -> Range<'a, V> {
         let end = end.map(SearchKey::new);
         let mut inner = Vec::new();
         let mut node = &*self.root;
@@ -217,7 +217,7 @@ impl<V: MapValue> OrderedMap<V> {
     ///
     /// In a large map, one lookup incurs about ten sequential cache misses. Here all lookups descend together, level by
     /// level. The reads within a level are independent, so the CPU overlaps their misses.
-    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let mut searches: Vec<_> = keys.map(|key| (SearchKey::new(key), &*self.root)).collect();
         while let Some((_, Node::Inner(_))) = searches.first() {
             for (key, node) in &mut searches {
@@ -234,7 +234,7 @@ impl<V: MapValue> OrderedMap<V> {
     }
 
     /// Returns the usage of the keys from `start` up to but excluding `end` (`None`: unbounded). O(log n).
-    pub fn usage(&self, start: &[u8], end: Option<&[u8]>) -> Usage {
+    pub(crate) fn usage(&self, start: &[u8], end: Option<&[u8]>) -> Usage {
         if end.is_some_and(|end| end <= start) {
             return Usage::default();
         }
@@ -263,7 +263,7 @@ impl<V: MapValue> OrderedMap<V> {
     ///
     /// # Errors
     /// Fails if the keys are not strictly ascending.
-    pub fn from_sorted(pairs: impl IntoIterator<Item = (Key, V)>) -> Result<Self, OrderError> {
+    pub(crate) fn from_sorted(pairs: impl IntoIterator<Item = (Key, V)>) -> Result<Self, OrderError> {
         let mut leaves = Level::default();
         let mut len = 0;
         for pair in pairs {
@@ -331,12 +331,12 @@ impl<T> Level<T> {
 
 impl<V: Clone + MapValue> OrderedMap<V> {
     /// Stores a value and returns the key's previous value. Copies the key's bytes only if the key is new.
-    pub fn insert(&mut self, key: &[u8], value: V) -> Option<V> {
+    pub(crate) fn insert(&mut self, key: &[u8], value: V) -> Option<V> {
         self.update(key, |_| value)
     }
 
     /// Stores a value computed from the previous one, with a single lookup. Returns the previous value.
-    pub fn update(&mut self, key: &[u8], make: impl FnOnce(Option<&V>) -> V) -> Option<V> {
+    pub(crate) fn update(&mut self, key: &[u8], make: impl FnOnce(Option<&V>) -> V) -> Option<V> {
         let Insertion { old, sibling, .. } = insert(&mut self.root, &SearchKey::new(key), make);
         if let Some(sibling) = sibling {
             let left = std::mem::replace(&mut self.root, Arc::new(Node::Inner(Vec::new())));
@@ -350,7 +350,7 @@ impl<V: Clone + MapValue> OrderedMap<V> {
     }
 
     /// Removes a key and returns its value. Copies nothing if there is no such key.
-    pub fn remove(&mut self, key: &[u8]) -> Option<V> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
         let key = SearchKey::new(key);
         self.root.get(&key)?;
         let removed = remove(&mut self.root, &key);
@@ -566,7 +566,7 @@ fn join<V: Clone + MapValue>(children: &mut Vec<Child<V>>, left: usize) {
 
 /// Pairs in order; see [`OrderedMap::range_from`], [`OrderedMap::range_since`] and [`OrderedMap::reversed_before`].
 #[derive(Debug)]
-pub struct Range<'a, V> {
+pub(crate) struct Range<'a, V> {
     /// The remaining children of each inner node on the path, starting at the root.
     inner: Vec<slice::Iter<'a, Child<V>>>,
     leaf: slice::Iter<'a, (Key, V)>,
@@ -578,7 +578,7 @@ pub struct Range<'a, V> {
 impl<V> Range<'_, V> {
     /// Skips most pairs last changed before `since`. The caller must filter out the rest.
     #[must_use]
-    pub fn since(self, since: Revision) -> Self {
+    pub(crate) fn since(self, since: Revision) -> Self {
         Self { since, ..self }
     }
 }

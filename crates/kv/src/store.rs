@@ -22,7 +22,6 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 
 use crate::access::owner_id;
 use crate::auth_state::AuthState;
-use crate::effect::VersionedValue;
 use crate::history::History;
 use crate::history::changeset::Record;
 use crate::history::retention::DataSize;
@@ -30,7 +29,7 @@ use crate::key::Key;
 use crate::lease::Lease;
 use crate::leases::Leases;
 use crate::line::change::HistoryLine;
-use crate::ordered_map::{MapValue, OrderedMap};
+use crate::ordered_map::OrderedMap;
 use crate::requests::{RequestMark, Requests};
 use crate::selection::KeyRange;
 use crate::state_hash::state_hash;
@@ -68,12 +67,6 @@ pub struct Store {
 
 /// A key of the map and its value.
 pub(crate) type Pair = (Key, StoredValue);
-
-impl MapValue for VersionedValue {
-    fn revised_at(&self) -> Revision {
-        self.mod_revision
-    }
-}
 
 /// Two stores are equal if they have the same state after the same number of entries; see [`Store::state_hash`].
 impl PartialEq for Store {
