@@ -42,6 +42,8 @@ enum Field {
     /// The rest of the frame is of no interest.
     Skip,
     Start,
+    /// The second byte of an index.
+    Index,
     Length {
         is_authority: bool,
     },
@@ -87,10 +89,15 @@ impl AuthorityRepair {
             } else {
                 self.left -= 1;
                 self.field = self.read_field(&mut bytes[0]);
-                self.is_done = self.field == Field::Skip && !self.has_repaired;
+                self.is_done = self.is_other_client();
             }
             bytes = &mut bytes[read..];
         }
+    }
+
+    /// Within a HEADERS frame: whether it is the first one, and has turned out to need no repair.
+    fn is_other_client(&self) -> bool {
+        !self.has_repaired && (self.field == Field::Skip || self.left == 0)
     }
 
     fn read_head(&mut self, byte: u8) {
@@ -99,6 +106,7 @@ impl AuthorityRepair {
             self.left = u32::from_be_bytes([0, a, b, c]) as usize;
             self.field =
                 if kind == HEADERS && flags & EXTRA_FIELDS == 0 { Field::Start } else { Field::Skip };
+            self.is_done = kind == HEADERS && self.is_other_client();
             self.head.clear();
         }
     }
@@ -108,8 +116,8 @@ impl AuthorityRepair {
     fn read_field(&mut self, byte: &mut u8) -> Field {
         match (self.field, *byte) {
             // An indexed field, whose index has one byte or two.
-            (Field::Start, 0x80..=0xfe) => Field::Start,
-            (Field::Start, 0xff) => Field::Other { left: 1 },
+            (Field::Start, 0x80..=0xfe) | (Field::Index, ..0x80) => Field::Start,
+            (Field::Start, 0xff) => Field::Index,
             // A literal with the name of a pseudo-header, with or without indexing.
             (Field::Start, 0x41..=0x47 | 0x01..=0x07) => {
                 Field::Length { is_authority: *byte & 0x0f == AUTHORITY }
@@ -141,7 +149,8 @@ impl AuthorityRepair {
                     (true, 1) => *byte >> 4 == 0xa,
                     _ => true,
                 };
-                if !is_malformed {
+                let ends_in_this_frame = usize::from(len - at - 1) <= self.left;
+                if !is_malformed || !ends_in_this_frame {
                     return Field::Skip;
                 }
                 *byte =
@@ -149,7 +158,10 @@ impl AuthorityRepair {
                 self.has_repaired |= at + 1 == len;
                 if at + 1 == len { Field::Skip } else { Field::Authority { is_huffman, at: at + 1, len } }
             }
-            (Field::Skip | Field::Start | Field::Length { .. } | Field::LongLength { .. }, _) => Field::Skip,
+            (
+                Field::Skip | Field::Start | Field::Index | Field::Length { .. } | Field::LongLength { .. },
+                _,
+            ) => Field::Skip,
         }
     }
 }
