@@ -10,6 +10,7 @@ use crate::peer::fuzzing::{
     append, append_response, forward, forward_response, handshake, install_request, install_response,
     request_vote, timeout_now, timeout_now_response, vote_response,
 };
+pub use crate::port::authority::fuzzing::authority;
 
 /// Any message: the first byte selects its type, and the rest is what a peer or a client sent.
 ///
@@ -47,6 +48,12 @@ fn read<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Opt
 #[cfg(test)]
 mod corpora {
     use lograft_fuzzing::play;
+
+    #[test]
+    fn authority_corpus() {
+        let reaches = ["unchanged", "repaired", "repaired in Huffman code", "repaired, but rejected"];
+        play("authority", super::authority, &reaches);
+    }
 
     #[test]
     fn etcd_snapshot_corpus() {

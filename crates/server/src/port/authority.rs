@@ -2,10 +2,24 @@
 //!
 //! That client sends `#initially=[…]`. This is no valid authority, so the HTTP/2 library resets the stream before any
 //! handler sees it. The value is therefore overwritten in the byte stream, with a valid one of the same encoded length.
-//! The new value never decodes to more bytes than the old one, so the decoder's HPACK table still has every entry that
-//! the client may refer to (RFC 7541 §4.4).
+//! That client uses Huffman code only where it is shorter, so the new value never decodes to more bytes than the old
+//! one. The decoder's HPACK table therefore still has every entry that the client may refer to (RFC 7541 §4.4).
 //!
 //! A connection that is not HTTP/2, or whose first request has any other authority, is not inspected further.
+//!
+//! # Invariants
+//! This runs on every port, after TLS and before a request is authenticated. The fuzz target `authority` checks that:
+//!
+//! - Only the value of an `:authority` that begins with `#` changes. No length changes, so frames and fields keep their
+//!   boundaries, and the result is a request that the client could have sent itself.
+//! - The result does not depend on how the bytes are split into reads.
+//! - Nothing is buffered but one frame header.
+//!
+//! Only that client's encoding is recognized. With padding, a priority, a table size update or a value that continues
+//! in another frame, the request is left alone, and the HTTP/2 library rejects it.
+
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
 
 /// The client's connection preface, and the length of a frame's header (RFC 9113 §3.4, §4.1).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -14,7 +14,7 @@
 //!
 //! Each port has its own guards, so that a flood of clients cannot lock out peers.
 
-mod authority;
+pub(crate) mod authority;
 mod body;
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
