@@ -1,0 +1,4 @@
+//! Tests on simulated machines.
+
+mod dial;
+mod seeds;
