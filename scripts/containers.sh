@@ -128,8 +128,8 @@ start_containers() {
         port_free "${endpoint[$node]##*:}" || die "${endpoint[$node]} is in use: stop the program that listens there"
     done
 
-    step "the image, which holds one static binary and runs as a numeric user"
-    "$REPO/scripts/image" "$lograft" ${LOGRAFT:+"$LOGRAFT"}
+    step "the image, which runs as a numeric user"
+    "$REPO/scripts/image" --libraries "$lograft" ${LOGRAFT:+"$LOGRAFT"}
     [[ "$(docker inspect --format '{{.Config.User}}' lograft)" == 65532:65532 ]]
 
     step "docker-compose up: three nodes become healthy"
