@@ -1,4 +1,4 @@
-# Runs .ci/run: everything that a change must pass. It takes about 45 minutes on two cores. The runner needs:
+# Runs .ci/run: everything that a change must pass. Its budget is 25 minutes on two cores. The runner needs:
 #
 # - a privileged container with the host's control groups and a volume for /var/lib/docker: .ci/run starts a docker daemon
 #   inside it, for the cluster in containers
@@ -22,7 +22,7 @@ jobs:
   ci:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 45
     container:
       image: rust:1.95-bookworm
       volumes:
@@ -30,9 +30,6 @@ jobs:
       options: --privileged --cgroupns=host
     steps:
       - uses: actions/checkout@v4
-        with:
-          # The simulator derives its seeds from the commit count, so fetch the full history.
-          fetch-depth: 0
       # The runner owns the checkout, the container's root reads it.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run

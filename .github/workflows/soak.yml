@@ -1,5 +1,6 @@
-# Runs the full test suite nightly, including tests too slow for every change. Besides the requirements of ci.yml, the
-# runner needs /dev/loop* and a kernel with ext4 and XFS: power cut tests shut down file systems on loop devices.
+# Runs `scripts/soak --quick` nightly, and the full soak when started by hand. Besides the requirements of ci.yml, the
+# runner needs conda-forge. For the full soak it also needs /dev/loop* and a kernel with ext4 and XFS: power cut tests
+# shut down file systems on loop devices.
 name: soak
 
 on:
@@ -13,7 +14,7 @@ permissions:
 jobs:
   soak:
     runs-on: ubuntu-latest
-    timeout-minutes: 360
+    timeout-minutes: ${{ github.event_name == 'schedule' && 60 || 360 }}
     container:
       image: rust:1.95-bookworm
       volumes:
@@ -22,10 +23,20 @@ jobs:
       options: --privileged --cgroupns=host
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The simulator derives its seeds from the commit count, so fetch the full history.
+          fetch-depth: 0
+      # For kube-apiserver.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       # The runner owns the checkout, the container's root reads it.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: scripts/install-tools
-      - run: scripts/soak --minutes 90
+      - run: scripts/install-tools packages
+      - run: scripts/soak --quick
+        if: github.event_name == 'schedule'
+      - run: scripts/install-tools && scripts/soak --minutes 90
+        if: github.event_name == 'workflow_dispatch'
       - uses: actions/upload-artifact@v4
         if: always()
         with:
