@@ -1,4 +1,4 @@
-//! A few seeds of each workload. The program `lograft-dst` plays more.
+//! The first seed of each workload. `scripts/soak --quick` runs 100, on the release build.
 
 #![expect(clippy::disallowed_types, reason = "a test starts the program")]
 
@@ -16,8 +16,8 @@ fn run(arguments: &[&str]) -> String {
 }
 
 fn pass(workload: &str) {
-    let printed = run(&[workload, "--seeds", "4", "--jobs", "1", "--plain"]);
-    assert!(printed.contains(": 4 seeds, ") && printed.contains(" 0 failed\n"), "{printed}");
+    let printed = run(&[workload, "--seeds", "1", "--jobs", "1", "--plain"]);
+    assert!(printed.contains(": 1 seeds, ") && printed.contains(" 0 failed\n"), "{printed}");
 }
 
 #[test]
@@ -53,6 +53,13 @@ fn a_leader_serves_soon_after_a_majority_is_connected() {
 #[test]
 fn a_minor_disturbance_causes_no_election() {
     pass("stability");
+}
+
+#[test]
+#[ignore = "slow without optimization: scripts/soak"]
+fn further_seeds_pass_with_overflow_checks() {
+    let printed = run(&["--seed", "1", "--seeds", "3", "--plain"]);
+    assert_eq!(printed.matches(": 3 seeds, ").count(), Workload::ALL.len(), "{printed}");
 }
 
 #[test]

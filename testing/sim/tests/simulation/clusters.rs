@@ -1,4 +1,4 @@
-//! Simulates whole clusters for a few hundred seeds: production nodes on disks that lose unflushed data, and on a
+//! Simulates whole clusters for fixed seeds: production nodes on disks that lose unflushed data, and on a
 //! network that drops, delays, duplicates and reorders messages and partitions nodes.
 //!
 //! A failing seed prints how to replay it: `LOGRAFT_SIM_SEED=7 cargo test -p lograft-sim --test simulation one_seed`.
@@ -7,8 +7,9 @@
 use lograft_sim::{Scenario, Summary, Trace, attempt, run};
 use lograft_types::marks::Mark;
 
-/// The number of seeds under `cargo test`.
-const EVERYDAY_SEEDS: u64 = 800;
+/// The number of seeds under `cargo test`, and in `scripts/soak --quick`.
+const EVERYDAY_SEEDS: u64 = 80;
+const SOAK_SEEDS: u64 = 800;
 
 /// Runs a seed. If it fails, replays it with a readable trace.
 fn play(seed: u64) -> Summary {
@@ -60,16 +61,23 @@ fn assert_marks(summaries: &[Summary], may_miss: usize) {
 }
 
 #[test]
+fn clusters_stay_safe_and_recover_from_faults() {
+    assert_lively(&play_all(0..EVERYDAY_SEEDS));
+}
+
+#[test]
+#[ignore = "many seeds: scripts/soak --quick"]
 fn a_cluster_stays_safe_and_recovers_from_all_faults_together() {
-    let runs = play_all((0..EVERYDAY_SEEDS).step_by(2));
+    let runs = play_all((0..SOAK_SEEDS).step_by(2));
     assert_lively(&runs);
     // Marks that need rare timing or small sizes are left to long runs: four occur fewer than ten times in 800 runs.
     assert_marks(&runs, 4);
 }
 
 #[test]
+#[ignore = "many seeds: scripts/soak --quick"]
 fn clusters_of_all_sizes_stay_safe_and_recover_each_from_its_own_faults() {
-    let runs = play_all((1..EVERYDAY_SEEDS).step_by(2));
+    let runs = play_all((1..SOAK_SEEDS).step_by(2));
     assert_lively(&runs);
     // Some marks need an operator error at the right moment, and occur once in a few hundred runs.
     assert_marks(&runs, 4);

@@ -7,13 +7,24 @@ use lograft_sim::{bits, images};
 use lograft_types::marks::Mark;
 
 const JOBS: usize = 2;
-/// The number of recoveries under `cargo test`.
-const EVERYDAY_RECOVERIES: u64 = 50_000;
+/// The number of recoveries under `cargo test`, and in `scripts/soak --quick`.
+const EVERYDAY_RECOVERIES: u64 = 5_000;
+const SOAK_RECOVERIES: u64 = 50_000;
 const EVERYDAY_KIB: u64 = 4;
 
 #[test]
-fn what_was_promised_survives_every_power_cut_and_those_in_recovery_too() {
+fn durable_writes_survive_power_cuts() {
     let (counts, failure) = images::run(0, EVERYDAY_RECOVERIES, JOBS);
+    if let Some(failure) = failure {
+        panic!("{failure}");
+    }
+    assert!(counts.torn > 0 && counts.second_crashes > 0, "{counts:?}");
+}
+
+#[test]
+#[ignore = "many seeds: scripts/soak --quick"]
+fn durable_writes_survive_power_cuts_in_every_rare_state_of_the_log() {
+    let (counts, failure) = images::run(0, SOAK_RECOVERIES, JOBS);
     if let Some(failure) = failure {
         panic!("{failure}");
     }
@@ -43,18 +54,22 @@ fn crash_images_are_the_same_however_many_threads_make_them() {
     assert_eq!((one, None), images::run(3, 2_000, 3));
 }
 
+fn check_bit_flips(seed: u64) {
+    let flips = bits::run(seed, EVERYDAY_KIB, JOBS).unwrap_or_else(|failure| panic!("{failure}"));
+    println!("{flips:?}");
+    assert_eq!(flips.bits, flips.detected + flips.harmless + flips.cut);
+    assert!(flips.files > 3, "the log has too few segments: {flips:?}");
+    assert!(flips.detected > EVERYDAY_KIB * 1024 * 8, "some bits of records were not detected: {flips:?}");
+    assert!(flips.cut > 100, "too few truncations of the unproved last write: {flips:?}");
+}
+
 #[test]
-fn any_bit_flip_is_detected_or_loses_nothing_known_to_be_durable() {
-    // In the first log, the last write ends a segment and begins the next one. In the second it does not.
-    for seed in [4, 0] {
-        let flips = bits::run(seed, EVERYDAY_KIB, JOBS).unwrap_or_else(|failure| panic!("{failure}"));
-        println!("{flips:?}");
-        assert_eq!(flips.bits, flips.detected + flips.harmless + flips.cut);
-        assert!(flips.files > 3, "the log has too few segments: {flips:?}");
-        assert!(
-            flips.detected > EVERYDAY_KIB * 1024 * 8,
-            "some bits of records were not detected: {flips:?}"
-        );
-        assert!(flips.cut > 100, "too few truncations of the unproved last write: {flips:?}");
-    }
+fn bit_flips_are_detected_or_lose_nothing_durable_if_the_last_write_spans_two_segments() {
+    check_bit_flips(4);
+}
+
+#[test]
+#[ignore = "many seeds: scripts/soak --quick"]
+fn bit_flips_are_detected_or_lose_nothing_durable_if_the_last_write_is_within_one_segment() {
+    check_bit_flips(0);
 }
