@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_begin_with_a_dash_after_two_of_them() {
+    fn a_value_may_begin_with_a_dash_after_a_double_dash() {
         let cli = Cli::try_parse_from(["lograft", "set", "answer", "--", "-42"]).unwrap();
         let CliCommand::Key(KeyCommand::Set(args)) = cli.subcommand else { panic!("a set") };
         assert_eq!(args.value.as_deref(), Some(OsStr::new("-42")));

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn flushes_are_drawn_by_their_times() {
+    fn flush_latencies_are_rendered_as_a_histogram() {
         let mut times = Histogram::new(3).unwrap();
         times.record_n(150, 3).unwrap();
         times.record_n(3000, 1).unwrap();

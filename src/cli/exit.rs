@@ -184,7 +184,7 @@ mod tests {
     use crate::cli::command_line::parse;
 
     #[test]
-    fn claps_paragraphs_become_one_line_that_keeps_the_tip() {
+    fn a_multi_paragraph_clap_error_becomes_one_line_with_its_tip() {
         let serve = Command::new("serve").arg(Arg::new("name").long("name"));
         let command = Command::new("lograft").subcommand(serve);
         let error = command.try_get_matches_from(["lograft", "serve", "--nme", "n1"]).unwrap_err();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn claps_lists_and_groups_become_part_of_the_sentence() {
+    fn lists_in_a_clap_error_are_joined_into_the_sentence() {
         let line = |arguments: &str| {
             let error = parse(arguments.split(' ').collect::<Vec<_>>(), ColorChoice::Never).unwrap_err();
             one_line(&error.render().to_string())
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn habits_from_other_stores_get_their_equivalent() {
+    fn commands_of_other_stores_get_a_hint_to_their_equivalent() {
         let hint = |line: &str| {
             equivalent(&parse(line.split(' ').collect::<Vec<_>>(), ColorChoice::Never).unwrap_err())
         };

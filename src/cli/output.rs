@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_stored_cannot_control_a_terminal() {
+    fn terminal_control_characters_in_stored_data_are_escaped() {
         let stored = "a\u{1b}[2J\u{9b}31m\r\u{7}\tb\nü\n";
         let expected = "a\\u{1b}[2J\\u{9b}31m\\r\\u{7}\tb\nü\n";
         assert_eq!(for_terminal(Format::Simple, stored), expected);

@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn q_escape_and_ctrl_c_end_it() {
+    fn q_escape_and_ctrl_c_quit() {
         let plain = KeyModifiers::NONE;
         assert!(is_end(KeyCode::Char('q'), plain) && is_end(KeyCode::Esc, plain));
         assert!(is_end(KeyCode::Char('c'), KeyModifiers::CONTROL) && !is_end(KeyCode::Char('c'), plain));

@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lines_of_etcdctl_are_a_transaction() {
+    fn the_transaction_syntax_of_etcdctl_is_parsed() {
         let text =
             "mod(\"a key\") > \"0\"\nvalue(b) != ''\n\nput 'a key' \"new value\"\ndel --prefix b/\n\nget b\n";
         let json = r#"{"compare":[{"key":"a key","result":"GREATER","mod_revision":0},
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_line_is_named() {
+    fn a_parse_error_reports_its_line() {
         for (text, expected) in [
             ("mod(a = 7", "line 1: \"mod(a = 7\" is not a comparison"),
             ("size(a) = 7", "line 1: \"size\" cannot be compared"),

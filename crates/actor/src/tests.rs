@@ -302,7 +302,7 @@ async fn a_forward_that_no_outbox_accepts_is_retried_and_then_fails() {
 }
 
 #[tokio::test]
-async fn a_forwarded_request_has_the_time_that_its_client_still_has() {
+async fn a_forwarded_request_inherits_the_remaining_timeout_of_its_client() {
     let Bench { mut actor, handle, _data, .. } = bench(3, Limits::default());
     let (responses, _answered) = mpsc::channel(4);
     let longest_ms = handle.limits().request_timeout_ms;
@@ -349,7 +349,7 @@ async fn a_full_mailbox_holds_up_no_peer_and_no_flush() {
 }
 
 #[tokio::test]
-async fn permits_come_back_with_the_answers() {
+async fn permits_are_released_with_the_responses() {
     let limits = Limits { max_pending_requests: 4, ..Limits::default() };
     let Bench { actor, handle, _data, .. } = bench(1, limits);
     let actor = tokio::spawn(actor.run(std::future::pending()));
@@ -489,7 +489,7 @@ async fn a_stopping_node_reports_that_it_is_leaving() {
 }
 
 #[tokio::test]
-async fn shutdown_answers_what_waits_and_flushes() {
+async fn shutdown_answers_pending_requests_and_flushes_the_log() {
     let Bench { actor, handle, _data, .. } = bench(3, Limits::default());
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let actor = tokio::spawn(actor.run(async { drop(stopped.await) }));

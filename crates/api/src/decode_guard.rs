@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_count_at_every_level_and_values_do_not() {
+    fn the_decode_guard_counts_nested_elements_but_not_the_bytes_of_values() {
         let many = nested(vec![v1::Op::default(); MAX_FIELDS]);
         assert!(TXN.check(&many).is_err());
         let set = v1::SetRequest { value_bytes: many.into(), ..Default::default() };

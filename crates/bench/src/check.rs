@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_acknowledged_write_with_the_highest_revision_must_be_there() {
+    fn the_check_requires_the_acknowledged_write_with_the_highest_revision() {
         let ledger = Ledger::new(1);
         assert!(!ledger.is_checked(0));
         // Two clients wrote the key concurrently: the first acknowledgement was of the later write.
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_with_an_unknown_outcome_may_be_there_and_one_that_was_not_applied_may_not() {
+    fn the_check_allows_a_write_with_an_unknown_outcome_but_not_a_rejected_one() {
         let ledger = Ledger::new(1);
         ledger.record_write(0, 1, &Err(Error::UnknownOutcome("lost".into())));
         assert!(!ledger.is_checked(0), "a key without an acknowledged write is not checked");

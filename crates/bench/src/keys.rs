@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn draws_stay_in_range_and_follow_from_seed_and_client() {
+    fn random_keys_stay_in_range_and_are_determined_by_seed_and_client() {
         for distribution in DISTRIBUTIONS {
             for keys in [1, 2, 1000, super::super::MAX_KEYS] {
                 let plan = Plan { keys, distribution, ..Plan::default() };

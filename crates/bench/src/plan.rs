@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_follows_from_seed_key_and_sequence_and_from_each_of_them() {
+    fn a_value_is_determined_by_seed_key_and_sequence() {
         for value_bytes in [0, 1, 9, 10, 11, 256] {
             let plan = Plan { value_bytes, ..Plan::default() };
             assert_eq!(plan.value(7, 8).len(), value_bytes);

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_is_due_when_it_was_intended_however_late_it_is_taken() {
+    fn a_delayed_operation_keeps_its_scheduled_time() {
         let schedule = schedule(100, ms(1000));
         // No client was free for 35 ms, during which four operations became due.
         assert_eq!(schedule.release(schedule.begin + ms(35)), schedule.begin + ms(40));

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latencies_have_three_digits_and_grow_without_a_bound() {
+    fn latencies_have_three_significant_digits_and_no_upper_bound() {
         let mut tally = Tally::default();
         assert_eq!(tally.latencies(), None);
         for us in 1..=1000 {

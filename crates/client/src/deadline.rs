@@ -68,7 +68,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[tokio::test]
-    async fn a_deadline_passes_although_instant_stands_still() {
+    async fn a_deadline_passes_while_the_machine_is_suspended() {
         let soon = Deadline::now().plus(Duration::from_millis(50));
         let suspended = Deadline { instant: soon.instant + HOUR, ..soon };
         tokio::time::timeout(HOUR / 60, suspended.reached())

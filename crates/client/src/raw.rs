@@ -627,7 +627,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_never_sent_where_others_can_read_it() {
+    fn a_token_is_never_sent_over_an_insecure_connection() {
         let connect = |endpoint: &str, insecure_token| {
             let endpoints = vec!["127.0.0.1:1".to_owned(), endpoint.to_owned()];
             let token = Some("lograft_x".to_owned());

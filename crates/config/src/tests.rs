@@ -44,7 +44,7 @@ fn three(name: &str) -> ServerConfig {
 }
 
 #[test]
-fn alone_it_is_a_one_node_cluster_on_the_default_ports() {
+fn the_default_is_a_single_node_cluster_on_the_default_ports() {
     let config = config(&[]).unwrap();
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir, PathBuf::from("./default.lograft"));
@@ -61,7 +61,7 @@ fn alone_it_is_a_one_node_cluster_on_the_default_ports() {
 }
 
 #[test]
-fn a_flag_wins_over_the_environment_over_the_file_over_the_default_each_setting_alone() {
+fn each_setting_prefers_flag_to_environment_to_file_to_default() {
     let layers = merge(
         &[("max-key-bytes", "1")],
         &[("LOGRAFT_MAX_KEY_BYTES", "2"), ("LOGRAFT_MAX_PENDING_REQUESTS", "2")],
@@ -82,7 +82,7 @@ fn an_empty_variable_counts_as_absent() {
 }
 
 #[test]
-fn durations_are_spelled_with_their_unit_wherever_they_stand() {
+fn durations_take_a_unit_in_every_source() {
     let flags =
         [("heartbeat-interval", "20ms"), ("election-timeout", "2s 500ms"), ("request-timeout", "1.5s")];
     let file = "heartbeat-interval = \"20ms\"\nelection-timeout = \"2s 500ms\"\nrequest-timeout = \"1.5s\"\n";
@@ -115,7 +115,7 @@ fn a_bare_number_is_milliseconds_where_etcd_has_the_same_flag_and_refused_elsewh
 }
 
 #[test]
-fn what_is_no_duration_within_bounds_is_refused_with_what_to_write() {
+fn an_invalid_duration_is_rejected_with_a_suggestion() {
     for text in ["", "soon", "-1s", "0s", "2h", "1h 1ms", "1500us", "1e3s", "99999999999999999999y"] {
         assert_contains(
             &refused(&[("request-timeout", text)]),
@@ -126,7 +126,7 @@ fn what_is_no_duration_within_bounds_is_refused_with_what_to_write() {
 }
 
 #[test]
-fn the_first_segment_is_a_mebibyte_or_the_largest_where_that_is_smaller() {
+fn the_first_segment_size_is_one_mib_or_the_maximum_if_that_is_smaller() {
     let sizes = |largest: &str| {
         let flags = [("max-segment-bytes", largest), ("max-value-bytes", "1KiB")];
         let limits = config(&flags).unwrap().limits;
@@ -172,7 +172,7 @@ fn an_unknown_key_is_named_with_its_line() {
 }
 
 #[test]
-fn a_file_that_is_no_toml_or_has_the_wrong_kind_of_value_is_named_with_its_line() {
+fn a_syntax_or_type_error_in_the_file_is_reported_with_its_line() {
     for (text, line) in
         [("name = \"n1\"\nname = \"n2\"", 2), ("\n\nx", 3), ("name = true", 1), ("[name]\na = 1", 1)]
     {
@@ -183,7 +183,7 @@ fn a_file_that_is_no_toml_or_has_the_wrong_kind_of_value_is_named_with_its_line(
 }
 
 #[test]
-fn a_file_that_is_not_there_is_named() {
+fn a_missing_config_file_is_reported_with_its_path() {
     let flags = [("config-file".to_owned(), "/nowhere/lograft.toml".to_owned())];
     let error = Layers::load(&flags, &|_| None).unwrap_err();
     assert_contains(&error.to_string(), &["/nowhere/lograft.toml"]);
@@ -212,7 +212,7 @@ fn errors_name_the_origin_of_the_value() {
 }
 
 #[test]
-fn bad_urls_are_refused_with_what_to_write() {
+fn invalid_urls_are_rejected_with_a_suggestion() {
     for (url, expected) in [
         ("127.0.0.1:2379", "http://HOST:PORT"),
         ("http://127.0.0.1", "no port"),
@@ -233,7 +233,7 @@ fn bad_urls_are_refused_with_what_to_write() {
 }
 
 #[test]
-fn equal_urls_are_spelled_equally() {
+fn urls_are_normalized() {
     for (written, shown) in [
         ("HTTP://Example.COM:80/", "http://example.com:80"),
         ("http://[0:0:0:0:0:0:0:1]:080", "http://[::1]:80"),
@@ -283,7 +283,7 @@ fn clients_and_peers_cannot_share_a_port() {
 }
 
 #[test]
-fn tls_has_its_files_if_and_only_if_a_url_needs_them() {
+fn tls_files_are_configured_if_and_only_if_a_url_needs_them() {
     let listen = ("listen-client-urls", "https://127.0.0.1:1");
     let (cert, key) = (("cert-file", "a.crt"), ("key-file", "a.key"));
     let (ca, auth) = (("trusted-ca-file", "ca.crt"), ("client-cert-auth", "true"));
@@ -351,7 +351,7 @@ fn member_lists_that_contradict_each_other_are_refused() {
 }
 
 #[test]
-fn timings_and_words_outside_their_range_are_refused() {
+fn out_of_range_timings_and_unknown_choices_are_rejected() {
     assert_contains(
         &refused(&[("heartbeat-interval", "300")]),
         &["five times", "at least 1s 500ms", "--election-timeout"],
@@ -398,7 +398,7 @@ fn limits_that_do_not_fit_each_other_are_refused() {
 }
 
 #[test]
-fn whatever_is_configured_the_peers_messages_hold_each_entry_and_each_batch() {
+fn every_entry_and_batch_fits_into_a_peer_message_with_any_configuration() {
     fuzzing::assert_limits_fit(&Limits::default());
     for (key, value, segment) in
         [("1", "1", "128KiB"), ("1MiB", "16MiB", "64MiB"), ("1MiB", "256MiB", "1GiB")]
@@ -435,7 +435,7 @@ fn ids_never_change_from_version_to_version() {
 }
 
 #[test]
-fn another_token_is_another_cluster() {
+fn the_cluster_id_depends_on_the_cluster_token() {
     let flags = [("name", "n1"), ("initial-cluster", THREE), ("initial-cluster-token", "other")];
     let other = config(&flags).unwrap().bootstrap_identity(1).unwrap();
     assert_ne!(other.identity, three("n1").bootstrap_identity(1).unwrap().identity);
@@ -603,7 +603,7 @@ fn a_value() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn no_input_makes_it_panic_and_every_refusal_is_one_line(
+    fn parsing_never_panics_and_every_error_is_one_line(
         flags in proptest::collection::vec((a_setting(), a_value()), 0..4),
         file in any::<String>(),
     ) {
@@ -616,7 +616,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_printed_reads_back(name in a_setting(), value in a_value()) {
+    fn any_printed_configuration_round_trips(name in a_setting(), value in a_value()) {
         let merged = Layers::merge(&[(name, value)], &|_| None, None).unwrap();
         fuzzing::read_back(&merged, None);
     }

@@ -148,7 +148,7 @@ fn a_node_that_reaches_no_peer_may_be_partitioned() {
 }
 
 #[test]
-fn one_node_without_a_leader_does_not_know_who_else_runs() {
+fn one_leaderless_node_implies_nothing_about_the_other_members() {
     assert_found(&[at_home(without_leader(1))], &["Error n1: no leader is known", "2 of 3 voters must run"]);
     let answers = [at_home(without_leader(1)), at_home(without_leader(2))];
     assert_found(&answers, &["Error there is no leader, although 2 of 3 voters run"]);
@@ -236,7 +236,7 @@ fn a_learner_that_lags_or_does_not_run_is_named() {
 }
 
 #[test]
-fn a_node_that_answers_with_a_refusal_runs() {
+fn a_node_that_rejects_the_request_is_not_reported_as_down() {
     let denied = ("n2:2379".to_owned(), Err(Error::Denied("permission denied".to_owned())));
     assert_found(&[denied], &["Error n2:2379 runs", "as an observer or an operator"]);
     let new = ("n2:2379".to_owned(), Err(Error::Failed("this node is new, and waits for n1".to_owned())));
@@ -244,7 +244,7 @@ fn a_node_that_answers_with_a_refusal_runs() {
 }
 
 #[test]
-fn every_write_blocker_is_wrong() {
+fn every_write_blocker_is_reported_as_an_error() {
     for reason in [Reason::ShuttingDown, Reason::QuorumDiskFull, Reason::AuditLog, Reason::Unspecified] {
         assert_found(&[at_home(blocked(1, reason))], &["Error n1 rejects writes: why"]);
     }
@@ -302,7 +302,7 @@ fn problems_in_the_status_of_a_node_become_findings() {
 }
 
 #[test]
-fn clocks_are_compared_as_one_node_has_seen_them() {
+fn clock_skew_is_measured_from_one_node() {
     let at = |id, clock_ms| v1::StatusResponse { clock_ms, ..node(id) };
     let other = |status: v1::StatusResponse| v1::OtherMember {
         name: status.name.clone(),
@@ -318,7 +318,7 @@ fn clocks_are_compared_as_one_node_has_seen_them() {
 }
 
 #[test]
-fn a_member_that_is_not_where_the_cluster_looks_for_it_is_named_with_the_address() {
+fn a_member_at_an_unexpected_address_is_reported_with_that_address() {
     let mut leader = v1::StatusResponse { commit_index: 1, ..node(1) };
     leader.members[2].peer_urls = vec!["http://old:2380".to_owned()];
     let error = "Connection refused".to_owned();
@@ -393,7 +393,7 @@ fn a_replacement_that_has_not_run_yet_is_named_once() {
 }
 
 #[test]
-fn the_sections_that_are_named_exist() {
+fn the_linked_troubleshooting_sections_exist() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guide/troubleshooting.md");
     let page = std::fs::read_to_string(page).unwrap();
     for section in [

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_has_its_bytes_and_their_order_wherever_it_is_held() {
+    fn inline_and_heap_keys_have_the_same_bytes_and_order() {
         let lengths = [0, 1, INLINE_BYTES - 1, INLINE_BYTES, INLINE_BYTES + 1, 256];
         let mut all: Vec<Vec<u8>> =
             [0, 7, 255].iter().flat_map(|byte| lengths.map(|len| vec![*byte; len])).collect();

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_survives_as_text_and_nothing_else_is_one() {
+    fn a_position_round_trips_as_text_and_other_text_is_rejected() {
         for text in ["0", "523", "100-523", "0-523", "523+40", "18446744073709551615"] {
             assert_eq!(Position::parse(text).unwrap().to_string(), text);
         }

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_has_the_same_hash_and_line_length_wherever_it_is_held() {
+    fn inline_and_shared_values_have_the_same_hash_and_line_length() {
         // Plain text, text with an escape, and base64.
         for first in [b'a', b'\n', 0xff] {
             for len in [0, 1, INLINE_BYTES, INLINE_BYTES + 1, 5000] {

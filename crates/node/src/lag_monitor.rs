@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_lags_for_as_long_as_it_is_seconds_behind() {
+    fn a_node_is_lagging_while_its_applied_index_is_seconds_behind() {
         assert_eq!(transitions(|now| now, |now| now.saturating_sub(2000)), [0; 0], "slightly behind");
         assert_eq!(transitions(|now| now / 20_000, |now| now.saturating_sub(500) / 20_000), [0; 0], "idle");
         assert_eq!(transitions(|now| now, |now| now.saturating_sub(4000)).len(), 1, "steadily behind");

@@ -154,7 +154,7 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "the page cannot be made")]
-    async fn a_panic_comes_back() {
+    async fn a_panic_propagates_to_the_caller() {
         run("any", || panic!("the page cannot be made")).await
     }
 }

@@ -178,7 +178,7 @@ async fn a_failed_write_keeps_its_permits_only_if_it_may_be_in_flight() {
 }
 
 #[tokio::test]
-async fn a_range_counts_although_it_is_still_empty() {
+async fn deleting_an_empty_range_still_reserves_work_quota() {
     let fixture = Fixture::new(LONG_MS).await;
     for _ in 0..100 {
         fixture.delete_all().await.expect("a finished write holds no permit");
@@ -216,7 +216,7 @@ async fn the_keep_alives_of_one_user_leave_permits_for_those_of_another() {
 }
 
 #[test]
-fn streams_take_nothing_from_calls_and_leave_memory_for_other_users() {
+fn streams_use_no_memory_of_unary_calls_and_leave_some_for_other_users() {
     let admission = Admission::new(&Limits::default());
     let reserve = |user, is_stream| {
         let kind = if is_stream { RequestKind::Stream } else { RequestKind::Unary };
@@ -249,7 +249,7 @@ async fn a_write_reserves_the_overhead_of_each_pair_that_it_will_return() {
 }
 
 #[tokio::test]
-async fn only_work_on_many_bytes_leaves_the_thread() {
+async fn only_large_work_is_offloaded_to_another_thread() {
     let context = Fixture::new(LONG_MS).await.context("").await;
     let thread = || std::thread::current().id();
     assert_eq!(offload(&context, 1, thread).await, thread());

@@ -296,7 +296,7 @@ mod tests {
     use lograft_types::EntryId;
 
     #[test]
-    fn what_is_replaced_while_it_is_read_is_not_handed_out() {
+    fn an_entry_that_is_replaced_during_a_read_is_not_returned() {
         let os = MemOs::new();
         let (mut log, _) = open(&os);
         log.append_write(&write(1, None, entries(1..=9, 1))).unwrap();

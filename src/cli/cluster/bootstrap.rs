@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn without_any_directory_left_nothing_runs() {
+    fn a_cluster_whose_data_directories_are_all_missing_does_not_start() {
         let dir = tempfile::tempdir().unwrap();
         let plan = plan(dir.path());
         plan.bootstrap().unwrap();
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_other_members_or_of_nothing_is_refused() {
+    fn a_mismatched_or_invalid_bootstrap_record_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(RECORD_FILE);
         let plan = plan(dir.path());

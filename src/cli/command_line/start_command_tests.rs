@@ -24,7 +24,7 @@ fn command(members: &[v1::Member], name: &str) -> Vec<String> {
 }
 
 #[test]
-fn it_is_accepted_and_names_all_members_that_stay() {
+fn the_start_command_parses_and_lists_all_remaining_members() {
     let old = v1::Member { leaving: true, ..member("n4", "http://10.0.0.9:2380") };
     let members = [
         member("n1", "http://10.0.0.1:2380"),
@@ -50,7 +50,7 @@ fn a_replacement_does_not_begin_in_the_directory_of_the_old_member() {
 }
 
 #[test]
-fn it_listens_everywhere_where_a_name_is_advertised() {
+fn the_start_command_listens_on_all_interfaces_if_a_host_name_is_advertised() {
     let words = command(&[member("n1", "http://n1:2380"), member("n2", "http://n2:2380")], "n2").join(" ");
     assert!(
         words.contains("--listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls http://n2:2380"),
@@ -63,7 +63,7 @@ fn it_listens_everywhere_where_a_name_is_advertised() {
 }
 
 #[test]
-fn its_client_port_is_not_used_by_another_member() {
+fn the_start_command_avoids_the_client_ports_of_other_members() {
     let first = v1::Member {
         client_urls: vec!["http://127.0.0.1:2379".to_owned()],
         ..member("n1", "http://127.0.0.1:2380")

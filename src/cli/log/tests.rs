@@ -53,7 +53,7 @@ fn an_entry_is_a_line_with_its_command_as_the_log_holds_it() {
 }
 
 #[test]
-fn what_was_replaced_is_not_shown_nor_what_stood_after_it() {
+fn overwritten_entries_and_their_successors_are_not_shown() {
     let records = [set(1, 1), set(2, 1), set(3, 1), set(2, 2)];
     let lines = entries(&records, &args(0, 0));
     assert_eq!(lines.len(), 2);
@@ -62,7 +62,7 @@ fn what_was_replaced_is_not_shown_nor_what_stood_after_it() {
 }
 
 #[test]
-fn what_stood_before_a_reset_is_not_shown() {
+fn entries_before_a_reset_are_not_shown() {
     let records = [set(1, 1), record(RecordKind::Reset, 10, 1, ""), set(11, 2)];
     let lines = entries(&records, &args(0, 0));
     assert_eq!(lines.len(), 1);

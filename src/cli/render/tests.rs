@@ -46,7 +46,7 @@ fn a_missing_key_prints_nothing() {
 }
 
 #[test]
-fn a_set_prints_ok_and_what_was_before_if_asked() {
+fn a_set_prints_ok_and_the_previous_value_on_request() {
     let answer = v1::SetResponse { header: header_3(), prev_kv: None };
     assert_eq!(set(Format::Simple, answer), b"OK\n");
     let answer = v1::SetResponse { header: header_3(), prev_kv: Some(kv("k", "old")) };
@@ -74,7 +74,7 @@ fn a_list_prints_key_and_value_lines_or_only_keys() {
 }
 
 #[test]
-fn what_is_not_text_is_printed_as_it_is_and_as_base64_in_json() {
+fn binary_data_is_printed_raw_and_as_base64_in_json() {
     let bytes = |bytes: &'static [u8]| bytes::Bytes::from_static(bytes);
     let kv = v1::KeyValue { key_bytes: bytes(b"k\xff"), value_bytes: bytes(b"\0\xfe"), ..Default::default() };
     let answer = v1::GetResponse { header: header_3(), kv: Some(kv) };
@@ -85,7 +85,7 @@ fn what_is_not_text_is_printed_as_it_is_and_as_base64_in_json() {
 }
 
 #[test]
-fn a_count_is_a_number() {
+fn a_count_prints_only_the_number() {
     let answer = v1::ListResponse { header: header_3(), count: Some(0), ..Default::default() };
     assert_eq!(list(Format::Simple, answer.clone(), false), b"0\n");
     assert_eq!(parse(list(Format::Json, answer, false))["count"], 0);
@@ -164,7 +164,7 @@ fn a_status_reports_a_member_that_has_lost_data() {
 }
 
 #[test]
-fn a_health_names_each_endpoint_and_what_is_wrong() {
+fn health_output_lists_each_endpoint_and_its_problem() {
     let down = Err(Error::BadConnection("b:2: Connection refused".to_owned()));
     let answers = [("a:1".to_owned(), Ok(v1::HealthResponse::default())), ("b:2".to_owned(), down)];
     let expected = "a:1, healthy\nb:2, unhealthy: cannot connect: b:2: Connection refused\n";
@@ -196,7 +196,7 @@ fn member_list() -> v1::MemberListResponse {
 }
 
 #[test]
-fn members_are_shown_with_what_they_are_and_by_how_much_they_lag() {
+fn members_are_shown_with_their_role_and_lag() {
     assert_eq!(
         members(Format::Simple, member_list()),
         "1, n1, voter, leader, peers http://n1:2380, clients unknown, pinned, level 3\n\

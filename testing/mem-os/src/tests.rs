@@ -13,7 +13,7 @@ fn read(os: &MemOs, name: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn what_was_flushed_survives_and_what_was_not_may_be_lost_in_any_mixture() {
+fn flushed_pages_survive_and_any_subset_of_the_others_may_be_lost() {
     let os = MemOs::new();
     os.prepare(&path("s"), b"head", 3 * 4096).unwrap();
     os.sync_dir(Path::new("/d")).unwrap();
@@ -58,7 +58,7 @@ fn names_are_durable_after_a_sync_of_the_directory_only() {
 }
 
 #[test]
-fn a_failed_flush_forgets_that_the_pages_were_never_written() {
+fn a_failed_flush_marks_unwritten_pages_as_clean() {
     let os = MemOs::new();
     os.prepare(&path("s"), b"", 4096).unwrap();
     let mut segment = os.map(&path("s")).unwrap();
@@ -120,7 +120,7 @@ fn a_power_cut_leaves_the_chosen_state_and_describes_it() {
 }
 
 #[test]
-fn each_change_is_recorded_with_the_disk_behind_it() {
+fn each_change_is_recorded_with_the_resulting_disk_state() {
     let os = MemOs::new();
     os.record();
     os.prepare(&path("new"), b"", 4096).unwrap();
@@ -276,7 +276,7 @@ fn reading_a_bad_sector_is_an_error() {
 }
 
 #[test]
-fn the_cache_hides_what_went_wrong_on_the_disk() {
+fn the_page_cache_hides_corruption_on_the_disk() {
     let os = MemOs::new();
     os.put(&path("f"), vec![0; 10]);
     assert!(os.flip_bit_on_disk(&path("f"), 8));

@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_write_is_found_by_what_the_next_one_replaced() {
+    fn a_lost_write_is_detected_from_the_previous_value_of_the_next_write() {
         let (a, b) = (value("a"), value("b"));
         let first = (1, 2, Action::Swap { from: None, to: a.clone() });
         assert!(!is_linearizable(&[first.clone(), (3, 4, Action::Swap { from: None, to: b.clone() })]));
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_may_happen_late_or_never_but_not_before_it_was_asked_nor_twice() {
+    fn an_unknown_write_applies_at_most_once_and_never_before_its_request() {
         let never = (3, u64::MAX, Action::Maybe { to: value("a") });
         assert!(is_linearizable(&[never.clone(), (4, 5, Action::Read(None)), (6, 7, Action::Read(None))]));
         assert!(is_linearizable(&[

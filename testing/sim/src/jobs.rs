@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_outcomes_are_taken_in_order_and_no_more_than_wanted() {
+    fn results_are_consumed_in_order_until_the_consumer_stops() {
         for jobs in [1, 2, 5] {
             let mut taken = Vec::new();
             in_order(

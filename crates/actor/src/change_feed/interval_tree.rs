@@ -161,7 +161,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_finds_the_ranges_that_have_it(added in ranges(), removed in ranges()) {
+        fn a_lookup_returns_the_ranges_that_contain_the_key(added in ranges(), removed in ranges()) {
             let mut tree = IntervalTree::default();
             for range in &added {
                 *tree.entry(range) = Some(range.clone());

@@ -43,7 +43,7 @@ fn forward(id: u64, bytes: usize, timeout_ms: u64) -> Forward {
 }
 
 #[test]
-fn the_queue_to_a_peer_that_takes_nothing_stays_bounded() {
+fn the_queue_to_a_stalled_peer_stays_bounded() {
     let limits = Limits::default();
     let outbox = linked(&limits);
     for request_id in 1..=10_000 {
@@ -76,7 +76,7 @@ fn a_full_inflight_window_is_delivered_in_order() {
 }
 
 #[test]
-fn requests_for_a_leader_that_takes_none_are_given_back_at_the_bound() {
+fn forwards_to_a_stalled_leader_are_returned_when_the_queue_is_full() {
     let limits = Limits { max_pending_requests: 10, max_pending_bytes: 1000, ..Limits::default() };
     let outbox = linked(&limits);
     let taken = (0..100).filter(|id| outbox.push_forward(forward(*id, 10, 5000)).is_ok()).count();
@@ -91,7 +91,7 @@ fn requests_for_a_leader_that_takes_none_are_given_back_at_the_bound() {
 }
 
 #[test]
-fn heartbeats_and_votes_wait_behind_nothing() {
+fn heartbeats_and_votes_bypass_queued_messages() {
     let outbox = linked(&Limits::default());
     for id in 0..50 {
         outbox.push(entries(id, KIB));
@@ -137,7 +137,7 @@ fn timeout_now_is_sent_before_a_heartbeat_and_never_without_a_link() {
 }
 
 #[test]
-fn what_waits_without_a_link_is_handed_back_and_only_the_newest_vote_request_is_kept() {
+fn without_a_link_queued_messages_are_returned_except_the_newest_vote_request() {
     let outbox = linked(&Limits::default());
     let vote = |term| {
         let term = Term::new(term);
@@ -159,7 +159,7 @@ fn what_waits_without_a_link_is_handed_back_and_only_the_newest_vote_request_is_
 }
 
 #[test]
-fn a_notice_that_replaces_a_heartbeat_wants_its_response() {
+fn a_commit_notice_that_replaces_a_heartbeat_requests_a_response() {
     let outbox = linked(&Limits::default());
     for (is_notice, leaves_as_notice) in
         [([true, true], true), ([false, true], false), ([true, false], false)]

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_unit_of_the_protocol_is_understood_and_nothing_else() {
+    fn only_the_timeout_units_of_grpc_are_parsed() {
         for (header, expected) in [
             ("2H", Some(Duration::from_secs(7200))),
             ("3M", Some(Duration::from_secs(180))),
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_leaves_before_the_client_gives_up() {
+    fn the_server_deadline_precedes_the_client_deadline() {
         let mut headers = HeaderMap::new();
         assert_eq!(timeout(&headers), None);
         headers.insert("grpc-timeout", "100m".parse().unwrap());

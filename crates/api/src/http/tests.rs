@@ -100,7 +100,7 @@ impl Answer {
 }
 
 #[tokio::test]
-async fn a_value_is_put_got_and_deleted() {
+async fn put_get_and_delete_work_on_a_key() {
     let edge = Edge::new();
     let header =
         |revision: u64| json!({ "cluster_id": "193", "node_id": "171", "term": 3, "revision": revision });
@@ -231,7 +231,7 @@ async fn routes_match_the_raw_path() {
 
 proptest! {
     #[test]
-    fn any_text_survives_the_way_through_a_path_and_a_query(text in "\\PC*|(?s).*") {
+    fn any_text_round_trips_through_a_path_and_a_query(text in "\\PC*|(?s).*") {
         let encoded = utf8_percent_encode(&text, NON_ALPHANUMERIC).to_string();
         let uri: axum::http::Uri = format!("/v1/kv/{encoded}?prefix={encoded}").parse().unwrap();
         let key = decode("key", uri.path().strip_prefix("/v1/kv/").unwrap()).unwrap();
@@ -250,7 +250,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn keys_and_values_outside_the_limits_are_invalid_with_both_numbers() {
+async fn a_key_or_value_outside_the_limits_is_rejected_with_its_size_and_the_limit() {
     let edge = Edge::new();
     for method in ["GET", "PUT", "DELETE"] {
         edge.send(method, "/v1/kv/", "").await.assert_invalid("key is 0 bytes, the minimum is 1");
@@ -275,7 +275,7 @@ async fn keys_and_values_outside_the_limits_are_invalid_with_both_numbers() {
 }
 
 #[tokio::test]
-async fn any_bytes_come_back_as_they_were() {
+async fn binary_values_round_trip() {
     let edge = Edge::new();
     assert_eq!(edge.send("PUT", "/v1/kv/a%C3", vec![0, b'\r', 0xff]).await.status(), 200);
     let request = Request::get("/v1/kv/a%C3").body(Body::empty()).unwrap();
@@ -311,7 +311,7 @@ async fn a_list_can_be_sorted_bounded_and_counted() {
 }
 
 #[tokio::test]
-async fn what_is_not_percent_encoded_is_invalid() {
+async fn invalid_percent_encoding_is_rejected() {
     let edge = Edge::new();
     let message =
         r#"key: "%" must be followed by two hexadecimal digits; the character itself is written %25"#;
@@ -322,7 +322,7 @@ async fn what_is_not_percent_encoded_is_invalid() {
 }
 
 #[tokio::test]
-async fn parameters_are_known_unambiguous_and_of_their_kind() {
+async fn unknown_ambiguous_and_mistyped_parameters_are_rejected() {
     let edge = Edge::new();
     for (method, path, message) in [
         (

@@ -116,7 +116,7 @@ async fn a_denied_write_is_not_replicated() {
 }
 
 #[tokio::test]
-async fn a_user_with_all_the_leases_that_they_get_leaves_some_for_others() {
+async fn a_user_at_the_lease_limit_leaves_capacity_for_other_users() {
     let api = Client::configured(Limits { max_leases: 12, ..Limits::default() }, |_| {}).with_auth().await;
     let ann = api.user("ann");
     for id in 1..=12 {
@@ -249,7 +249,7 @@ async fn the_write_permission_covers_conditions_leases_and_fencing_but_not_the_p
 }
 
 #[tokio::test]
-async fn a_lease_is_there_only_for_its_owner_and_for_operators() {
+async fn a_lease_is_visible_only_to_its_owner_and_to_operators() {
     let api = Client::new().with_auth().await;
     api.user("ann").grant(grant(7)).await.unwrap();
     api.user("root").grant(grant(8)).await.unwrap();

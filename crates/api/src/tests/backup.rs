@@ -51,7 +51,7 @@ fn without_stall_limit(file: &SnapshotFile<HostOs>) -> Client {
 }
 
 #[tokio::test]
-async fn a_backup_is_the_file_byte_for_byte_even_when_it_was_removed() {
+async fn a_backup_equals_the_snapshot_file_even_if_that_is_removed_meanwhile() {
     let dir = tempfile::tempdir().unwrap();
     let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
     let api = without_stall_limit(&file);
@@ -108,7 +108,7 @@ async fn a_corrupt_snapshot_fails_the_backup_and_the_next_backup_succeeds() {
 }
 
 #[tokio::test]
-async fn a_node_that_can_write_no_file_gives_the_same_bytes_from_memory() {
+async fn a_node_that_cannot_write_a_snapshot_streams_the_same_backup_from_memory() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(KEYS, VALUE_BYTES);
     let would_be = write_snapshot(dir.path(), &store);
@@ -149,7 +149,7 @@ async fn concurrent_backups_are_limited_and_each_releases_its_slot() {
 }
 
 #[tokio::test]
-async fn a_receiver_that_stalls_is_cut_off_and_learns_it() {
+async fn a_stalled_backup_client_gets_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
     let api = Client::with_file(&file, |config| config.timing.backup_stall = BRIEF);
@@ -162,7 +162,7 @@ async fn a_receiver_that_stalls_is_cut_off_and_learns_it() {
 }
 
 #[tokio::test]
-async fn a_slow_receiver_that_takes_something_now_and_then_gets_all() {
+async fn a_slow_client_that_keeps_reading_receives_the_whole_backup() {
     let dir = tempfile::tempdir().unwrap();
     let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
     let stall = Duration::from_secs(2);

@@ -56,7 +56,7 @@ async fn a_list_in_another_order_has_no_next_page() {
 }
 
 #[tokio::test]
-async fn a_bound_of_zero_is_none() {
+async fn a_bound_of_zero_means_unbounded() {
     let request = v1::ListRequest { min_mod_revision: 5, max_create_revision: 7, ..Default::default() };
     let selection = selection(request).await;
     assert_eq!(selection.modified, Revisions { min: Some(Revision::new(5)), max: None });
@@ -64,7 +64,7 @@ async fn a_bound_of_zero_is_none() {
 }
 
 #[tokio::test]
-async fn only_a_set_that_needs_it_is_a_transaction() {
+async fn a_set_becomes_a_transaction_only_if_its_options_require_one() {
     let command = async |set| {
         let api = Client::new();
         let _ = api.set(set).await;
@@ -89,7 +89,7 @@ async fn only_a_set_that_needs_it_is_a_transaction() {
 }
 
 #[tokio::test]
-async fn what_contradicts_itself_is_refused() {
+async fn contradictory_options_are_rejected() {
     let api = Client::new();
     for (set, cause) in [
         (set(""), "key is 0 bytes"),
@@ -107,7 +107,7 @@ async fn what_contradicts_itself_is_refused() {
 }
 
 #[tokio::test]
-async fn a_condition_is_reported_alike_in_every_form() {
+async fn a_failed_condition_has_the_same_error_with_and_without_a_request_id() {
     let api = Client::new();
     let plain = v1::SetRequest { if_mod_revision: Some(9), ..set("k") };
     let marked = v1::SetRequest { request_id: "a".to_owned(), prev_kv: true, ..plain.clone() };

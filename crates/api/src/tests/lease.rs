@@ -38,7 +38,7 @@ async fn an_invalid_lease_is_rejected() {
 }
 
 #[tokio::test]
-async fn an_id_is_given_once_and_a_lease_that_has_ended_is_unknown() {
+async fn a_lease_id_is_granted_once_and_an_ended_lease_is_not_found() {
     let api = granted(7).await;
     assert_not_applied(api.grant(grant(7)).await, Reason::LeaseExists);
     assert_eq!(api.keep_alive(v1::KeepAliveRequest { id: 7 }).await.unwrap().ttl_ms, 10_000);
@@ -52,7 +52,7 @@ async fn an_id_is_given_once_and_a_lease_that_has_ended_is_unknown() {
 }
 
 #[tokio::test]
-async fn the_keys_of_a_lease_are_listed_and_go_with_it() {
+async fn the_keys_of_a_lease_are_listed_and_deleted_with_it() {
     let api = granted(7).await;
     for key in ["a", "b"] {
         let set =

@@ -113,7 +113,7 @@ async fn a_transaction_fits_into_an_entry_whatever_the_limits_of_the_node_are() 
 }
 
 #[tokio::test]
-async fn what_only_reads_takes_no_entry_and_may_be_stale_only_if_every_read_may() {
+async fn a_read_only_transaction_skips_the_log_and_is_serializable_only_if_every_read_is() {
     let consistency = async |json: &str| match submit(json).await.unwrap() {
         ClientRequest::View { consistency } => consistency,
         other => panic!("{other:?}"),
@@ -130,7 +130,7 @@ async fn what_only_reads_takes_no_entry_and_may_be_stale_only_if_every_read_may(
 }
 
 #[tokio::test]
-async fn lists_share_one_page() {
+async fn the_lists_of_a_transaction_share_one_page_limit() {
     let list = r#"{"list":{}}"#;
     let txn =
         written(&format!(r#"{{"success":[{list},{list}],"failure":[{{"delete":{{"key":"a"}}}}]}}"#)).await;
@@ -143,7 +143,7 @@ async fn lists_share_one_page() {
 }
 
 #[tokio::test]
-async fn a_range_is_where_prefix_and_bounds_meet() {
+async fn a_range_is_the_intersection_of_prefix_and_bounds() {
     let range = async |prefix: &str, start: &str, end: &str| {
         let (prefix, start, end) = (prefix.to_owned(), start.to_owned(), end.to_owned());
         let delete = v1::DeleteRangeRequest { prefix, start, end, ..Default::default() };

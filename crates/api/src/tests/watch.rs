@@ -59,7 +59,7 @@ async fn a_watch_sends_its_start_position_at_once_and_then_changes() {
 }
 
 #[tokio::test]
-async fn a_position_ahead_of_the_whole_cluster_is_of_another_history() {
+async fn a_position_ahead_of_the_cluster_is_treated_as_another_history() {
     let api = Client::new();
     set(&api, "a", "1").await;
     let goes_on = |no_coalesce| v1::WatchRequest { position: "1000".to_owned(), no_coalesce, ..from(1001) };
@@ -306,7 +306,7 @@ async fn an_unread_watch_blocks_no_other_watch_of_its_tenant() {
 }
 
 #[tokio::test]
-async fn a_watch_keeps_nothing_of_its_request() {
+async fn a_watch_does_not_retain_its_request_buffer() {
     let request = Bytes::from(vec![b'k'; 1 << 20]);
     let watch = v1::WatchRequest { prefix_bytes: request.slice(..3), ..Default::default() };
     let _watch = Client::new().watch(watch).await.unwrap();

@@ -154,7 +154,7 @@ async fn an_attempt_that_is_applied_late_cannot_bring_a_lease_back() {
 }
 
 #[tokio::test]
-async fn a_lease_whose_id_may_be_used_again_is_granted_and_revoked_in_one_attempt_at_a_node_that_serves() {
+async fn a_lease_with_a_reusable_id_is_granted_and_revoked_in_one_attempt_at_a_healthy_node() {
     let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     let writes = |port: &Port| {
         port.script

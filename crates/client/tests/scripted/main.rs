@@ -309,7 +309,7 @@ async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
 }
 
 #[tokio::test]
-async fn the_endpoint_that_responded_last_gets_nothing_once_it_is_of_another_cluster() {
+async fn the_last_used_endpoint_is_skipped_once_it_belongs_to_another_cluster() {
     let (mut wiped, home) = (Port::open_in(CLUSTER).await, Port::open_in(CLUSTER).await);
     let address = wiped.address;
     let client =
@@ -323,7 +323,7 @@ async fn the_endpoint_that_responded_last_gets_nothing_once_it_is_of_another_clu
 }
 
 #[tokio::test]
-async fn a_client_takes_another_cluster_once_all_of_its_endpoints_are_of_it() {
+async fn a_client_switches_clusters_once_all_its_endpoints_belong_to_the_new_one() {
     let mut lost = Port::open_in(CLUSTER).await;
     let address = lost.address;
     let client = client_with_dial_timeout(&[address.to_string()], Duration::from_secs(30));
@@ -464,7 +464,7 @@ async fn a_connection_lost_between_two_writes_is_made_again() {
 }
 
 #[tokio::test]
-async fn a_write_without_an_answer_in_time_is_unknown_and_a_read_just_failed() {
+async fn a_timeout_is_an_unknown_outcome_for_a_write_and_a_failure_for_a_read() {
     let port = Port::open(Limits::default()).await;
     port.script.hold();
     let options = Options {
@@ -550,7 +550,7 @@ async fn calls_may_run_on_other_tasks() {
 }
 
 #[test]
-fn endpoints_that_are_no_addresses_are_invalid() {
+fn malformed_endpoints_are_rejected() {
     // The tests of the configuration, which uses the same parser, cover what a URL may look like.
     for (endpoint, why) in [("h", "no port"), ("h:0", "port 0"), ("", "no port")] {
         let options = Options { endpoints: vec![endpoint.to_owned()], ..Options::default() };

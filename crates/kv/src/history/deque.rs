@@ -106,7 +106,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn it_equals_a_standard_deque_and_clones_do_not_change(
+        fn the_deque_matches_a_vec_deque_and_its_clones_are_independent(
             steps in prop::collection::vec((0..6000_usize, 0..6000_usize), 1..6),
         ) {
             let (mut deque, mut model, mut clones) = (Deque::default(), VecDeque::new(), Vec::new());

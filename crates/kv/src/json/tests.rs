@@ -330,7 +330,7 @@ proptest! {
 }
 
 #[test]
-fn the_longest_frame_is_the_longest() {
+fn max_encoded_bytes_is_a_tight_bound() {
     // Bytes that are not text and the largest revision reach the bound, except for the three letters that DELETE is
     // longer than SET.
     let json = set(b"\xff\xff", b"\xff\xff", Some(u64::MAX)).encode();

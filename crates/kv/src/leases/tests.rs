@@ -67,7 +67,7 @@ fn attached(store: &Store) -> Vec<&[u8]> {
 }
 
 #[test]
-fn all_keys_of_a_lease_go_with_it_in_one_revision() {
+fn revoking_a_lease_deletes_all_its_keys_in_one_revision() {
     let mut store = store();
     assert_eq!(attached(&store), [b"a", b"b"]);
     let revision = store.revision().next();
@@ -117,7 +117,7 @@ fn a_key_has_the_lease_of_its_last_set() {
 }
 
 #[test]
-fn what_cannot_be_kept_or_attached_is_refused() {
+fn keeping_a_missing_value_or_attaching_a_missing_lease_is_refused() {
     let mut store = store();
     let gone = LeaseId::new(9);
     let no_key = Effect::Refused(Refusal::NoKey(bytes("new")));

@@ -66,7 +66,7 @@ fn key(number: u16) -> Vec<u8> {
 }
 
 #[test]
-fn is_deep_enough_to_split_and_join_inner_nodes() {
+fn inner_nodes_split_and_merge_in_a_deep_tree() {
     let mut map = OrderedMap::default();
     let mut model = BTreeMap::new();
     // Ascending, descending and scattered insertions exercise every split position.
@@ -123,7 +123,7 @@ fn a_map_is_built_from_sorted_pairs_of_any_number() {
 }
 
 #[test]
-fn a_map_is_not_built_from_pairs_that_do_not_rise() {
+fn from_sorted_rejects_unsorted_pairs() {
     let build = |keys: &[&str]| {
         OrderedMap::from_sorted(keys.iter().map(|key| (Key::from(key.as_bytes()), 1_u64))).map(drop)
     };
@@ -151,7 +151,7 @@ fn allocated_bytes(node: &Node<u64>) -> usize {
 }
 
 #[test]
-fn a_pair_of_40_bytes_takes_at_most_51_in_any_order() {
+fn a_pair_of_40_bytes_takes_at_most_51_bytes_in_any_insertion_order() {
     let orders: [fn(u64) -> u64; 3] = [|n| n, |n| !n, |n| twox_hash::XxHash3_64::oneshot(&n.to_le_bytes())];
     for order in orders {
         let mut map = OrderedMap::default();
@@ -204,7 +204,7 @@ proptest! {
     /// A range from any start, whether that key exists or not, yields the pairs from there on. In reverse, it yields
     /// those before.
     #[test]
-    fn a_range_starts_where_it_should(
+    fn a_range_respects_its_start_bound(
         numbers in prop::collection::btree_set(0_u16..2000, 0..500),
         start in 0_u16..2100,
         since in 0_u64..2100,

@@ -30,7 +30,7 @@ fn keys(selection: &Selection) -> String {
 }
 
 #[test]
-fn keys_come_in_any_order_and_its_reverse() {
+fn keys_are_listed_in_every_sort_order_and_its_reverse() {
     let sorted = |sort, reverse| keys(&Selection { sort, reverse, ..everything() });
     assert_eq!((sorted(Sort::Key, false), sorted(Sort::Key, true)), ("abc".into(), "cba".into()));
     assert_eq!((sorted(Sort::Version, false), sorted(Sort::Version, true)), ("bac".into(), "cab".into()));
@@ -64,7 +64,7 @@ fn a_count_ignores_the_limits() {
 
 /// A caller must be able to tell in advance whether a read may be slow.
 #[test]
-fn only_what_must_look_at_every_key_is_a_search() {
+fn only_a_selection_that_scans_every_key_is_a_search() {
     let bound = Revisions { min: Some(Revision::new(1)), max: None };
     let plain = [Selection { reverse: true, keys_only: true, ..everything() }, everything()];
     assert!(!plain.iter().any(Selection::is_search));

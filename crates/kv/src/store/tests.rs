@@ -157,7 +157,7 @@ fn an_entry_is_not_applied_twice() {
 
 #[test]
 #[should_panic(expected = "entries must be applied in order, exactly once")]
-fn no_entry_is_left_out() {
+fn a_gap_in_the_applied_indexes_panics() {
     store_of(&["a"]).skip(LogIndex::new(3));
 }
 
@@ -210,7 +210,7 @@ fn a_page_ends_at_its_limits_and_says_exactly_whether_there_is_more() {
 }
 
 #[test]
-fn a_clone_stays_as_it_is() {
+fn a_clone_is_unaffected_by_later_writes() {
     let mut store = store_of(&["a", "b"]);
     let clone = store.clone();
     let hash = clone.state_hash();
@@ -223,7 +223,7 @@ fn a_clone_stays_as_it_is() {
 }
 
 #[test]
-fn what_is_stored_keeps_no_larger_buffer_alive() {
+fn a_stored_value_does_not_retain_a_larger_buffer() {
     let buffer = Bytes::from(vec![b'x'; 1 << 20]);
     let mut store = Store::new();
     let command = Command::Set { key: buffer.slice(..3), value: buffer.slice(3..10), if_mod_revision: None };
@@ -328,7 +328,7 @@ proptest! {
 }
 
 #[test]
-fn a_raised_revision_leaves_a_gap_that_no_condition_and_no_watch_fits() {
+fn revisions_skipped_by_a_restore_match_no_condition_and_no_watch() {
     let mut store = Store::new();
     let set = |if_mod_revision| {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));

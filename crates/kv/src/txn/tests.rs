@@ -88,7 +88,7 @@ fn a_transaction_that_changes_nothing_takes_no_revision() {
 
 /// As in etcd, an operation's changes do not affect the comparisons of a later nested transaction.
 #[test]
-fn everything_is_compared_before_anything_is_done() {
+fn all_comparisons_are_evaluated_before_any_operation() {
     let mut store = store();
     let inner = Txn {
         compare: vec![is("a", "1")],
@@ -101,7 +101,7 @@ fn everything_is_compared_before_anything_is_done() {
 }
 
 #[test]
-fn a_missing_key_has_numbers_of_zero_and_no_value() {
+fn a_missing_key_compares_with_zero_revisions_and_no_value() {
     let store = store();
     let compare = |keys: &CompareTarget, result, operand: Operand| {
         let compare = Compare { keys: keys.clone(), result, operand };

@@ -285,7 +285,7 @@ fn a_confirmed_read_that_times_out_reports_that_this_node_is_behind() {
 }
 
 #[test]
-fn whatever_a_request_waits_for_it_leaves_no_trace_when_it_times_out() {
+fn a_request_that_times_out_in_any_stage_leaks_no_state() {
     let mut bench = three_nodes();
     let ask = |bench: &mut Bench, request: ClientRequest| {
         let token = bench.token();
@@ -481,7 +481,7 @@ fn entries_out_of_sequence_are_refused() {
 }
 
 #[test]
-fn numbers_that_no_cluster_reaches_are_refused() {
+fn implausibly_large_terms_and_indexes_are_refused() {
     let mut bench = three_nodes();
     let refusal = bench.peer(N2, append(N2, u64::MAX, (0, 0), Vec::new(), 0));
     assert!(matches!(refusal, Some(Refusal::ImplausibleNumber { what: "term", .. })));
@@ -498,7 +498,7 @@ fn numbers_that_no_cluster_reaches_are_refused() {
 }
 
 #[test]
-fn an_answer_with_a_term_that_no_cluster_reaches_is_refused() {
+fn a_response_with_an_implausibly_large_term_is_refused() {
     let mut bench = three_nodes();
     bench.elect();
     let term = Term::new(u64::MAX);

@@ -38,7 +38,7 @@ fn large(path: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn a_removed_file_gives_its_space_back_piece_by_piece() {
+fn a_removed_file_is_freed_incrementally() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");
     large(&path);
@@ -110,7 +110,7 @@ fn a_file_being_freed_is_not_found_but_a_locked_file_opens() {
 }
 
 #[test]
-fn each_new_level_of_the_path_is_durable_before_the_next_one() {
+fn each_new_parent_directory_is_synced_before_its_child_is_created() {
     let temporary = tempfile::tempdir().unwrap();
     let root = fs::canonicalize(temporary.path()).unwrap();
     let path = root.join("a/../b/c/n1.lograft");
@@ -153,7 +153,7 @@ fn nodes_that_start_together_may_share_a_new_parent() {
 }
 
 #[test]
-fn a_level_that_cannot_be_made_durable_is_refused() {
+fn creating_a_directory_fails_if_it_cannot_be_synced() {
     let temporary = tempfile::tempdir().unwrap();
     let fail = |_: &Path| Err(io::Error::other("the disk failed"));
     make_dir(temporary.path(), fail).unwrap();
@@ -161,7 +161,7 @@ fn a_level_that_cannot_be_made_durable_is_refused() {
 }
 
 #[test]
-fn a_flush_fails_if_the_next_start_would_not_find_it() {
+fn a_flush_fails_if_the_segment_or_its_directory_was_replaced_or_removed() {
     let temporary = tempfile::tempdir().unwrap();
     let (dir, moved) = (temporary.path().join("data"), temporary.path().join("moved"));
     fs::create_dir(&dir).unwrap();

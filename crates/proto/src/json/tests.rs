@@ -107,7 +107,7 @@ fn watch() -> v1::WatchResponse {
 }
 
 #[test]
-fn a_deleted_key_has_no_value_but_had_one() {
+fn a_delete_event_has_only_a_previous_value() {
     assert_written(
         &v1::WatchResponse { header: HEADER, ..Default::default() },
         r#"{HEADER,"events":[],"complete_revision":0,"position":""}"#,
@@ -267,7 +267,7 @@ fn assert_refused<T: DeserializeOwned + fmt::Debug>(json: &str, message: &str) {
 }
 
 #[test]
-fn what_a_client_cannot_have_meant_is_refused() {
+fn invalid_json_requests_are_rejected() {
     for (operation, message) in [
         (r#"{}"#, "expected one of `set`, `delete`"),
         (r#"{"put":{}}"#, "unknown variant `put`"),

@@ -27,7 +27,7 @@ fn log(terms: &[u64]) -> LogView {
 }
 
 #[test]
-fn what_is_not_in_the_log_has_no_term() {
+fn an_index_outside_the_log_has_no_term() {
     let log = log(&[2, 3, 3]);
     let terms: Vec<_> = (4..=9).map(|index| log.term_at(LogIndex::new(index)).map(Term::get)).collect();
     assert_eq!(terms, [Err(NoTerm::Compacted), Ok(2), Ok(2), Ok(3), Ok(3), Err(NoTerm::Unavailable)]);
@@ -37,7 +37,7 @@ fn what_is_not_in_the_log_has_no_term() {
 }
 
 #[test]
-fn the_last_entry_of_a_term_at_most_is_found_by_runs() {
+fn the_last_entry_up_to_a_term_is_found_from_the_term_runs() {
     let log = log(&[2, 4, 4, 6]);
     let cases = [(6, 9, id(6, 9)), (6, 99, id(6, 9)), (5, 9, id(4, 8)), (4, 7, id(4, 7)), (3, 9, id(2, 6))];
     for (term, index, expected) in cases {
@@ -49,7 +49,7 @@ fn the_last_entry_of_a_term_at_most_is_found_by_runs() {
 }
 
 #[test]
-fn messages_are_filled_within_both_bounds() {
+fn batches_respect_the_entry_and_byte_limits() {
     let log = log(&[2, 3, 3, 4]);
     let indexes = |first, entries, bytes| {
         let entries = log.entries(LogIndex::new(first), entries, bytes);
@@ -97,14 +97,14 @@ fn a_dropped_prefix_leaves_the_log_start_and_no_other_term() {
 
 #[test]
 #[should_panic(expected = "entry 6 cannot be compacted: it is not durable yet")]
-fn what_is_not_durable_is_not_dropped() {
+fn compacting_an_entry_that_is_not_durable_panics() {
     let mut log = log(&[]);
     log.append(entry(2, 6), WriteSeq::new(1));
     log.compact(LogIndex::new(6));
 }
 
 #[test]
-fn nothing_is_durable_until_the_write_of_a_new_log_start_is() {
+fn after_a_reset_nothing_is_durable_until_the_reset_is_flushed() {
     let mut log = log(&[2, 3]);
     log.append(entry(3, 8), WriteSeq::new(1));
     log.reset(id(4, 20), (LogIndex::new(20), voter(2)), WriteSeq::new(2));
@@ -121,7 +121,7 @@ fn nothing_is_durable_until_the_write_of_a_new_log_start_is() {
 }
 
 #[test]
-fn a_configuration_counts_from_its_entry_on_and_goes_with_it() {
+fn a_configuration_takes_effect_at_its_entry_and_is_truncated_with_it() {
     let mut log = log(&[2, 2]);
     for (index, node) in [(8, 2), (9, 3)] {
         log.append(entry(3, index), WriteSeq::new(1));
@@ -273,7 +273,7 @@ impl Default for Model {
 proptest! {
     /// Compares the log with a reference model that records which write appended each entry.
     #[test]
-    fn the_log_agrees_with_a_list(operations in prop::collection::vec(operation(), 0..40)) {
+    fn the_log_view_matches_a_reference_model(operations in prop::collection::vec(operation(), 0..40)) {
         let mut log = LogView::new(EntryId::ORIGIN, [(LogIndex::ZERO, voter(1))], []);
         let mut model = Model::default();
         let mut term = 1_u64;

@@ -103,7 +103,7 @@ fn a_conflict_jumps_over_whole_terms() {
 }
 
 #[test]
-fn an_index_without_a_term_is_one_past_the_peers_log() {
+fn a_conflict_without_a_term_points_past_the_end_of_the_peers_log() {
     let log = log(&[1; 6]);
     let mut progress = Progress::new(index(7), 0);
     let probe = progress.heartbeat_due(&log, &config(), HEADER);
@@ -112,7 +112,7 @@ fn an_index_without_a_term_is_one_past_the_peers_log() {
 }
 
 #[test]
-fn a_conflict_always_leads_back_and_never_behind_the_match() {
+fn a_conflict_lowers_the_next_index_but_never_below_the_match_index() {
     let log = log(&[1; 9]);
     let mut progress = replicating(3, &log);
     let sent = progress.next_append(&log, &config(), HEADER).expect("entries");
@@ -209,7 +209,7 @@ fn a_commit_notice_is_sent_once_and_follows_the_match_index() {
 }
 
 #[test]
-fn a_peer_whose_log_ends_before_what_it_acknowledged_is_found_out_and_sent_everything_again() {
+fn a_peer_that_lost_acknowledged_entries_is_detected_and_replicated_again() {
     let log = log(&[1; 5]);
     let mut progress = replicating(3, &log);
     progress.link_lost(&log);
@@ -246,7 +246,7 @@ fn compacted(through: u64) -> LogView {
 }
 
 #[test]
-fn every_path_leads_to_a_snapshot_when_the_next_entry_is_gone() {
+fn a_compacted_next_entry_requires_a_snapshot_in_every_state() {
     let (whole, short) = (log(&[1; 9]), compacted(6));
     let sent = || {
         let mut progress = replicating(3, &whole);
@@ -340,7 +340,7 @@ fn heartbeats_to_a_peer_that_needs_a_snapshot_follow_only_what_it_has() {
 }
 
 #[test]
-fn a_peer_that_lost_what_is_gone_from_the_log_is_found_out() {
+fn a_peer_that_lost_compacted_entries_is_detected() {
     let (whole, short) = (log(&[1; 9]), compacted(6));
     let mut progress = replicating(3, &whole);
     progress.link_lost(&short);

@@ -23,7 +23,7 @@ fn vote_request(term: u64) -> Outgoing {
 }
 
 #[test]
-fn a_message_leaves_at_once_when_its_term_is_durable() {
+fn a_message_is_sent_at_once_if_its_term_is_durable() {
     let mut promises = Promises::new(hard_state(3, None));
     let mut out = Effects::default();
     promises.send(vote_response(3, false), WriteSeq::ZERO, &mut out);
@@ -65,7 +65,7 @@ fn a_step_has_one_write_with_the_last_hard_state() {
 }
 
 #[test]
-fn when_the_term_moves_on_requests_are_dropped_and_answers_refuse() {
+fn a_new_term_drops_withheld_requests_and_turns_responses_into_rejections() {
     let mut promises = Promises::new(hard_state(3, None));
     let mut out = Effects::default();
     promises.set_hard_state(hard_state(4, Some(1)), &mut out);

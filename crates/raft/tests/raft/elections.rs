@@ -119,7 +119,7 @@ fn a_split_vote_costs_one_backoff_step() {
 }
 
 #[test]
-fn a_candidate_that_polls_again_still_wins_with_a_late_vote() {
+fn a_candidate_in_a_new_pre_vote_round_still_wins_with_a_late_vote() {
     let mut cluster = split_vote();
     cluster.tick(3, TIMEOUT);
     assert!(!cluster.network.is_empty());
@@ -179,7 +179,7 @@ fn a_follower_ignores_a_pre_vote_that_its_leader_sent_before_it_won() {
 }
 
 #[test]
-fn polls_back_off_up_to_the_election_timeout() {
+fn pre_vote_rounds_back_off_up_to_the_election_timeout() {
     let mut cluster = Cluster::new(3);
     let (mut waits, mut waited) = (Vec::new(), 0);
     while waits.len() < 50 {

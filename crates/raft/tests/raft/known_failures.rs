@@ -1,5 +1,4 @@
-//! Regression tests for bugs of other Raft implementations that could also occur in this core. Numbers in test names
-//! group the tests and mutants that cover the same failure.
+//! Regression tests for bugs of other Raft implementations that could also occur in this core.
 
 use lograft_raft::{
     AppendEntries, AppendEntriesResponse, AppendResult, Config, Configuration, Halt, Input, LogView, NoTerm,
@@ -105,7 +104,7 @@ fn a_refusal_with_a_higher_term_changes_the_term_and_no_vote() {
 }
 
 #[test]
-fn the_last_term_counts_before_the_length() {
+fn votes_compare_the_last_term_before_the_log_length() {
     let mut cluster = Cluster::with_logs(&[(3, &[1, 3]), (3, &[]), (3, &[])]);
     assert!(!granted(cluster.ask(2, 1, vote(4, at(2, 100)))));
     assert!(granted(cluster.ask(3, 1, vote(4, at(3, 2)))));
@@ -122,7 +121,7 @@ fn a_pre_vote_has_no_side_effect() {
 }
 
 #[test]
-fn nodes_with_diverged_terms_elect() {
+fn nodes_with_diverged_terms_elect_a_leader() {
     for terms in [[1, 5, 9], [9, 5, 1], [5, 9, 1], [1, 1, 9]] {
         let mut cluster = Cluster::with_logs(&terms.map(|last_term| (last_term, &[1][..])));
         cluster.run(4 * LONG);
@@ -305,7 +304,7 @@ fn two_leaders_in_a_term_halt() {
 }
 
 #[test]
-fn an_acknowledgement_of_another_time_does_not_count() {
+fn a_stale_acknowledgement_is_ignored() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, 2);
@@ -452,7 +451,7 @@ fn entries_with_a_gap_do_not_enter_the_log() {
 }
 
 #[test]
-fn nothing_stays_in_flight() {
+fn lost_messages_do_not_leak_in_flight_capacity() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     for round in 0..50 {
@@ -618,7 +617,7 @@ fn a_burst_of_ticks_is_not_disruptive() {
 }
 
 #[test]
-fn nothing_but_a_pre_vote_leaves_in_a_term_that_is_not_durable() {
+fn only_pre_votes_are_sent_before_the_term_is_durable() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1]), (1, &[1]), (1, &[1])]);
     cluster.start_campaign(1);
     cluster.deliver_all();
@@ -653,7 +652,7 @@ fn votes_not_yet_requested_do_not_count() {
 }
 
 #[test]
-fn a_node_outside_the_configuration_is_obeyed_and_voted_for() {
+fn a_node_outside_the_configuration_is_followed_and_voted_for() {
     let mut cluster = Cluster::new(4);
     for node in [1, 2, 3] {
         cluster.reconfigure(node, Configuration::new((1..=3).map(id)));

@@ -111,7 +111,7 @@ fn a_large_entry_is_sent_once_however_long_it_is_in_transit() {
 }
 
 #[test]
-fn a_read_before_the_own_first_commit_of_one_node_waits_for_the_disk() {
+fn a_single_node_serves_no_read_before_its_first_entry_is_durable() {
     let mut cluster = Cluster::new(1);
     cluster.tick(1, LONG);
     cluster.persist(1);
@@ -122,14 +122,14 @@ fn a_read_before_the_own_first_commit_of_one_node_waits_for_the_disk() {
 }
 
 #[test]
-fn a_read_at_a_node_that_does_not_lead_is_lost_at_once() {
+fn a_read_on_a_non_leader_fails_at_once() {
     let mut cluster = Cluster::new(3);
     let read = cluster.read(2);
     assert_eq!(cluster.reads[&read], ReadOutcome::Lost { id: read });
 }
 
 #[test]
-fn a_follower_far_behind_is_brought_up_in_bounded_messages() {
+fn a_lagging_follower_catches_up_in_bounded_messages() {
     let mut cluster = Cluster::new(3);
     cluster.isolate(3);
     cluster.elect(1);

@@ -168,7 +168,7 @@ fn section_5_2_a_majority_of_votes_wins() {
 
 /// §5.2: "Each server will vote for at most one candidate in a given term, on a first-come-first-served basis."
 #[test]
-fn section_5_2_one_vote_a_term() {
+fn section_5_2_a_node_votes_once_per_term() {
     let mut cluster = Cluster::new(3);
     assert!(granted(cluster.ask(2, 1, vote(1, EntryId::ORIGIN))));
     assert!(!granted(cluster.ask(3, 1, vote(1, EntryId::ORIGIN))));
@@ -339,7 +339,7 @@ fn figure_7_a_leader_repairs_every_follower() {
 /// §5.3: "When rejecting an AppendEntries request, the follower can include the term of the conflicting entry and the
 /// first index it stores for that term": one request per conflicting term, not one per entry.
 #[test]
-fn section_5_3_a_long_divergence_takes_a_round_a_term() {
+fn section_5_3_a_long_divergence_takes_one_round_trip_per_term() {
     let ours: Vec<u64> = [vec![1; 10], vec![4; 300], vec![6; 300]].concat();
     let theirs: Vec<u64> = [vec![1; 10], vec![2; 300], vec![3; 300], vec![5; 300]].concat();
     let mut cluster = Cluster::with_logs(&[(7, &ours), (7, &theirs), (7, &[])]);

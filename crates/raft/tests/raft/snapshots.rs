@@ -201,7 +201,7 @@ fn a_crash_at_any_step_of_an_install_loses_nothing() {
 }
 
 #[test]
-fn entries_that_arrive_after_the_log_was_dropped_are_known() {
+fn entries_that_an_installed_snapshot_covers_are_acknowledged() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1]), (1, &[]), (1, &[])]);
     cluster.ask(2, 1, install(1, at(1, 6)));
     // Send entries that the snapshot covers, then later entries, then a heartbeat with no match index.
@@ -278,7 +278,7 @@ fn a_snapshot_that_outlives_its_leader_is_refused_and_the_next_leader_sends_its_
 }
 
 #[test]
-fn a_promise_that_waits_is_refused_in_a_later_term_and_the_snapshot_stays() {
+fn a_withheld_install_ack_becomes_a_refusal_in_a_later_term_and_the_snapshot_stays() {
     let mut cluster = Cluster::new(3);
     assert_eq!(cluster.request(2, 1, install(1, at(1, 5))), []);
     assert_eq!(cluster.request(3, 1, heartbeat(2)), []);
@@ -430,7 +430,7 @@ fn a_follower_that_lost_what_it_acknowledged_is_reported_and_sent_a_snapshot() {
 }
 
 #[test]
-fn a_compaction_of_what_is_gone_already_changes_nothing() {
+fn compacting_already_compacted_entries_changes_nothing() {
     let mut cluster = behind_a_compaction();
     let before = format!("{:?}", cluster.raft(1));
     let effects = cluster.step(1, Input::Compact { through: index(3) });
@@ -440,7 +440,7 @@ fn a_compaction_of_what_is_gone_already_changes_nothing() {
 
 #[test]
 #[should_panic(expected = "entry 2 cannot be compacted: it is not committed yet")]
-fn what_is_not_committed_is_not_compacted() {
+fn uncommitted_entries_cannot_be_compacted() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1])]);
     cluster.step(1, Input::Compact { through: index(2) });
 }
@@ -537,7 +537,7 @@ fn the_configuration_of_a_dropped_prefix_goes_along_with_the_snapshot() {
 }
 
 #[test]
-fn the_smallest_batches_and_windows_pass_a_compaction() {
+fn replication_with_minimal_batches_and_windows_survives_a_compaction() {
     let smallest = |node| Config {
         max_append_bytes: 1,
         max_append_entries: 1,

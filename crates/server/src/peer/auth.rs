@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_good_for_one_member_and_a_clients_for_none() {
+    fn a_peer_certificate_authenticates_one_member_and_a_client_certificate_none() {
         let member = auth(dns("n2"), ExtendedKeyUsagePurpose::ServerAuth);
         assert!(member.check_name("n2").is_ok());
         assert!(member.check_name("n3").is_err());
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn members_that_lag_refuse_a_new_one_only_as_a_majority() {
+    async fn lagging_members_reject_a_new_member_only_if_they_are_a_majority() {
         let claims =
             PeerClaims { in_handshake: NodeId::new(5), with_votes: NodeId::new(5), protocol: PROTOCOL };
         let lagging = testing::peer(claims).await;
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_lags_brings_back_none_that_was_removed() {
+    fn a_lagging_member_cannot_readmit_a_removed_member() {
         let reported = |index, name: &str| {
             let members = [Member { id: NodeId::new(9), name: name.to_owned(), peer_urls: Vec::new() }];
             (NodeId::new(2), Membership { index: LogIndex::new(index), ..Membership::first(&members) })
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn learners_make_no_majority_that_refuses_a_new_member() {
+    fn learners_do_not_count_towards_a_majority_that_rejects_a_new_member() {
         let [own, voter, other, learner, second] = [1, 2, 3, 4, 5].map(NodeId::new);
         let known = Membership { learners: [learner, second].into(), ..Membership::first(&[]) };
         let asked = [voter, other, learner, second];

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_link_does_not_go_on_with_the_next_process_at_its_address() {
+    async fn a_link_does_not_continue_with_a_new_process_at_the_same_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let accept = async {

@@ -93,7 +93,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[tokio::test]
-    async fn between_a_few_handshakes_everything_else_has_its_turn() {
+    async fn handshakes_yield_to_other_tasks() {
         static MADE: AtomicUsize = AtomicUsize::new(0);
         let handshakes = Arc::new(Handshakes::new("clients"));
         let mut flood = JoinSet::new();
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_time_of_the_client_counts() {
+    async fn the_handshake_timeout_excludes_the_wait_for_a_busy_node() {
         let (handshakes, remaining) = (Handshakes::new("clients"), Duration::from_millis(50));
         assert_eq!(handshakes.make(remaining, std::future::pending::<()>()).await, None);
         let turns = handshakes.turns.acquire_many(MAX_CONCURRENT as u32).await.unwrap();

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_goes_out_in_one_piece_or_at_the_end() {
+    async fn writes_are_coalesced_until_they_are_sent_or_the_stream_closes() {
         let (mut client, server) = duplex(1 << 20);
         let (mut gathered, _) = gathered(server);
         for part in ["one, ", "two"] {

@@ -142,7 +142,7 @@ async fn a_key_is_set_read_listed_and_deleted() {
 }
 
 #[tokio::test]
-async fn a_file_is_written_and_streamed() {
+async fn a_snapshot_is_written_and_streamed_as_a_backup() {
     let dir = tempfile::tempdir().unwrap();
     let file = snapshot_file(dir.path(), 30, 20_000);
     let (handle, script) = node(Limits::default());
@@ -250,7 +250,7 @@ async fn list_limits_are_checked_and_zero_is_the_servers_own_bound() {
 
 /// A scan over many keys must run on a view of the store, so that it does not block the actor.
 #[tokio::test]
-async fn a_search_is_not_made_by_the_node() {
+async fn a_search_runs_on_a_view_of_the_store_outside_the_actor() {
     let (port, mut kv) = port().await;
     kv.set(set("k", "v")).await.unwrap();
     let count = v1::ListRequest { count_only: true, ..Default::default() };
@@ -295,7 +295,7 @@ async fn bytes_that_are_not_utf8_are_invalid() {
 }
 
 #[tokio::test]
-async fn over_http_2_only_a_response_that_is_no_grpc_has_a_date() {
+async fn over_http2_only_non_grpc_responses_have_a_date_header() {
     let (port, mut kv) = port().await;
     assert!(!kv.set(set("k", "v")).await.unwrap().metadata().contains_key("date"));
     let mut channel = port.channel().await;
@@ -400,7 +400,7 @@ async fn deadlines_and_consistency_reach_the_node() {
 }
 
 #[tokio::test]
-async fn without_a_permit_the_answer_comes_at_once() {
+async fn a_request_without_a_permit_is_rejected_at_once() {
     let port = Port::open(Limits { max_pending_requests: 1, ..Limits::default() }).await;
     port.script.hold();
     let mut kv = KvClient::new(port.channel().await);

@@ -177,7 +177,7 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_never() {
 }
 
 #[test]
-fn files_that_cannot_be_used_are_named() {
+fn unusable_tls_files_are_reported_by_path() {
     let (ours, other) = (Ca::with_node("h"), Ca::with_node("h"));
     let fails = |files: PortTls, expected_text: &[&str]| {
         let error = load_port(files).unwrap_err();
@@ -225,7 +225,7 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
 }
 
 #[tokio::test]
-async fn nodes_know_each_other_by_name() {
+async fn peers_authenticate_each_other_by_certificate_name() {
     let (ca, untrusted) = (Ca::new(), Ca::new());
     for name in ["n1", "n2", "n3"] {
         // The host name is irrelevant between nodes: the test never connects to it.

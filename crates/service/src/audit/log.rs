@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refusals_without_a_line_are_counted_although_no_other_one_follows() {
+    async fn suppressed_denials_are_counted_even_if_no_other_denial_follows() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         let mut audit = AuditLog::open(&path, false).unwrap();
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_has_a_short_line_and_those_without_one_count_for_their_own_user() {
+    async fn denial_lines_are_short_and_suppressed_denials_are_counted_per_user() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         let audit = Arc::new(AuditLog::open(&path, false).unwrap());
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_renamed_or_removed_begins_anew() {
+    fn a_renamed_or_removed_audit_log_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let (path, older) = (dir.path().join("audit"), dir.path().join("audit.1"));
         let audit = AuditLog::open(&path, false).unwrap();
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_after_one_that_was_cut_off_is_whole() {
+    fn a_line_after_a_partial_write_is_intact() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         std::fs::write(&path, "{\"time").unwrap();
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_of_refusals_is_a_few_lines() {
+    async fn a_flood_of_denials_is_rate_limited() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         let audit = Arc::new(AuditLog::open(&path, false).unwrap());

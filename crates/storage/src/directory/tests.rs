@@ -179,7 +179,7 @@ fn a_path_that_cannot_be_a_directory_is_refused() {
 }
 
 #[test]
-fn a_log_lives_in_its_directory() {
+fn the_log_opens_within_the_data_directory() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("data");
     let mut directory = Directory::open(&path).unwrap();

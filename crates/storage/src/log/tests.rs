@@ -61,7 +61,7 @@ fn a_new_log_is_empty_and_stays_so() {
 }
 
 #[test]
-fn what_was_flushed_is_there_after_a_power_cut() {
+fn flushed_entries_survive_a_power_cut() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     let mut model = Model::default();
@@ -242,7 +242,7 @@ fn the_reader_does_not_return_corrupt_entries() {
 }
 
 #[test]
-fn the_credit_is_kept_whatever_is_written_beside_it() {
+fn writes_within_the_credit_always_fit_on_a_full_disk() {
     for seed in 0..60 {
         let mut chance = Xoshiro256PlusPlus::seed_from_u64(seed);
         let os = MemOs::new();
@@ -297,7 +297,7 @@ fn an_entry_larger_than_the_credit_gets_a_segment_with_space_for_two() {
 }
 
 #[test]
-fn a_larger_segment_for_which_there_is_no_space_is_denied_and_no_other() {
+fn lack_of_space_denies_only_the_larger_segment() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     let large = record_size_bytes(100_000);
@@ -428,7 +428,7 @@ fn invalid_segment_sizes_are_refused() {
 
 #[test]
 #[expect(clippy::disallowed_types, reason = "the test tears a file on the real disk")]
-fn the_log_works_on_the_machine_s_own_file_system() {
+fn the_log_works_on_the_real_file_system() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path();
     let mut model = Model::default();
@@ -470,7 +470,7 @@ fn the_log_works_on_the_machine_s_own_file_system() {
 }
 
 #[test]
-fn the_credit_is_exact_when_nothing_is_kept_back() {
+fn the_credit_is_exact_without_a_reserve() {
     let options = LogOptions { reserve_bytes: 0, ..SMALL };
     for before in 0..12 {
         let os = MemOs::new();

@@ -80,7 +80,7 @@ fn a_flip_of_any_bit_of_a_record_is_noticed() {
 }
 
 #[test]
-fn a_length_beyond_the_bytes_is_no_record() {
+fn a_record_length_beyond_the_input_is_invalid() {
     let mut bytes = vec![0; 64];
     bytes[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
     bytes[12] = 3;
@@ -88,14 +88,14 @@ fn a_length_beyond_the_bytes_is_no_record() {
 }
 
 #[test]
-fn zeros_are_no_record_whatever_the_seed() {
+fn zeros_are_not_a_valid_record_with_any_checksum_seed() {
     for seed in 0..1000 {
         assert_eq!(Record::decode(&[0; 40], 0, seed), RecordRead::Broken);
     }
 }
 
 #[test]
-fn the_sizes_are_those_of_the_byte_tables() {
+fn record_sizes_match_the_documented_format() {
     assert_eq!(record_size_bytes(0), 40);
     assert_eq!(record_size_bytes(1), 48);
     assert_eq!(record_size_bytes(8), 48);
@@ -117,7 +117,7 @@ fn a_segment_start_and_a_hard_state_are_read_as_they_were_written() {
 }
 
 #[test]
-fn each_kind_is_shown_by_a_name_of_its_own() {
+fn each_record_kind_has_a_distinct_name() {
     let names = KINDS.map(RecordKind::as_str);
     let expected = [
         "segment-start",

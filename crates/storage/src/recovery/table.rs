@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_case_stands_in_exactly_one_row() {
+    fn every_recovery_case_matches_exactly_one_row() {
         for stop in [SegmentEnd, Zeros, Broken, Contradiction] {
             for next in [Missing, NotStarted, Continues, Elsewhere] {
                 for proof in [false, true] {
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_something_later_proves_is_ever_cut() {
+    fn a_record_proven_durable_by_later_data_is_never_truncated() {
         for stop in [SegmentEnd, Zeros, Broken, Contradiction] {
             for next in [Missing, NotStarted, Continues, Elsewhere] {
                 for proof in [false, true] {

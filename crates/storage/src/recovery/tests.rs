@@ -78,13 +78,13 @@ fn each_segment_is_read_once() {
 }
 
 #[test]
-fn the_end_of_a_segment_and_a_continuing_next_one() {
+fn recovery_continues_from_an_ended_segment_into_the_next() {
     let recovered = opened(&two_segments(b'a'));
     assert_eq!((recovered.entries.len(), recovered.repaired), (14, None));
 }
 
 #[test]
-fn the_end_of_a_segment_and_a_next_one_that_is_not_started_is_rolled_again() {
+fn an_interrupted_segment_roll_is_repeated() {
     let os = two_segments(b'a');
     zero_from(&os, 2, FIRST_RECORD);
     let count = opened(&os).entries.len();
@@ -98,14 +98,14 @@ fn the_end_of_a_segment_and_a_next_one_that_is_not_started_is_rolled_again() {
 }
 
 #[test]
-fn the_end_of_a_segment_and_no_next_one() {
+fn an_ended_segment_without_a_successor_is_refused() {
     let os = two_segments(b'a');
     remove(&os, 2);
     assert!(refusal(&os).2.contains("the next segment is missing"));
 }
 
 #[test]
-fn only_a_prepared_segment_is_left_of_a_log_that_was_begun() {
+fn a_started_log_with_only_a_prepared_segment_left_is_refused() {
     let os = two_segments(b'a');
     let (mut log, _) = open(&os);
     log.prepare_next().unwrap();
@@ -120,14 +120,14 @@ fn only_a_prepared_segment_is_left_of_a_log_that_was_begun() {
 }
 
 #[test]
-fn the_end_of_a_segment_and_a_next_one_of_another_history() {
+fn a_next_segment_from_another_history_is_refused() {
     let os = two_segments(b'a');
     os.put(&path(2), two_segments(b'b').contents(&path(2)).unwrap());
     assert!(refusal(&os).2.contains("does not continue"));
 }
 
 #[test]
-fn zeros_where_the_next_segment_proves_records() {
+fn zeroed_records_before_a_started_segment_are_refused() {
     let os = two_segments(b'a');
     let offsets = offsets(&os, 1);
     zero_from(&os, 1, offsets[3]);
@@ -137,7 +137,7 @@ fn zeros_where_the_next_segment_proves_records() {
 }
 
 #[test]
-fn zeros_and_no_next_segment_or_one_not_started_is_the_end() {
+fn zeros_end_the_log_if_no_started_segment_follows() {
     for remove_next in [true, false] {
         let os = two_segments(b'a');
         zero_from(&os, 1, offsets(&os, 1)[4]);
@@ -151,7 +151,7 @@ fn zeros_and_no_next_segment_or_one_not_started_is_the_end() {
 }
 
 #[test]
-fn a_broken_record_that_nothing_proves_is_cut() {
+fn a_corrupt_record_not_proven_durable_is_truncated() {
     for remove_next in [true, false] {
         let os = two_segments(b'a');
         let offsets = offsets(&os, 1);
@@ -169,7 +169,7 @@ fn a_broken_record_that_nothing_proves_is_cut() {
 }
 
 #[test]
-fn a_broken_record_that_a_later_one_proves() {
+fn a_corrupt_record_proven_durable_by_a_later_one_is_refused() {
     for remove_next in [true, false] {
         let os = two_segments(b'a');
         let offsets = offsets(&os, 1);
@@ -185,7 +185,7 @@ fn a_broken_record_that_a_later_one_proves() {
 }
 
 #[test]
-fn a_broken_record_before_a_started_segment() {
+fn a_corrupt_record_before_a_started_segment_is_refused() {
     let os = two_segments(b'a');
     let end = *offsets(&os, 1).last().unwrap();
     // Corrupt the segment-end record, whose durability no record in its own segment proves.
@@ -194,7 +194,7 @@ fn a_broken_record_before_a_started_segment() {
 }
 
 #[test]
-fn whole_records_that_contradict_those_before() {
+fn valid_records_that_contradict_earlier_ones_are_refused() {
     let os = two_segments(b'a');
     let other = two_segments(b'b').contents(&path(1)).unwrap();
     let offsets = offsets(&os, 1);
@@ -238,14 +238,14 @@ fn a_record_of_an_unknown_kind_refuses_the_start() {
 }
 
 #[test]
-fn a_broken_start_that_its_own_segment_proves() {
+fn a_corrupt_segment_start_proven_durable_is_refused() {
     let os = two_segments(b'a');
     os.overwrite(&path(2), FIRST_RECORD + 50, b"X");
     assert!(refusal(&os).2.contains("the start of the segment is corrupt"));
 }
 
 #[test]
-fn a_broken_start_that_nothing_proves_is_zeroed_and_reported() {
+fn a_corrupt_segment_start_not_proven_durable_is_zeroed_and_reported() {
     let os = two_segments(b'a');
     let offsets = offsets(&os, 2);
     zero_from(&os, 2, offsets[1]);
@@ -257,7 +257,7 @@ fn a_broken_start_that_nothing_proves_is_zeroed_and_reported() {
 }
 
 #[test]
-fn a_segment_without_a_start_before_one_that_has_it() {
+fn an_unstarted_segment_before_a_started_one_is_refused() {
     for garbage in [false, true] {
         let os = two_segments(b'a');
         zero_from(&os, 1, FIRST_RECORD);
@@ -331,7 +331,7 @@ fn a_valid_record_with_an_implausible_term_or_index_is_corrupt() {
 }
 
 #[test]
-fn a_number_that_no_log_reaches_is_not_written() {
+fn an_implausibly_large_term_or_index_is_not_written() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     let far = EntryId::new(Term::new(1), LogIndex::new(MAX_COUNTER));
@@ -346,7 +346,7 @@ fn a_number_that_no_log_reaches_is_not_written() {
 }
 
 #[test]
-fn a_file_that_calls_itself_segment_0_is_not_read() {
+fn a_file_named_segment_0_is_not_read() {
     let os = two_segments(b'x');
     let mut bytes = os.contents(&path(1)).unwrap();
     let header = SegmentHeader { id: 0, ..SegmentHeader::decode(&bytes).unwrap() }.encode();

@@ -301,7 +301,7 @@ fn run(scheduler: impl Scheduler + 'static, harness: fn()) -> usize {
 }
 
 #[test]
-fn what_is_reported_is_durable_and_nothing_is_lost_at_the_end() {
+fn reported_writes_are_durable_and_shutdown_loses_none() {
     explore("a log at work", || {
         let mut harness = Harness::begin();
         for _ in 0..thread_rng().gen_range(1..12) {
@@ -316,7 +316,7 @@ fn what_is_reported_is_durable_and_nothing_is_lost_at_the_end() {
 }
 
 #[test]
-fn a_log_that_is_idle_again_and_again_ends_in_a_marker_each_time() {
+fn every_idle_period_ends_in_a_sync_marker() {
     explore("an idle log", || {
         let mut harness = Harness::begin();
         for _ in 0..thread_rng().gen_range(1..5) {
@@ -331,7 +331,7 @@ fn a_log_that_is_idle_again_and_again_ends_in_a_marker_each_time() {
 }
 
 #[test]
-fn a_reader_beside_the_log_sees_whole_entries_that_follow_each_other() {
+fn a_concurrent_reader_sees_complete_consecutive_entries() {
     explore("a reader beside it", || {
         let mut harness = Harness::begin();
         let reader = harness.reader.clone();
@@ -388,7 +388,7 @@ fn a_failed_flush_is_the_last_report_of_a_log() {
 }
 
 #[test]
-fn a_compaction_beside_writes_reads_and_the_end_loses_nothing_that_it_may_not_drop() {
+fn a_compaction_concurrent_with_writes_reads_and_shutdown_loses_no_retained_entry() {
     explore("a compaction", || {
         let mut harness = Harness::begin();
         let reader = harness.reader.clone();

@@ -42,7 +42,7 @@ fn spawn_gated(os: &MemOs) -> (LogThread, Receiver<LogReport>, SyncSender<()>) {
 }
 
 #[test]
-fn what_arrives_during_a_flush_shares_the_next_one() {
+fn writes_that_arrive_during_a_flush_share_the_next_flush() {
     let os = MemOs::new();
     let (thread, reports, gate) = spawn_gated(&os);
     wait_for(&reports, |report| report.persisted == WriteSeq::ZERO);
@@ -99,7 +99,7 @@ fn a_failed_flush_is_reported_and_nothing_is_touched_any_more() {
 }
 
 #[test]
-fn what_a_halted_node_has_handed_over_is_not_touched_any_more() {
+fn the_queued_writes_of_a_halted_node_are_not_written() {
     for at_work in [false, true] {
         let os = MemOs::new();
         let (thread, reports, gate) = spawn_gated(&os);
@@ -195,7 +195,7 @@ fn a_full_disk_is_reported_and_heals_by_itself() {
 }
 
 #[test]
-fn a_lack_of_descriptors_is_waited_out_and_is_no_full_disk() {
+fn descriptor_exhaustion_is_retried_and_not_reported_as_a_full_disk() {
     let os = MemOs::new();
     let (log, _) = open(&os);
     os.fail_opening(Some(rustix::io::Errno::MFILE.raw_os_error()));
@@ -251,7 +251,7 @@ fn a_write_beyond_the_credit_waits_for_the_segment_or_fails_the_log() {
 }
 
 #[test]
-fn handing_in_never_waits_for_the_disk() {
+fn submitting_a_write_never_waits_for_the_disk() {
     let os = MemOs::new();
     let (thread, reports, gate) = spawn_gated(&os);
     wait_for(&reports, |_| true);

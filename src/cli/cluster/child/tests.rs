@@ -103,7 +103,7 @@ async fn a_node_that_is_killed_is_reported_and_started_again() {
 }
 
 #[tokio::test]
-async fn a_node_that_ends_is_reported_with_its_last_lines_and_stays_down_if_that_is_wanted() {
+async fn a_node_that_exits_is_reported_with_its_last_lines_and_restarts_are_optional() {
     let mut kept = keep("echo one; echo two >&2; exit 3", None);
     kept.started().await;
     let (reason, by_itself, last_lines) = kept.died().await;
@@ -124,7 +124,7 @@ async fn a_node_that_cannot_be_started_is_reported() {
 }
 
 #[tokio::test]
-async fn a_node_that_dies_again_and_again_is_started_less_and_less_often() {
+async fn a_crash_looping_node_is_restarted_with_backoff() {
     let mut kept = keep("exit 3", Some(Duration::from_millis(1)));
     let mut pauses = Vec::new();
     for _ in 0..6 {

@@ -26,7 +26,7 @@ fn acknowledged_writes_survive_the_whole_cluster_lifecycle() {
 }
 
 #[test]
-fn clients_that_write_read_and_watch_all_see_the_same() {
+fn writes_reads_and_watches_match_the_reference_model() {
     pass("keys");
 }
 
@@ -63,7 +63,7 @@ fn further_seeds_pass_with_overflow_checks() {
 }
 
 #[test]
-fn a_seed_always_plays_the_same() {
+fn a_seed_replays_deterministically() {
     for workload in ["locks", "certificates"] {
         let play = || run(&[workload, "--play", "1", "--json", "--faults", "2", "3", "5", "8"]);
         let first = play();
@@ -73,7 +73,7 @@ fn a_seed_always_plays_the_same() {
 }
 
 #[test]
-fn a_seed_that_fails_is_shortened_to_the_faults_that_it_needs() {
+fn a_failing_seed_is_minimized_to_the_faults_that_it_needs() {
     let scenario = Scenario { workload: Workload::Keys, seed: 1, faults: None };
     let fails = |shorter: &Scenario| {
         shorter.faults.as_ref().is_some_and(|faults| faults.is_superset(&[3, 17].into()))

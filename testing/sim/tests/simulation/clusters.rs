@@ -84,7 +84,7 @@ fn clusters_of_all_sizes_stay_safe_and_recover_each_from_its_own_faults() {
 }
 
 #[test]
-fn machines_that_hold_no_member_are_not_waited_for() {
+fn spare_machines_do_not_delay_convergence() {
     for seed in 0..16 {
         let scenario = Scenario { spare_machines: 2, ..Scenario::from_seed(seed) };
         run(&scenario, &mut Trace::hashed()).unwrap_or_else(|what| panic!("seed {seed}: {what}"));

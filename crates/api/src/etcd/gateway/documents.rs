@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn documents_are_the_same_however_the_body_is_cut() {
+    async fn documents_do_not_depend_on_how_the_body_is_chunked() {
         let ok = |text: &'static str| Ok(Bytes::from(text));
         for (text, expected) in [
             (" \n", vec![]),

@@ -159,7 +159,7 @@ async fn a_lease_is_granted_kept_alive_and_ended() {
 }
 
 #[tokio::test]
-async fn a_condition_that_a_write_cannot_have_is_refused_and_never_ignored() {
+async fn an_unsupported_write_condition_is_rejected_and_never_ignored() {
     let edge = Edge::new();
     edge.send("PUT", "/v1/kv/k", "kept").await;
     let plain = "/v1/kv/k";
@@ -224,7 +224,7 @@ async fn a_write_rejects_unsupported_headers() {
 }
 
 #[tokio::test]
-async fn a_read_of_what_the_client_has_gets_304() {
+async fn a_read_with_a_matching_etag_gets_304() {
     let edge = Edge::new();
     edge.send("PUT", "/v1/kv/k", "hello").await;
     for (name, tags, status) in [

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_file_is_written_and_streamed_with_its_length_and_name() {
+async fn a_backup_is_streamed_with_its_length_and_file_name() {
     let dir = tempfile::tempdir().unwrap();
     let file = lograft_actor::testing::snapshot_file(dir.path(), 30, 20_000);
     let edge = Edge::connect(&Client::with_file(&file, |_| {}));
@@ -124,7 +124,7 @@ async fn a_malformed_member_change_gets_a_one_line_error() {
 }
 
 #[tokio::test]
-async fn each_check_of_etcd_has_its_own_path() {
+async fn each_etcd_health_check_has_its_own_path() {
     let edge = Edge::new();
     assert_eq!(edge.get("/readyz/linearizable_read").await.body, "ok\n");
     assert_eq!(edge.get("/readyz/non_learner?verbose").await.body, "[+]non_learner ok\nok\n");

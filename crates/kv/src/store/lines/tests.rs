@@ -354,7 +354,7 @@ fn the_state_hash_is_what_the_documentation_says() {
 }
 
 #[test]
-fn keys_rise_strictly_in_a_block_and_from_block_to_block() {
+fn keys_must_ascend_within_and_across_blocks() {
     let line = |key: &str| {
         format!(
             "{{\"key\":\"{key}\",\"value\":\"\",\"create_revision\":2,\"mod_revision\":2,\"version\":1}}\n"
@@ -375,7 +375,7 @@ fn keys_rise_strictly_in_a_block_and_from_block_to_block() {
 }
 
 #[test]
-fn no_key_is_newer_than_its_store() {
+fn a_key_with_a_revision_above_that_of_the_store_is_refused() {
     let lines = all_lines(&store_of(&[(b"a", b""), (b"b", b""), (b"c", b"")]));
     let block = || StoreBlock::parse(&lines).unwrap();
     let at = |revision| Store::assemble([block()], LogIndex::new(3), Revision::new(revision));
@@ -489,7 +489,7 @@ proptest! {
 
     /// The same pairs have the same lines, whatever happened to other keys before and in whatever order the map grew.
     #[test]
-    fn lines_follow_from_the_state_alone(
+    fn snapshot_lines_depend_only_on_the_state(
         pairs in prop::collection::btree_map(any_bytes(1), any_bytes(0), 0..80),
         others in 0_u64..40,
     ) {

@@ -82,7 +82,7 @@ fn a_handshake_for_another_incarnation_is_refused_without_a_watermark() {
 }
 
 #[test]
-fn a_node_that_is_merely_missing_is_obeyed_and_one_that_was_removed_is_not() {
+fn an_unknown_leader_is_followed_but_a_removed_one_is_not() {
     let members = three_nodes().node.memberships.members()[..2].to_vec();
     let mut without_n3 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
     without_n3.members[0].added_index = LogIndex::new(1);
@@ -105,7 +105,7 @@ fn a_node_that_is_merely_missing_is_obeyed_and_one_that_was_removed_is_not() {
 }
 
 #[test]
-fn a_leader_that_is_removed_is_obeyed_until_another_leads() {
+fn a_removed_leader_is_followed_until_another_is_elected() {
     let members = three_nodes().node.memberships.members()[..2].to_vec();
     let without_n3 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
     let mut bench = three_nodes();

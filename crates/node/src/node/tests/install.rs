@@ -603,7 +603,7 @@ fn a_snapshot_that_lacks_a_line_of_any_kind_is_never_renamed_to_its_final_name()
 }
 
 #[test]
-fn a_snapshot_whose_keys_do_not_rise_from_block_to_block_is_corrupt() {
+fn a_snapshot_with_unsorted_keys_across_blocks_is_corrupt() {
     let store = large();
     let mut lines = rotated(&store);
     let one_by_one = move |out: &mut Vec<u8>| {

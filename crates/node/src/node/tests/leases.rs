@@ -421,7 +421,7 @@ fn a_new_leader_resumes_a_lease_from_its_checkpointed_ttl() {
 }
 
 #[test]
-fn a_lease_granted_again_under_the_same_id_has_its_own_time() {
+fn a_lease_granted_again_under_the_same_id_gets_a_new_timer() {
     let mut bench = granted(1000);
     pass(&mut bench, 80);
     bench.ask(ClientRequest::Write(Command::Revoke { lease: LEASE, granted: None }));

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_full_disk_refuses_writes_clearly_and_nothing_else() {
+fn a_full_disk_rejects_only_writes_and_reports_why() {
     let mut bench = alone();
     bench.report_credit(0, true);
     let write = bench.ask(set("a", "1"));
@@ -70,7 +70,7 @@ fn a_write_for_which_the_disk_has_no_larger_segment_is_refused_and_the_next_one_
 }
 
 #[test]
-fn a_large_write_is_not_overtaken_for_ever_by_small_ones() {
+fn small_writes_do_not_starve_a_large_one() {
     let mut bench = alone();
     let large = "x".repeat(1000);
     bench.report_credit(cost_of("a", &large), false);

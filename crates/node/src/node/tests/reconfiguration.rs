@@ -403,7 +403,7 @@ fn a_removed_leader_hands_over_to_a_remaining_member() {
 }
 
 #[test]
-fn one_change_at_a_time() {
+fn only_one_membership_change_runs_at_a_time() {
     let mut bench = leading();
     let first = bench.ask(change(vec![add("n4", "http://n4:1")]));
     let second = bench.ask(change(vec![add("n5", "http://n5:1")]));

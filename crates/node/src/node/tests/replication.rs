@@ -55,7 +55,7 @@ fn only_a_commit_index_update_is_sent_as_a_notice() {
 }
 
 #[test]
-fn a_follower_has_its_write_before_it_applies_anything() {
+fn a_follower_submits_its_log_write_before_it_applies_entries() {
     let mut bench = three_nodes();
     let entry = |index| vec![entry(1, index, payload("k", "v"))];
     bench.peer(N2, append(N2, 1, (0, 0), entry(1), 0));

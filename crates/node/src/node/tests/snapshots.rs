@@ -161,7 +161,7 @@ fn low_space_brings_a_snapshot_forward_even_if_nothing_more_is_written() {
 }
 
 #[test]
-fn the_clone_is_of_exactly_the_entry_that_made_the_snapshot_due() {
+fn the_store_is_cloned_at_the_entry_that_made_the_snapshot_due() {
     let mut bench = alone_within(every(4));
     let sets = ["1", "2", "3", "4"].map(|value| {
         let token = bench.token();
@@ -222,7 +222,7 @@ fn a_clone_waits_until_its_last_entry_is_durable_here() {
 }
 
 #[test]
-fn replicas_do_not_write_at_the_same_moment() {
+fn replicas_stagger_their_snapshots() {
     let mut bench = three_nodes();
     bench.elect();
     let turns = |bench: &Bench| [N1, N2, N3].map(|node| turn_among_replicas(bench.node.raft(), node));
@@ -299,7 +299,7 @@ fn a_snapshot_is_written_faster_than_the_log_grows() {
 }
 
 #[test]
-fn a_clients_request_takes_the_clone_out_of_the_queue() {
+fn a_client_request_starts_a_delayed_snapshot_at_once() {
     let mut bench = due_after(2);
     assert_eq!(ordered(&bench), None);
     let token = bench.ask(ClientRequest::Snapshot);
@@ -320,7 +320,7 @@ fn a_trigger_is_not_lost_while_a_snapshot_is_written() {
 }
 
 #[test]
-fn after_a_failure_there_is_a_pause_and_the_growth_is_not_forgotten() {
+fn a_failed_snapshot_is_retried_after_a_pause() {
     let mut bench = alone_within(every(4));
     (0..2).for_each(|_| write(&mut bench, "v"));
     assert_eq!(ordered(&bench), Some(4));

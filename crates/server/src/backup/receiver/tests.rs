@@ -39,7 +39,7 @@ impl Bench {
 }
 
 #[test]
-fn a_whole_backup_gets_its_name_and_nothing_else_is_left() {
+fn a_complete_backup_is_renamed_and_leaves_no_temporary_file() {
     let bench = Bench::new();
     let file = bench.receive(&bench.sent).unwrap();
     assert_eq!((file.header().keys, file.size_bytes()), (20, bench.sent.len() as u64));
@@ -93,7 +93,7 @@ fn an_incomplete_backup_is_refused_and_leaves_no_file() {
 }
 
 #[test]
-fn a_changed_byte_is_found_before_the_backup_has_its_name() {
+fn corruption_is_detected_before_the_backup_is_renamed() {
     let bench = Bench::new();
     for at in (0..bench.sent.len()).step_by(97) {
         let mut changed = bench.sent.clone();

@@ -75,7 +75,7 @@ fn each_node_restores_the_same_bytes_and_keeps_the_state() {
 }
 
 #[test]
-fn a_restored_cluster_has_an_id_that_no_other_has() {
+fn a_restored_cluster_has_a_unique_id() {
     let bench = Bench::new(10, 10);
     let restored = bench.restore("n1").unwrap().meta;
     // Nodes with the same flags that did not restore the backup get another cluster id.
@@ -113,7 +113,7 @@ fn a_node_alone_is_restored_without_a_list_of_members() {
 }
 
 #[test]
-fn every_byte_that_is_changed_and_every_cut_is_refused_and_no_directory_is_made() {
+fn a_corrupt_or_truncated_backup_is_refused_and_creates_no_directory() {
     let bench = Bench::new(3, 1);
     let path = bench.dir.path().join("broken.db");
     let whole = fs::read(bench.backup.path()).unwrap();

@@ -242,7 +242,7 @@ async fn an_initial_member_at_the_address_of_another_is_not_mistaken_for_it() {
 }
 
 #[tokio::test]
-async fn callers_that_settle_nothing_delay_the_bootstrap_but_cannot_block_it() {
+async fn inconclusive_callers_delay_the_bootstrap_but_cannot_block_it() {
     let node = JoiningNode {
         name: "n1".to_owned(),
         incarnation: 1,

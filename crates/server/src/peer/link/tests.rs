@@ -135,7 +135,7 @@ fn read_at(id: u64, index: u64) -> Result<v1::ForwardResponse, Status> {
 }
 
 #[tokio::test]
-async fn a_request_that_expires_in_the_outbox_was_not_taken_and_others_leave_with_the_time_they_have() {
+async fn a_request_that_expires_in_the_outbox_is_unsent_and_others_carry_their_remaining_timeout() {
     let mut bench = Bench::new().await;
     // The peer is slow to open the streams.
     bench.forward(1, 5).await;
@@ -376,7 +376,7 @@ async fn a_peer_without_an_address_gets_no_link_and_its_link_ends_when_it_is_not
 }
 
 #[tokio::test]
-async fn entries_that_were_replaced_or_are_not_there_yet_do_not_leave() {
+async fn replaced_or_unwritten_entries_are_not_sent() {
     let mut bench = Bench::new().await;
     let entry = |term, index| Entry {
         id: EntryId::new(Term::new(term), LogIndex::new(index)),

@@ -210,7 +210,7 @@ fn install_result(to: u64, term: u64, commit: u64, installed: bool) -> PeerResul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_removed_cannot_finish_a_file_that_it_began_under_another_id() {
+async fn a_removed_member_cannot_finish_a_snapshot_transfer_begun_under_another_id() {
     let params = rcgen::CertificateParams::new(["n2".to_owned()]).unwrap();
     let signed = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
     let source = Source::new(300).await;

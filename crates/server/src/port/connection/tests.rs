@@ -151,7 +151,7 @@ async fn watches_of_a_large_value_reserve_memory_only_while_they_send_it() {
 }
 
 #[tokio::test]
-async fn a_node_works_on_a_part_of_a_connections_requests_and_the_others_wait() {
+async fn requests_beyond_the_concurrency_limit_of_a_connection_wait() {
     let port = Port::open(Limits::default()).await;
     let kv = KvClient::new(port.channel().await);
     port.script.hold();
@@ -227,7 +227,7 @@ async fn an_idle_connection_closes_gracefully_and_one_with_a_request_stays_open(
 }
 
 #[tokio::test]
-async fn an_old_connection_ends_in_order_and_no_client_sees_an_error() {
+async fn a_connection_at_its_maximum_age_closes_gracefully_without_client_errors() {
     let port = Port::open_with(Limits::default(), 99, Timeouts { age: SHORT, ..LONG }).await;
     let options = Options { endpoints: vec![port.address.to_string()], ..Options::default() };
     let client = RawClient::new(&options).unwrap();
@@ -278,7 +278,7 @@ async fn a_body_that_does_not_arrive_in_time_is_refused() {
 }
 
 #[tokio::test]
-async fn half_sent_bodies_fill_their_budget_and_no_more_and_give_it_back() {
+async fn partial_bodies_stay_within_their_memory_budget_and_release_it() {
     let limits = Limits {
         max_pending_bytes: 2 * MIB,
         max_pending_requests: 64,

@@ -268,7 +268,7 @@ async fn nothing_is_reserved_for_a_message_that_is_only_announced() {
 }
 
 #[tokio::test]
-async fn a_stream_ends_that_sends_far_ahead_of_its_responses() {
+async fn a_stream_that_sends_far_ahead_of_its_responses_is_closed() {
     /// One user's memory limit for streams.
     const MAX_QUEUED_BYTES: usize = 192 * MIB;
     let port = Port::open_with(long_timeout_limits(), 9, long_timeouts()).await;
@@ -334,7 +334,7 @@ async fn idle_anonymous_streams_leave_memory_for_probes() {
 }
 
 #[tokio::test]
-async fn empty_headers_count() {
+async fn empty_headers_count_against_the_memory_reservation() {
     let port = Port::open(long_timeout_limits()).await;
     let mut request = RawRequest::set(Protocol::Grpc, 1);
     for _ in 0..1000 {

@@ -44,7 +44,7 @@ async fn http1_bodies_of_unknown_length_are_read_to_their_end() {
 
 /// A cross-origin page can make a browser send these content types without a CORS preflight.
 #[tokio::test]
-async fn what_is_not_declared_as_grpc_calls_nothing() {
+async fn a_call_without_the_grpc_content_type_is_not_executed() {
     let (port, _) = port().await;
     let message = prost::Message::encode_to_vec(&set("k", "v"));
     let length = u8::try_from(message.len()).unwrap();
@@ -61,7 +61,7 @@ async fn what_is_not_declared_as_grpc_calls_nothing() {
 }
 
 #[tokio::test]
-async fn a_page_of_another_site_calls_nothing() {
+async fn a_cross_site_grpc_call_is_not_executed() {
     let (port, mut kv) = port().await;
     let mut request = tonic::Request::new(set("k", "v"));
     request.metadata_mut().insert("origin", "http://evil.example".parse().unwrap());
@@ -71,7 +71,7 @@ async fn a_page_of_another_site_calls_nothing() {
 
 /// nginx replaces `Host` by default, so only `Origin` has the page's host name.
 #[tokio::test]
-async fn a_rebound_page_cannot_write_through_a_proxy() {
+async fn a_dns_rebinding_page_cannot_write_through_a_proxy() {
     let (port, _) = port().await;
     for (origin, status) in [
         ("http://evil.example", 403),
@@ -183,7 +183,7 @@ async fn broken_connections_do_not_end_the_accept_loop() {
 }
 
 #[tokio::test]
-async fn a_shutdown_answers_what_it_has_taken_and_takes_no_more() {
+async fn a_shutdown_answers_accepted_requests_and_rejects_new_ones() {
     let (mut port, mut kv) = port().await;
     port.script.hold();
     let waiting = tokio::spawn(async move { kv.set(set("k", "v")).await });

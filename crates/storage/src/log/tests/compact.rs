@@ -37,7 +37,7 @@ fn long_log() -> (MemOs, Log<MemOs>) {
 }
 
 #[test]
-fn whole_segments_go_and_the_rest_is_kept() {
+fn compaction_removes_only_whole_segments() {
     let (os, mut log) = long_log();
     let before = (log.size_bytes(), segments(&os));
     compact(&mut log, 250);
@@ -87,7 +87,7 @@ fn a_removed_segment_frees_its_space_before_it_is_closed() {
 }
 
 #[test]
-fn where_the_log_begins_is_never_guessed() {
+fn a_gap_between_the_snapshot_and_the_log_is_refused() {
     let (os, mut log) = long_log();
     compact(&mut log, 250);
     let (_, recovered) = open_after(&os.crash(1), id(250, 3)).unwrap();
@@ -197,7 +197,7 @@ fn an_install_that_was_cut_short_is_finished_at_the_next_start() {
 }
 
 #[test]
-fn what_an_install_dropped_goes_only_once_that_is_durable() {
+fn segments_are_removed_only_after_the_install_is_durable() {
     let snapshot = id(250, 4);
     for seed in 0..8 {
         for is_cut_short in [false, true] {
@@ -290,7 +290,7 @@ fn a_committed_entry_is_never_replaced() {
 
 #[test]
 #[should_panic(expected = "only committed entries may be compacted")]
-fn what_may_still_be_replaced_is_not_dropped() {
+fn uncommitted_entries_are_not_compacted() {
     let (_, mut log) = long_log();
     log.commit(LogIndex::new(200));
     log.compact(LogIndex::new(201));

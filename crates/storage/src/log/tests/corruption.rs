@@ -37,7 +37,7 @@ fn a_torn_tail_is_cut_at_every_byte_of_the_last_record() {
 }
 
 #[test]
-fn garbage_behind_the_end_is_cut_and_does_not_come_back() {
+fn garbage_after_the_end_is_truncated_durably() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(1..=3, 1))).unwrap();
@@ -97,7 +97,7 @@ fn a_missing_copied_or_foreign_segment_is_detected() {
 }
 
 #[test]
-fn a_log_whose_files_are_all_gone_is_not_begun_again() {
+fn a_log_whose_files_are_all_missing_is_not_recreated() {
     let os = MemOs::new();
     let (log, _) = open(&os);
     drop(log);
@@ -106,7 +106,7 @@ fn a_log_whose_files_are_all_gone_is_not_begun_again() {
 }
 
 #[test]
-fn term_and_vote_are_old_or_new_and_nothing_else() {
+fn term_and_vote_are_updated_atomically() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, Some(hard_state(4, 3)), vec![])).unwrap();
@@ -128,7 +128,7 @@ fn term_and_vote_are_old_or_new_and_nothing_else() {
 }
 
 #[test]
-fn any_bytes_are_refused_or_read_and_never_a_panic() {
+fn recovery_never_panics_on_arbitrary_bytes() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, Some(hard_state(1, 1)), entries(1..=100, 1))).unwrap();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_start_makes_the_names_that_it_finds_durable() {
+fn startup_syncs_the_directory_entries_that_it_finds() {
     let os = MemOs::new();
     drop(open(&os));
     let syncs = os.counts().dir_syncs;

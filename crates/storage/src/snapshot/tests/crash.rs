@@ -78,7 +78,7 @@ fn a_power_cut_at_each_step_of_receiving_and_installing_leaves_the_old_file_or_t
 }
 
 #[test]
-fn a_power_cut_while_leftovers_and_half_a_file_are_given_up_leaves_the_old_file() {
+fn a_power_cut_while_partial_files_are_removed_leaves_the_old_file() {
     let os = MemOs::new();
     write(&os, 10, 5);
     os.record();
@@ -145,7 +145,7 @@ fn a_file_is_not_trusted_before_its_name_is_durable() {
 }
 
 #[test]
-fn a_receiver_that_starts_again_begins_anew() {
+fn a_restarted_receiver_restarts_the_transfer() {
     let (sender, os) = (MemOs::new(), MemOs::new());
     let bytes = file_bytes(20, 30);
     let id = write(&sender, 20, 30).id();

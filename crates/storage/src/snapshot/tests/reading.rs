@@ -57,7 +57,7 @@ fn every_flipped_bit_of_a_small_file_is_found() {
 }
 
 #[test]
-fn every_cut_of_a_small_file_is_found_and_what_was_added_too() {
+fn every_truncation_or_extension_of_a_small_file_is_detected() {
     let bytes = file_bytes(20, 12);
     for end in 0..bytes.len() {
         refused(&bytes[..end]);
@@ -163,7 +163,7 @@ fn inconsistent_files_with_valid_checksums_are_refused() {
 }
 
 #[test]
-fn a_header_that_no_program_wrote_is_refused() {
+fn an_invalid_header_is_refused() {
     let corrupt = |from: &str, to: &str| {
         let error = refused(&with_header(from, to));
         assert!(error.contains("is corrupt: "), "{error}");

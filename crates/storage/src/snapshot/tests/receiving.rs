@@ -113,7 +113,7 @@ fn an_absurd_size_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn a_file_that_is_not_the_announced_one_is_never_named() {
+fn a_file_that_differs_from_its_announcement_is_never_renamed() {
     let (bytes, id) = sent();
     let os = MemOs::new();
     let refuse = |bytes: &[u8], id: SnapshotId| {
@@ -180,7 +180,7 @@ fn a_large_file_goes_to_the_disk_as_it_arrives() {
 
 #[test]
 #[should_panic(expected = "before all chunks of the snapshot were received")]
-fn half_a_file_is_not_read_back() {
+fn verifying_an_incomplete_file_panics() {
     let (bytes, id) = sent();
     let _ = begin(&MemOs::new(), &bytes, id).step();
 }

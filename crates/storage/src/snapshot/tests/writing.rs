@@ -42,7 +42,7 @@ fn a_file_has_a_fixed_form() {
 }
 
 #[test]
-fn two_nodes_write_equal_bytes_however_the_lines_come() {
+fn the_file_does_not_depend_on_how_lines_are_chunked() {
     let expected = file_bytes(20, 40);
     for portion in [1, 2, 13, 100] {
         let os = MemOs::new();
@@ -118,7 +118,7 @@ fn a_file_that_fails_read_back_is_never_renamed() {
 }
 
 #[test]
-fn a_file_whose_lines_are_not_the_state_never_gets_its_name() {
+fn a_file_that_does_not_match_the_state_is_never_renamed() {
     // The check sees every block once, in order, and then the end. Rejecting any of them prevents the rename.
     let blocks = write(&MemOs::new(), 20, 30).blocks();
     assert!(blocks >= 3);
@@ -163,7 +163,7 @@ fn a_file_of_many_blocks_is_read_like_any_other() {
 }
 
 #[test]
-fn a_sync_that_fails_and_a_page_that_is_lost_never_get_a_name() {
+fn a_file_with_a_failed_sync_or_a_lost_page_is_never_renamed() {
     let mut failed = 0;
     for after in 0.. {
         let os = MemOs::new();
@@ -223,7 +223,7 @@ fn a_file_of_the_same_index_is_replaced() {
 
 #[test]
 #[should_panic(expected = "the header's key count must match the state")]
-fn a_header_with_another_number_of_keys_is_our_bug() {
+fn a_wrong_key_count_in_the_header_panics() {
     let lines = lines(state_lines(20, 9), 4);
     let _ = finish(SnapshotWriter::new(MemOs::new(), dir(), header(20, 8), lines, accept_all()));
 }

@@ -78,7 +78,7 @@ impl Record {
 }
 
 #[test]
-fn joint_and_final_configurations_take_turns() {
+fn joint_and_final_configurations_alternate() {
     let first = membership(0, &[1, 2, 3], &[], &[]);
     let three = membership(4, &[1, 2, 3], &[], &[5]);
     let joint = membership(6, &[1, 2, 4], &[1, 2, 3], &[5]);

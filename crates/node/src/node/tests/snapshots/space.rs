@@ -10,7 +10,7 @@ fn delete(key: &str) -> Command {
 }
 
 #[test]
-fn short_space_refuses_writes_and_heals_by_itself() {
+fn low_disk_space_rejects_writes_until_space_is_freed() {
     let mut bench = alone();
     write(&mut bench, "v");
     // Space for the next snapshot and two 1 MiB segments.
@@ -47,7 +47,7 @@ fn the_space_of_a_snapshot_being_written_is_not_counted_twice() {
 }
 
 #[test]
-fn deletes_are_taken_while_the_disk_is_nearly_full() {
+fn deletes_are_accepted_while_the_disk_is_nearly_full() {
     let mut bench = alone();
     write(&mut bench, "x");
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 }]);
