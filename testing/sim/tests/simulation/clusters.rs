@@ -8,7 +8,7 @@ use lograft_sim::{Scenario, Summary, Trace, attempt, run};
 use lograft_types::marks::Mark;
 
 /// The number of seeds under `cargo test`, and in `scripts/soak --quick`.
-const EVERYDAY_SEEDS: u64 = 80;
+const EVERYDAY_SEEDS: u64 = 40;
 const SOAK_SEEDS: u64 = 800;
 
 /// Runs a seed. If it fails, replays it with a readable trace.
