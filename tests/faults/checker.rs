@@ -46,7 +46,7 @@ fn kinds(operations: &[Operation]) -> Vec<Kind> {
 }
 
 #[test]
-fn what_happened_in_some_order_is_linearizable() {
+fn a_history_with_a_valid_order_is_linearizable() {
     let history = [
         set((0, 10), "a", None, 2),
         // Two concurrent writes: the one sent second took effect first.
@@ -72,7 +72,7 @@ fn a_stale_read_is_not_linearizable() {
 }
 
 #[test]
-fn a_stale_read_at_a_stale_revision_is_seen_twice() {
+fn a_stale_read_at_a_stale_revision_violates_two_checks() {
     let history =
         [set((0, 10), "a", None, 2), set((20, 30), "b", found("a", 2), 3), get((40, 50), found("a", 2), 2)];
     let kinds = kinds(&history);
@@ -120,7 +120,7 @@ fn an_unknown_write_with_a_condition_happens_only_where_it_holds() {
 }
 
 #[test]
-fn an_unknown_delete_may_be_what_an_unknown_write_needed() {
+fn an_unknown_delete_may_satisfy_the_condition_of_an_unknown_write() {
     let begin = set((0, 10), "a", None, 2);
     let delete = unknown((20, 30), KeyRequest::Delete { only_if: None });
     let only_if_absent = unknown((40, 50), KeyRequest::Set { value: "b".to_owned(), only_if: Some(0) });
@@ -137,7 +137,7 @@ fn an_unwritten_or_refused_value_cannot_be_read() {
 }
 
 #[test]
-fn a_write_that_replaced_what_was_replaced_before_is_not_linearizable() {
+fn two_writes_that_replace_the_same_value_are_not_linearizable() {
     let history = [
         set((0, 10), "a", None, 2),
         set((20, 30), "b", found("a", 2), 3),

@@ -98,7 +98,7 @@ async fn a_cut_gate_resets_connections_and_refuses_new_ones() {
 }
 
 #[tokio::test]
-async fn the_gates_between_two_nodes_are_not_those_of_others() {
+async fn each_pair_of_nodes_has_its_own_gates() {
     let (links, mut dialler, mut reached) = connected().await;
     links.set(0, 0, Gate::Cut);
     links.set(1, 1, Gate::Hold);

@@ -36,7 +36,7 @@ async fn replace_leader(silence: Silence, election_timeout: Duration) -> (Durati
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deaf_leader_is_replaced() {
+async fn a_leader_that_receives_no_messages_is_replaced() {
     // Writes through the followers succeed only after a new leader is elected.
     replace_leader(DEAF, Duration::from_secs(1)).await;
 }

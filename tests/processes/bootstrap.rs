@@ -150,7 +150,7 @@ async fn a_disk_from_an_earlier_bootstrap_of_the_cluster_stops_no_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_cluster_ends_also_if_its_member_was_replaced_meanwhile() {
+async fn a_second_bootstrapped_cluster_stops_even_if_its_member_was_replaced_meanwhile() {
     let mut cluster = Cluster::start(3).await;
     cluster.heal("kept", "yes").await;
     cluster.converge().await;

@@ -44,7 +44,7 @@ async fn a_node_whose_directory_is_swapped_acknowledges_nothing_more_and_must_no
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_in_the_middle_refuses_the_start() {
+async fn a_bit_flip_in_the_middle_of_the_log_prevents_startup() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     node.set("first", "corrupt-value").await.expect("the write is acknowledged");
@@ -92,7 +92,7 @@ async fn a_torn_tail_is_truncated_and_logged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_of_a_stopped_node_is_read_an_entry_a_line() {
+async fn the_log_of_a_stopped_node_is_printed_with_one_entry_per_line() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     node.set("greeting", "hello").await.expect("the write is acknowledged");

@@ -78,7 +78,7 @@ async fn a_node_with_few_descriptors_stays_up_among_many_clients_and_hears_its_p
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lack_of_descriptors_is_waited_out_and_logged_twice() {
+async fn descriptor_exhaustion_is_survived_and_logged_twice() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     let open = || {

@@ -459,7 +459,7 @@ async fn a_deletion_from_before_a_backup_is_undone_after_the_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_names_the_user_and_needs_todays_permissions() {
+async fn history_names_the_user_and_requires_current_permissions() {
     let cluster = Cluster::start(3).await;
     let (node, dir) = (&cluster.nodes[2], tempfile::tempdir().expect("a directory"));
     let add_user = |name: &str, permissions: &str| {

@@ -18,7 +18,7 @@ fn lograft(arguments: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_of_three_gives_a_backup_from_which_a_new_cluster_begins() {
+async fn a_backup_from_the_last_surviving_node_restores_a_new_cluster() {
     let mut cluster = Cluster::start(3).await;
     cluster.heal("kept", "yes").await;
     cluster.converge().await;

@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::support::{Cluster, TIMEOUT, Watchers, pause};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn work_goes_on_without_any_one_node_and_it_catches_up_when_it_is_back() {
+async fn the_cluster_survives_the_loss_of_any_node_which_catches_up_after_a_restart() {
     let mut cluster = Cluster::start(3).await;
     for gone in 0..3 {
         cluster.nodes[gone].kill();
@@ -28,7 +28,7 @@ async fn work_goes_on_without_any_one_node_and_it_catches_up_when_it_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_is_there_after_all_nodes_were_killed_at_once() {
+async fn acknowledged_writes_survive_killing_all_nodes_at_once() {
     let mut cluster = Cluster::start(3).await;
     for index in 0..30 {
         let node = &cluster.nodes[index % 3];

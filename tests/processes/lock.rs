@@ -206,7 +206,7 @@ async fn a_command_does_not_outlive_the_lock_that_runs_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_script_that_is_killed_leaves_nothing_at_work_for_the_next_holder() {
+async fn a_killed_script_leaves_no_process_running_when_the_next_holder_starts() {
     let cluster = Cluster::start(1).await;
     let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.nodes[0].client_port);
     // `setsid` detaches the command from any terminal that the test has.

@@ -278,7 +278,7 @@ async fn an_unreachable_leader_steps_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_members_move_at_once_by_a_new_list_and_need_it_only_once() {
+async fn all_members_change_address_with_a_new_member_list_that_is_needed_only_once() {
     let mut cluster = three().await;
     cluster.nodes.iter_mut().for_each(|node| assert!(node.terminate().success()));
     cluster.move_peers();

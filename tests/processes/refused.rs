@@ -33,7 +33,7 @@ fn serve_in(data_dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_directory_that_cannot_be_written() {
+fn an_unwritable_data_directory_prevents_startup() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("file");
     fs::write(&file, "text").expect("writable");
@@ -45,7 +45,7 @@ fn a_directory_that_cannot_be_written() {
 }
 
 #[test]
-fn a_directory_of_something_else() {
+fn a_directory_with_foreign_files_prevents_startup() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("thesis.txt"), "precious").expect("writable");
     let reported = refused(&serve_in(dir.path()));
@@ -54,7 +54,7 @@ fn a_directory_of_something_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_of_a_newer_format() {
+async fn a_data_directory_of_a_newer_format_prevents_startup() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     node.terminate();
@@ -75,7 +75,7 @@ async fn a_directory_of_a_newer_format() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_of_an_older_format() {
+async fn a_data_directory_of_an_older_format_prevents_startup() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     node.set("key", "value").await.expect("the write is acknowledged");
@@ -99,7 +99,7 @@ async fn a_directory_of_an_older_format() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_of_another_node() {
+async fn the_data_directory_of_another_node_prevents_startup() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes.iter_mut().for_each(|node| assert!(node.terminate().success()));
     let theirs = format!("--data-dir={}", cluster.nodes[1].data_dir.display());

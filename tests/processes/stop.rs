@@ -29,7 +29,7 @@ async fn sigterm_stops_a_node_gracefully() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renamed_audit_log_goes_on_in_a_new_file_and_sighup_stops_no_node() {
+async fn a_renamed_audit_log_continues_in_a_new_file_and_sighup_stops_no_node() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
     let audit = node.data_dir.with_extension("audit");

@@ -82,7 +82,7 @@ fn now() -> Micros {
 }
 
 #[test]
-fn the_checker_finds_an_answer_without_its_flushes() {
+fn the_checker_detects_a_response_that_precedes_its_flushes() {
     let window = Window { sent: 1_000_000, answered: 1_900_000 };
     let count = |traces: [&str; 3]| nodes_that_flushed(window, &traces.map(flushes));
     let within = "7 1.500000 fdatasync(9) = 0 <0.100000>";

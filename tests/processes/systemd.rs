@@ -57,7 +57,7 @@ async fn http(node: &Node, path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_of_three_new_nodes_is_started_before_the_others_are_there() {
+async fn a_bootstrapping_node_notifies_readiness_before_its_peers_start() {
     let dir = tempfile::tempdir().expect("a directory");
     let systemd = Systemd::new(dir.path());
     let mut cluster = Cluster::new(3);
@@ -82,7 +82,7 @@ async fn the_first_of_three_new_nodes_is_started_before_the_others_are_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_is_started_without_a_majority_and_a_new_one_without_its_cluster() {
+async fn a_node_notifies_readiness_without_a_majority_or_a_cluster_to_join() {
     let dir = tempfile::tempdir().expect("a directory");
     let systemd = Systemd::new(dir.path());
     let mut cluster = Cluster::start(3).await;
