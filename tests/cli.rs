@@ -1,8 +1,5 @@
 //! The command line as scripts see it: exit codes, one-line errors on stderr, and output.
 
-#[path = "support/ports.rs"]
-mod ports;
-
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -12,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use ports::free_ports;
+use crate::support::free_ports;
 
 const OK: i32 = 0;
 const ERROR: i32 = 1;

@@ -6,9 +6,9 @@ use lograft::proto::v1;
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
-use crate::call::{Protocol, call};
-use crate::cluster::{Cluster, TIMEOUT};
-use crate::endpoint::Endpoint;
+use crate::api::call::{Protocol, call};
+use crate::api::cluster::{Cluster, TIMEOUT};
+use crate::api::endpoint::Endpoint;
 
 /// Returns the response to a request, which must be the same in every encoding.
 async fn ask<T: Message + Default>(node: &Endpoint, method: &'static str, request: &str) -> T {

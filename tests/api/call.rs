@@ -83,7 +83,7 @@ impl Call {
     pub(crate) fn supports(&self, protocol: Protocol) -> bool {
         match protocol {
             Protocol::Grpc => self.route.is_none() && self.header.is_none(),
-            Protocol::Http => !self.is_etcd() || crate::gateway::path(self).is_some(),
+            Protocol::Http => !self.is_etcd() || crate::api::gateway::path(self).is_some(),
         }
     }
 
@@ -93,7 +93,7 @@ impl Call {
         let mut all = vec![(Protocol::Grpc, self.clone()), (Protocol::Http, self.clone())];
         if bytes != *self {
             // A URL does not distinguish text from bytes.
-            all.extend(crate::http::has_json_body(self).then(|| (Protocol::Http, bytes.clone())));
+            all.extend(crate::api::http::has_json_body(self).then(|| (Protocol::Http, bytes.clone())));
             all.push((Protocol::Grpc, bytes));
         }
         all.retain(|(protocol, call)| call.supports(*protocol));

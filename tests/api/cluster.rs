@@ -3,10 +3,10 @@
 use lograft::client::token;
 use lograft::config::ServerConfig;
 
-use crate::call::call;
-use crate::endpoint::Endpoint;
-use crate::servers::Servers;
-pub(crate) use crate::servers::TIMEOUT;
+use crate::api::call::call;
+use crate::api::endpoint::Endpoint;
+use crate::support::servers::Servers;
+pub(crate) use crate::support::servers::TIMEOUT;
 
 /// The sampling step: replication is slow in the dev profile, so a single node runs a whole table and a cluster only
 /// every seventh case. No column of a table has a multiple of seven values, so the sample covers every column.

@@ -5,7 +5,7 @@ use std::{env, fs};
 
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 
-use crate::call::{ETCD_POOL, POOL};
+use crate::api::call::{ETCD_POOL, POOL};
 
 const LISTING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/protobuf.txt");
 

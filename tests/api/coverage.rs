@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value};
 
-use crate::call::{Call, etcd_methods, methods};
-use crate::{permissions, watches, writes};
+use crate::api::call::{Call, etcd_methods, methods};
+use crate::api::{permissions, watches, writes};
 
 /// A pipeline has no cases of its own. It carries the requests of other methods, and runs their handlers.
 const PIPELINE: &str = "Kv.Pipeline";

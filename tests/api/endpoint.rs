@@ -16,9 +16,9 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_types::StatusExt;
 
-use crate::call::{Call, Protocol};
-use crate::cluster::TIMEOUT;
-use crate::{gateway, http};
+use crate::api::call::{Call, Protocol};
+use crate::api::cluster::TIMEOUT;
+use crate::api::{gateway, http};
 
 /// The flow control window of a response. It is small, so that a slow reader causes backpressure.
 const WINDOW_BYTES: u32 = 64 << 10;

@@ -1,6 +1,6 @@
 //! Encodes a [`Call`] of etcd's API for its JSON gateway.
 
-use crate::call::Call;
+use crate::api::call::Call;
 
 /// Returns the path of a method after `/v3/`; `None` if the gateway does not serve it.
 pub(crate) fn path(call: &Call) -> Option<String> {

@@ -10,9 +10,9 @@ use prost::Message;
 use prost_reflect::Value;
 use tonic::Code;
 
-use crate::call::{Call, Protocol, call};
-use crate::cluster::Cluster;
-use crate::endpoint::{Endpoint, Failure};
+use crate::api::call::{Call, Protocol, call};
+use crate::api::cluster::Cluster;
+use crate::api::endpoint::{Endpoint, Failure};
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::Grpc, Protocol::Http];
 

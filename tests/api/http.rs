@@ -7,7 +7,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 use serde_json::Value as Json;
 
-use crate::call::Call;
+use crate::api::call::Call;
 
 fn route(call: &Call) -> &'static str {
     call.route.unwrap_or_else(|| match call.name {

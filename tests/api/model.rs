@@ -12,7 +12,7 @@ use prost::Message;
 use prost_reflect::DynamicMessage;
 use tonic::Code;
 
-use crate::call::Call;
+use crate::api::call::Call;
 
 /// The only lease that exists.
 pub(crate) const LEASE: u64 = 7;

@@ -10,9 +10,9 @@ use lograft::client::token;
 use lograft::proto::v1;
 use tonic::Code;
 
-use crate::call::{Call, Protocol, call, coin, product};
-use crate::cluster::{Cluster, SAMPLE, digest};
-use crate::endpoint::{Endpoint, Failure, code};
+use crate::api::call::{Call, Protocol, call, coin, product};
+use crate::api::cluster::{Cluster, SAMPLE, digest};
+use crate::api::endpoint::{Endpoint, Failure, code};
 
 /// A bit set of permissions, such as [`READ`] and [`WRITE`].
 type Permissions = u8;
@@ -239,7 +239,7 @@ fn key_cases() -> Vec<Case> {
 }
 
 /// An undo also needs to write the keys of its plan, which only a reader can see. These plans are empty; the tests in
-/// [`crate::history`] cover the others, and a compaction by a user who may write all keys.
+/// [`crate::api::history`] cover the others, and a compaction by a user who may write all keys.
 fn history_cases() -> Vec<Case> {
     let ranges = [&RANGES[..2], &["key:'k/key'"]].concat();
     let periods =

@@ -9,10 +9,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::Code;
 
-use crate::call::{Call, Protocol, call, product};
-use crate::cluster::Cluster;
-use crate::endpoint::{Endpoint, Responses};
-use crate::model::{LEASE, Model, in_range, joined};
+use crate::api::call::{Call, Protocol, call, product};
+use crate::api::cluster::Cluster;
+use crate::api::endpoint::{Endpoint, Responses};
+use crate::api::model::{LEASE, Model, in_range, joined};
 
 /// Large enough that a response needs a reservation from the memory budget.
 const LARGE_BYTES: usize = 100 << 10;
@@ -228,7 +228,7 @@ async fn a_watch_whose_events_were_compacted_receives_a_diff_or_fails() {
     for protocol in [Protocol::Grpc, Protocol::Http] {
         let request = format!("from_revision:{}", START + 1);
         let strict = node.send(protocol, &call("Kv/Watch", &format!("{request} no_coalesce:true"))).await;
-        assert_eq!(crate::endpoint::code(&strict), Code::OutOfRange, "{protocol:?}");
+        assert_eq!(crate::api::endpoint::code(&strict), Code::OutOfRange, "{protocol:?}");
 
         let mut responses = node.open(protocol, &call("Kv/Watch", &request)).await.expect("the watch begins");
         let (mut copy, mut revision): (BTreeMap<_, _>, _) = (history[START as usize - 1].keys.clone(), 0);

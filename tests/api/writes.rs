@@ -6,10 +6,10 @@ use lograft::proto::{FOUND_MOD_REVISION, v1};
 use prost_reflect::{DynamicMessage, Value};
 use tonic::Code;
 
-use crate::call::{Call, Protocol, call, coin, product};
-use crate::cluster::{Cluster, SAMPLE, digest};
-use crate::endpoint::{Endpoint, Reply};
-use crate::model::{LEASE, Model, Rejection};
+use crate::api::call::{Call, Protocol, call, coin, product};
+use crate::api::cluster::{Cluster, SAMPLE, digest};
+use crate::api::endpoint::{Endpoint, Reply};
+use crate::api::model::{LEASE, Model, Rejection};
 
 /// The state before each case: `w/a` has a lease, `w/m` is missing, and `v` and `x` surround the ranges.
 const RESET: &str = r"

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::ports::free_ports;
+use crate::support::ports::free_ports;
 
 /// After this time a test fails instead of hanging. No step takes this long, even on the slowest machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,10 +7,10 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::copy::{Contents, Copy};
 use super::http::ask;
 use super::nodes::{Node, Nodes, TIMEOUT};
 use super::snapshots::{fill, small_files};
+use crate::support::copy::{Contents, Copy};
 
 const PREFIX: &str = "w/";
 

@@ -5,8 +5,8 @@ use lograft::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft::proto::etcd::{etcdserverpb as pb, v3lockpb};
 use tonic::{Code, Status};
 
-use crate::client::{Etcd, assert_fails, bytes, next};
-use crate::cluster::Cluster;
+use crate::etcd::client::{Etcd, assert_fails, bytes, next};
+use crate::etcd::cluster::Cluster;
 
 const DENIED: &str = "etcdserver: permission denied";
 
@@ -66,7 +66,7 @@ async fn a_password_is_a_token_of_that_user_and_failures_are_audited() {
         );
     }
     let audit = || std::fs::read_to_string(&log).unwrap();
-    crate::cluster::until("a failure is audited", async || audit().contains("Auth/Authenticate")).await;
+    crate::etcd::cluster::until("a failure is audited", async || audit().contains("Auth/Authenticate")).await;
     assert!(!audit().contains(&ann));
 }
 

@@ -6,8 +6,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::client::bytes;
-use crate::cluster::{Cluster, TIMEOUT};
+use crate::etcd::client::bytes;
+use crate::etcd::cluster::{Cluster, TIMEOUT};
 
 // Frame types and flags (RFC 9113 §6).
 const DATA: u8 = 0;

@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::cluster::TIMEOUT;
+use crate::etcd::cluster::TIMEOUT;
 
 /// A node's client port. Clones share one connection.
 #[derive(Clone)]

@@ -4,9 +4,9 @@ use lograft::client::{Options, RawClient, token};
 use lograft::proto::v1;
 use lograft::proto::v1::change_auth_request::Change;
 
-use crate::client::Etcd;
-use crate::servers::Servers;
-pub(crate) use crate::servers::{TIMEOUT, until};
+use crate::etcd::client::Etcd;
+use crate::support::servers::Servers;
+pub(crate) use crate::support::servers::{TIMEOUT, until};
 
 pub(crate) struct Cluster {
     /// A client of each node, leader first. They send no token.

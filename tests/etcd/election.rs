@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-use crate::client::{Etcd, assert_fails, bytes, next};
-use crate::cluster::{Cluster, TIMEOUT, until};
+use crate::etcd::client::{Etcd, assert_fails, bytes, next};
+use crate::etcd::cluster::{Cluster, TIMEOUT, until};
 
 type Pending = JoinHandle<Result<v3lockpb::LockResponse, Status>>;
 

@@ -7,8 +7,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::client::Etcd;
-use crate::cluster::{Cluster, TIMEOUT};
+use crate::etcd::client::Etcd;
+use crate::etcd::cluster::{Cluster, TIMEOUT};
 
 /// One request and its response, on a connection of its own.
 struct Exchange {
@@ -349,7 +349,7 @@ async fn a_large_revision_is_one_line_of_a_watch() {
     for key in 0..9 {
         etcd.put(&format!("k/{key}"), &value, 0).await.unwrap();
     }
-    let deleted = etcd.apply([crate::kv::delete("k/")]).await;
+    let deleted = etcd.apply([crate::etcd::kv::delete("k/")]).await;
     let later = etcd.put("k/later", "", 0).await.unwrap();
     let [key, range_end] = ["k/", "k0"].map(|bound| BASE64_STANDARD.encode(bound));
     let create = json!({ "key": key, "range_end": range_end, "start_revision": deleted, "prev_kv": true });

@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::{Code, Status};
 
-use crate::client::{Etcd, assert_fails, bytes, next};
-use crate::cluster::{Cluster, until};
+use crate::etcd::client::{Etcd, assert_fails, bytes, next};
+use crate::etcd::cluster::{Cluster, until};
 
 pub(crate) const MIB: usize = 1 << 20;
 

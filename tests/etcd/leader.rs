@@ -4,9 +4,9 @@ use lograft::proto::etcd::{DESCRIPTOR_SET, etcdserverpb as pb};
 use prost_reflect::DescriptorPool;
 use tonic::Code;
 
-use crate::client::{assert_fails, bytes};
-use crate::cluster::{Cluster, until};
-use crate::kv::prefix;
+use crate::etcd::client::{assert_fails, bytes};
+use crate::etcd::cluster::{Cluster, until};
+use crate::etcd::kv::prefix;
 
 /// Returns a cluster whose first node has lost its quorum.
 async fn leaderless(flags: &[(&str, &str)]) -> Cluster {

@@ -4,8 +4,8 @@ use futures_util::future::try_join_all;
 use lograft::proto::etcd::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::client::{Etcd, assert_fails, bytes, next};
-use crate::cluster::Cluster;
+use crate::etcd::client::{Etcd, assert_fails, bytes, next};
+use crate::etcd::cluster::Cluster;
 
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
 

@@ -4,8 +4,8 @@ use lograft::proto::etcd::etcdserverpb as pb;
 use lograft::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use tonic::{Code, Status};
 
-use crate::client::{Etcd, assert_fails};
-use crate::cluster::{Cluster, until};
+use crate::etcd::client::{Etcd, assert_fails};
+use crate::etcd::cluster::{Cluster, until};
 
 async fn status(etcd: &Etcd) -> pb::StatusResponse {
     etcd.call("Maintenance/Status", pb::StatusRequest {}).await.unwrap()

@@ -12,9 +12,9 @@ use lograft::proto::v1::change_auth_request::Change;
 use tokio::sync::mpsc::UnboundedSender;
 use tonic::{Code, Streaming};
 
-use crate::client::{Etcd, assert_fails, bytes, next};
-use crate::cluster::Cluster;
-use crate::kv::{MIB, delete, operations, prefix, put};
+use crate::etcd::client::{Etcd, assert_fails, bytes, next};
+use crate::etcd::cluster::Cluster;
+use crate::etcd::kv::{MIB, delete, operations, prefix, put};
 
 /// The watch id of the response to a progress request.
 const ALL_WATCHES: i64 = -1;

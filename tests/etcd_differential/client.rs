@@ -13,8 +13,8 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::differences::GATEWAY_ERROR_FIELD;
-use crate::transcript::Method;
+use crate::etcd_differential::differences::GATEWAY_ERROR_FIELD;
+use crate::etcd_differential::transcript::Method;
 
 /// After this time a test fails instead of hanging. No sequence takes this long, even on the slowest machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

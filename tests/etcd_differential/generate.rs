@@ -7,7 +7,7 @@ use pb::request_op::Request;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 
-use crate::differences::{
+use crate::etcd_differential::differences::{
     COMPACT_ZERO, DUPLICATE_KEY, NEGATIVE_REVISION_IN_TXN, SORT_BEFORE_LIMIT, UNDEFINED_ENUM,
 };
 

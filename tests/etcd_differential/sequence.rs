@@ -7,14 +7,14 @@ use lograft::proto::etcd::etcdserverpb as pb;
 use prost::Message;
 use tokio::time::timeout;
 
-use crate::client::{
+use crate::etcd_differential::client::{
     COMPACT, Client, DELETE, GRANT, KEEP_ALIVE, LEASES, PUT, RANGE, REVOKE, TIME_TO_LIVE, TIMEOUT, TXN,
     Transport,
 };
-use crate::differences::{ERROR_PRECEDENCE, IDS, LEASE_ORDER, REMAINING_TTL};
-use crate::generate::Generator;
-use crate::transcript::{Line, Method};
-use crate::watch::Watches;
+use crate::etcd_differential::differences::{ERROR_PRECEDENCE, IDS, LEASE_ORDER, REMAINING_TTL};
+use crate::etcd_differential::generate::Generator;
+use crate::etcd_differential::transcript::{Line, Method};
+use crate::etcd_differential::watch::Watches;
 
 /// The number of generated requests in a sequence, without those that synchronize or clean up.
 const STEPS: usize = 40;

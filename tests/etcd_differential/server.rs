@@ -9,8 +9,8 @@ use lograft::proto::etcd::etcdserverpb as pb;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, RANGE, TIMEOUT};
-use crate::ports::free_ports;
+use crate::etcd_differential::client::{Client, RANGE, TIMEOUT};
+use crate::support::ports::free_ports;
 
 /// A running server, which is killed on drop.
 pub(crate) struct Server {

@@ -12,10 +12,10 @@ use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 
-use crate::client::{WATCH, describe};
-use crate::differences::{COMPACTED_WATCH, EVENT_BATCHES, PROGRESS_INTERVAL};
-use crate::sequence::{MARKER, Response, Run};
-use crate::transcript::Line;
+use crate::etcd_differential::client::{WATCH, describe};
+use crate::etcd_differential::differences::{COMPACTED_WATCH, EVENT_BATCHES, PROGRESS_INTERVAL};
+use crate::etcd_differential::sequence::{MARKER, Response, Run};
+use crate::etcd_differential::transcript::Line;
 
 /// The watch id of a response that belongs to no watch, or to all.
 const NO_WATCH: i64 = -1;

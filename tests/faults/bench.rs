@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::check::{Verdict, check};
-use crate::history::{Clock, Operation};
-use crate::links::Links;
-use crate::snapshots::{Files, Snapshots};
+use crate::faults::check::{Verdict, check};
+use crate::faults::history::{Clock, Operation};
+use crate::faults::links::Links;
+use crate::faults::snapshots::{Files, Snapshots};
+use crate::faults::sweep::sweep;
+use crate::faults::workload::LASTING;
 use crate::support::{Cluster, Node, NodeLayout, Watchers, free_ports};
-use crate::sweep::sweep;
-use crate::workload::LASTING;
 
 /// The maximum number of log lines printed for a node's panic.
 const MAX_PANIC_LINES: usize = 40;

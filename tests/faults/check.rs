@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model};
 
-use crate::history::{Found, KeyRequest, Operation, Reply};
+use crate::faults::history::{Found, KeyRequest, Operation, Reply};
 
 /// The time limit for the linearizability search of one key. Exceeding it fails the check.
 const SEARCH_TIME: Duration = Duration::from_secs(60);

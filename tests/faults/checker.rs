@@ -1,7 +1,7 @@
 //! Tests of the checker itself: each impossible history must cause the expected violation.
 
-use crate::check::{Kind, check};
-use crate::history::{Found, KeyRequest, Operation, Reply};
+use crate::faults::check::{Kind, check};
+use crate::faults::history::{Found, KeyRequest, Operation, Reply};
 
 fn operation(times: (i64, i64), ask: KeyRequest, reply: Reply) -> Operation {
     Operation {

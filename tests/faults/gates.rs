@@ -7,7 +7,7 @@ use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::links::{Gate, Links};
+use crate::faults::links::{Gate, Links};
 
 /// The first bytes from a node: a preface, an empty settings frame, and a data frame with its handshake.
 fn handshake(name: &str, id: u64) -> Vec<u8> {

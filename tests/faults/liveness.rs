@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::bench::Bench;
-use crate::links::{Gate, Links};
+use crate::faults::bench::Bench;
+use crate::faults::links::{Gate, Links};
 
 /// Blocks traffic between the leader and a follower, given their indexes.
 type Silence = fn(&Links, usize, usize);
@@ -51,7 +51,7 @@ async fn a_leader_that_is_cut_off_is_replaced_before_any_election_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement: cargo test --test faults how_long -- --ignored --nocapture"]
+#[ignore = "a measurement: cargo test --test integration how_long -- --ignored --nocapture"]
 async fn how_long_a_silent_leader_stops_writes() {
     for (name, silence) in [("cut off", CUT_OFF), ("deaf", DEAF)] {
         let mut times_ms = Vec::new();

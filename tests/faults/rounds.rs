@@ -2,14 +2,14 @@
 
 use lograft_fuzzing::chance::Chance;
 
-use crate::bench::Bench;
-use crate::check::{Kind, Verdict};
-use crate::faults::Fault;
-use crate::history::Operation;
-use crate::holders::Holders;
-use crate::setting;
-use crate::snapshots::Files;
-use crate::workload::{Plan, Workload};
+use crate::faults::bench::Bench;
+use crate::faults::check::{Kind, Verdict};
+use crate::faults::history::Operation;
+use crate::faults::holders::Holders;
+use crate::faults::injection::Fault;
+use crate::faults::setting;
+use crate::faults::snapshots::Files;
+use crate::faults::workload::{Plan, Workload};
 
 const CLIENTS: usize = 16;
 /// The number of operations to wait for before a fault, so that the cluster is under load.
@@ -159,7 +159,7 @@ fn verify(settings: &Settings, bench: &Bench, what: &str, verdict: &Verdict) {
         "seed {seed}, {what}, {nodes} nodes: {lost} lost, {not_linearizable} not linearizable, {others} other \
          violations; the first on key {key}. To reproduce: LOGRAFT_FAULT_SEED={seed} \
          LOGRAFT_FAULT_ROUNDS={rounds} LOGRAFT_FAULT_OPERATIONS={operations} LOGRAFT_FAULT_NODES={sizes} \
-         cargo test --test faults",
+         cargo test --test integration faults::",
         seed = settings.seed,
         nodes = bench.cluster.nodes.len(),
         others = verdict.violations.len() - lost - not_linearizable,

@@ -7,8 +7,8 @@ use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
 use tokio::time::Instant;
 
-use crate::history::{Clock, KeyRequest, Operation, Reply};
-use crate::holders::HOLDERS;
+use crate::faults::history::{Clock, KeyRequest, Operation, Reply};
+use crate::faults::holders::HOLDERS;
 use crate::support::{Cluster, TIMEOUT, pause};
 
 /// The deadline for one List request. The cluster is healthy during a sweep.

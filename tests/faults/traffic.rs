@@ -2,7 +2,7 @@
 
 use lograft::proto::v1;
 
-use crate::links::Links;
+use crate::faults::links::Links;
 use crate::support::{Cluster, NodeLayout, free_ports, set_request};
 
 const VALUE_BYTES: u64 = 1 << 20;

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::history::{Found, KeyRequest, Reply};
+use crate::faults::history::{Found, KeyRequest, Reply};
 
 /// A client of one node. It reuses its connection until that fails.
 pub(crate) enum Transport {

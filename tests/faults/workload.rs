@@ -13,9 +13,9 @@ use lograft_fuzzing::chance::Chance;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::history::{Clock, KeyRequest, Operation, Reply};
+use crate::faults::history::{Clock, KeyRequest, Operation, Reply};
+use crate::faults::transports::Transport;
 use crate::support::{Cluster, TIMEOUT, pause};
-use crate::transports::Transport;
 
 const SHARED_KEYS: u64 = 200;
 const HOT_KEYS: u64 = 5;

@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::rustls;
 
-use crate::supervisor::{Supervisor, six_ports};
+use crate::processes::supervisor::{Supervisor, six_ports};
+use crate::processes::tls::files;
 use crate::support::{Cluster, set_request};
-use crate::tls::files;
 
 /// The minimum duration of an attack.
 const ATTACK: Duration = Duration::from_millis(200);

@@ -5,7 +5,7 @@ use std::fs;
 use lograft_client::{Client, Error, Options, RawClient, TlsFiles, v1};
 use tokio::time::Instant;
 
-use crate::supervisor::{Supervisor, six_ports};
+use crate::processes::supervisor::{Supervisor, six_ports};
 use crate::support::{Cluster, TIMEOUT, pause, run};
 
 const VALUE: &str = "a-value-that-nobody-may-log";

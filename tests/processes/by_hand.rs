@@ -5,7 +5,7 @@ use lograft::proto::v1::raft_client::RaftClient;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use super::support::{Cluster, Node};
+use crate::support::{Cluster, Node};
 
 /// Sends these requests, ends the stream, and returns all responses.
 async fn send(

@@ -9,9 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
-use crate::backup::restore;
-use crate::balancer::Balancer;
-use crate::supervisor::{Supervisor, six_ports};
+use crate::processes::backup::restore;
+use crate::processes::supervisor::{Supervisor, six_ports};
+use crate::support::balancer::Balancer;
 use crate::support::{Cluster, TIMEOUT, program, run};
 
 fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {

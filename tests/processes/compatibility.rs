@@ -10,7 +10,7 @@ use lograft_storage::FORMAT_VERSION;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::backup::restore;
+use crate::processes::backup::restore;
 use crate::support::{Cluster, Node, TIMEOUT, pause, run};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");

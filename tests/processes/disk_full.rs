@@ -44,7 +44,7 @@ fn mount(at: &Path, options: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
+#[ignore = "mounts file systems, needs root: cargo test --test integration -- --ignored full_disk"]
 async fn a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals() {
     let mut cluster = Cluster::new(3);
     let disks: Vec<_> = cluster
@@ -86,7 +86,7 @@ async fn a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals() {
     let (code, reported) = cluster.nodes[leader].doctor();
     assert!(code == 1 && reported.contains("full") && reported.contains("delete keys"), "{code}: {reported}");
     for node in &cluster.nodes {
-        let (code, reported) = crate::health::health(node);
+        let (code, reported) = crate::processes::health::health(node);
         assert!(code == 5 && reported.contains("the disk is full"), "{code}: {reported}");
     }
     let term = status.header.expect("a header").term;
@@ -110,7 +110,7 @@ async fn a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
+#[ignore = "mounts file systems, needs root: cargo test --test integration -- --ignored full_disk"]
 async fn deleting_keys_recovers_from_a_full_disk() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
@@ -140,7 +140,7 @@ async fn deleting_keys_recovers_from_a_full_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
+#[ignore = "mounts file systems, needs root: cargo test --test integration -- --ignored full_disk"]
 async fn deleting_keys_recovers_from_full_disks_on_all_followers() {
     let mut cluster = Cluster::new(3);
     let disks = [1, 2].map(|follower| {
@@ -167,7 +167,7 @@ async fn deleting_keys_recovers_from_full_disks_on_all_followers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs root and mkfs.btrfs: cargo test --test processes -- --ignored btrfs"]
+#[ignore = "needs root and mkfs.btrfs: cargo test --test integration -- --ignored btrfs"]
 async fn a_node_starts_on_btrfs_although_the_disk_is_full() {
     let dir = tempfile::tempdir().expect("a directory");
     let (image, at) = (dir.path().join("image"), dir.path().join("disk"));
@@ -196,7 +196,7 @@ async fn a_node_starts_on_btrfs_although_the_disk_is_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
+#[ignore = "mounts file systems, needs root: cargo test --test integration -- --ignored full_disk"]
 async fn a_backup_or_a_restore_to_a_full_disk_fails_clearly_and_leaves_nothing() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
@@ -226,7 +226,7 @@ async fn a_backup_or_a_restore_to_a_full_disk_fails_clearly_and_leaves_nothing()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
+#[ignore = "mounts file systems, needs root: cargo test --test integration -- --ignored full_disk"]
 async fn a_follower_with_a_full_disk_serves_no_watch_until_it_has_caught_up() {
     let mut cluster = Cluster::new(3);
     let disk = SmallDisk::mount(&cluster.nodes[2].data_dir.with_extension("disk"), "size=8m");

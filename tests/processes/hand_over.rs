@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::disk_full::SmallDisk;
+use crate::processes::disk_full::SmallDisk;
 use crate::support::{Cluster, TIMEOUT, pause, run};
 
 fn endpoints(cluster: &Cluster) -> Vec<String> {
@@ -245,7 +245,7 @@ async fn a_node_that_stops_is_not_ready_while_it_hands_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
+#[ignore = "mounts file systems, needs root: cargo test --test integration -- --ignored full_disk"]
 async fn a_leader_with_a_full_disk_hands_over_to_one_with_space() {
     let mut cluster = Cluster::new(3);
     let small = SmallDisk::mount(&cluster.nodes[0].data_dir.with_extension("disk"), "size=8m");

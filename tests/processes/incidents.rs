@@ -6,7 +6,7 @@ use std::process::Command;
 
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType, date_time_ymd};
 
-use crate::supervisor::{Supervisor, six_ports};
+use crate::processes::supervisor::{Supervisor, six_ports};
 use crate::support::{Cluster, TIMEOUT, pause, program, run};
 use tokio::time::Instant;
 
@@ -128,7 +128,7 @@ async fn an_expired_renewal_is_named_and_the_node_keeps_serving() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs strace: cargo test --test processes -- --ignored slow_disk"]
+#[ignore = "needs strace: cargo test --test integration -- --ignored slow_disk"]
 async fn a_slow_disk_is_found_by_the_log_the_status_and_the_doctor() {
     let slowly = || {
         let mut command = Command::new("strace");

@@ -1,6 +1,6 @@
 //! Lock fencing: holders are paused (SIGSTOP) until their lease expires, while their commands keep writing.
 //!
-//! `LOGRAFT_STOPPED_HOLDERS=200 cargo test --test processes stopped -- --nocapture` is the long run.
+//! `LOGRAFT_STOPPED_HOLDERS=200 cargo test --test integration stopped_for_too_long -- --nocapture` is the long run.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

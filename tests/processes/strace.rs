@@ -106,7 +106,7 @@ fn the_checker_detects_a_response_that_precedes_its_flushes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs strace: cargo test --test processes -- --ignored strace"]
+#[ignore = "needs strace: cargo test --test integration -- --ignored strace"]
 async fn no_set_is_answered_before_a_majority_has_flushed_it() {
     let mut cluster = Cluster::new(3);
     for node in &mut cluster.nodes {
@@ -158,7 +158,7 @@ async fn finished_trace(path: &std::path::Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs strace: cargo test --test processes -- --ignored strace"]
+#[ignore = "needs strace: cargo test --test integration -- --ignored strace"]
 async fn a_node_that_waits_for_its_disk_logs_it_and_exits_at_a_second_signal() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];

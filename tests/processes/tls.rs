@@ -10,8 +10,8 @@ use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
-use crate::members::peer_url_of;
-use crate::supervisor::{Supervisor, six_ports};
+use crate::processes::members::peer_url_of;
+use crate::processes::supervisor::{Supervisor, six_ports};
 use crate::support::{Cluster, Node, TIMEOUT, pause, program, run};
 
 /// A client's TLS files: the CA certificate in `trusted`, and the certificate and key for `name` in `own`.

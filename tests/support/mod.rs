@@ -2,8 +2,10 @@
 
 #![allow(dead_code, reason = "each test target uses only part of this module")]
 
-mod copy;
+pub(crate) mod balancer;
+pub(crate) mod copy;
 pub(crate) mod ports;
+pub(crate) mod servers;
 mod watchers;
 
 use std::path::{Path, PathBuf};

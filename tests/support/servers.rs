@@ -10,7 +10,7 @@ use lograft::server::{Server, bootstrap_directory};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::ports::free_ports;
+use super::ports::free_ports;
 
 /// After this time a test fails instead of hanging.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,7 +3,7 @@
 use lograft::proto::v1;
 
 use super::{Client, PROTOCOLS};
-use crate::call::call;
+use crate::api::call::call;
 
 impl Client {
     /// Runs an undo, and returns all of its responses.

@@ -3,9 +3,9 @@
 use lograft::proto::v1;
 
 use super::{Client, PROTOCOLS};
-use crate::call::call;
-use crate::endpoint::Responses;
-use crate::watches::resumed;
+use crate::api::call::call;
+use crate::api::endpoint::Responses;
+use crate::api::watches::resumed;
 
 async fn next(watch: &mut Responses) -> v1::WatchResponse {
     let response: v1::WatchResponse =

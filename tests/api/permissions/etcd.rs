@@ -6,7 +6,7 @@ use super::{
     ANY_USER, BACKUP, Case, LEASE, METADATA, Needs, OPERATE, OTHER_KEYS, READS, READS_AND_WRITES,
     UNOWNED_LEASES, WRITE, WRITES, case,
 };
-use crate::call::product;
+use crate::api::call::product;
 
 const KEY: &str = "key:'k/key'";
 const RANGE: &str = "key:'k/a' range_end:'k/z'";

@@ -6,10 +6,10 @@ use tokio::sync::Notify;
 use tonic::Code;
 
 use super::RESET;
-use crate::call::{Call, Protocol, call, product};
-use crate::cluster::Cluster;
-use crate::endpoint::{Endpoint, code};
-use crate::model::LEASE;
+use crate::api::call::{Call, Protocol, call, product};
+use crate::api::cluster::Cluster;
+use crate::api::endpoint::{Endpoint, code};
+use crate::api::model::LEASE;
 
 /// The error after which etcd's Go client sends a write again.
 const NO_CONNECTION: &str = "there is no connection available";

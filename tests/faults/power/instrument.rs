@@ -18,7 +18,7 @@ fn sync_directory(path: &Path) {
 }
 
 #[test]
-#[ignore = "loop devices and mounts, needs root: cargo test --test faults power -- --ignored instrument"]
+#[ignore = "loop devices and mounts, needs root: cargo test --test integration power::instrument -- --ignored"]
 fn instrument_a_cut_loses_what_was_not_flushed_and_keeps_what_was() {
     let directory = Directory::make();
     for kind in KINDS {
@@ -51,7 +51,7 @@ fn instrument_a_cut_loses_what_was_not_flushed_and_keeps_what_was() {
 }
 
 #[test]
-#[ignore = "loop devices and mounts, needs root: cargo test --test faults power -- --ignored instrument"]
+#[ignore = "loop devices and mounts, needs root: cargo test --test integration power::instrument -- --ignored"]
 fn instrument_a_full_disk_has_no_space_until_it_is_freed() {
     let directory = Directory::make();
     for kind in KINDS {
@@ -68,7 +68,7 @@ fn instrument_a_full_disk_has_no_space_until_it_is_freed() {
 }
 
 #[test]
-#[ignore = "loop devices and mounts, needs root: cargo test --test faults power -- --ignored instrument"]
+#[ignore = "loop devices and mounts, needs root: cargo test --test integration power::instrument -- --ignored"]
 fn instrument_a_frozen_disk_lets_writers_wait_until_it_thaws() {
     let directory = Directory::make();
     for kind in KINDS {

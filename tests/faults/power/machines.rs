@@ -3,11 +3,11 @@
 use lograft::proto::v1;
 
 use super::disks::{Directory, FileSystem, LoopDisk};
-use crate::bench::Bench;
-use crate::check::{Kind, Verdict};
-use crate::history::Operation;
-use crate::snapshots::Files;
-use crate::workload::{Plan, Workload};
+use crate::faults::bench::Bench;
+use crate::faults::check::{Kind, Verdict};
+use crate::faults::history::Operation;
+use crate::faults::snapshots::Files;
+use crate::faults::workload::{Plan, Workload};
 
 /// The smallest segments that hold the largest value, so the log rolls over often and soon hits a full disk.
 pub(crate) const SMALL_SEGMENTS: &str = "--max-segment-bytes=256KiB";

@@ -1,10 +1,10 @@
 //! Real file systems that fail: they lose power, fill up or freeze under nodes that run as processes.
 //!
 //! ```text
-//! cargo test --test faults power -- --ignored --nocapture                    a few rounds; needs root, loop devices
+//! cargo test --test integration power:: -- --ignored --nocapture             a few rounds; needs root, loop devices
 //! LOGRAFT_POWER_CUTS=60 LOGRAFT_FULL_DISKS=10 LOGRAFT_FREEZES=10 \
-//!     cargo test --test faults power -- --ignored --nocapture                the long run
-//! LOGRAFT_POWER_SEED=7 cargo test --test faults power -- --ignored           another plan
+//!     cargo test --test integration power:: -- --ignored --nocapture         the long run
+//! LOGRAFT_POWER_SEED=7 cargo test --test integration power:: -- --ignored    another plan
 //! ```
 //!
 //! Each of three nodes has its own ext4 or XFS file system on a loop device. Clients run throughout, and their
@@ -17,10 +17,10 @@ mod full;
 mod instrument;
 mod machines;
 
-use crate::setting;
+use crate::faults::setting;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "loop devices and mounts, needs root: cargo test --test faults power -- --ignored --nocapture"]
+#[ignore = "loop devices and mounts, needs root: cargo test --test integration power:: -- --ignored --nocapture"]
 async fn disks_that_fail_lose_no_acknowledged_write() {
     let seed = setting("LOGRAFT_POWER_SEED").unwrap_or(1);
     let (wanted, full_disks) =

@@ -7,9 +7,6 @@
 mod client;
 mod differences;
 mod generate;
-#[path = "../support/ports.rs"]
-#[allow(dead_code, reason = "shared with other test targets")]
-mod ports;
 mod sequence;
 mod server;
 mod transcript;

@@ -1,11 +1,6 @@
 //! In-process tests of a three-node cluster over loopback: every request through every node, pagination, leader loss,
 //! large values, hand-written appends, membership changes, snapshot installation, watches, leases, and tracing.
 
-#[path = "../support/copy.rs"]
-mod copy;
-#[path = "../support/ports.rs"]
-mod ports;
-
 mod by_hand;
 mod examples;
 mod http;

@@ -2,11 +2,6 @@
 //! corrupt or full disks, refused startup, supervision, freezes and flush tracing. They also cover clients that are
 //! malicious, numerous, idle or slow, and lock holders that are paused.
 
-#[path = "../support/balancer.rs"]
-mod balancer;
-#[path = "../support/mod.rs"]
-mod support;
-
 mod attacks;
 mod auth;
 mod backup;

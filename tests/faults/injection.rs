@@ -11,8 +11,8 @@ use lograft_fuzzing::chance::Chance;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
-use crate::bench::Bench;
-use crate::links::Gate;
+use crate::faults::bench::Bench;
+use crate::faults::links::Gate;
 use crate::support::{TIMEOUT, pause};
 
 /// How long links stay cut and nodes frozen, in milliseconds. Nodes wait 1000 to 1500 ms for a leader before

@@ -2,10 +2,10 @@
 //! under client load. A third-party checker verifies that the clients' histories are linearizable.
 //!
 //! ```text
-//! cargo test --test faults                                                   a few rounds
+//! cargo test --test integration faults::                                     a few rounds
 //! LOGRAFT_FAULT_ROUNDS=45 LOGRAFT_FAULT_NODES=both LOGRAFT_FAULT_OPERATIONS=300000 \
-//!     cargo test --test faults -- --nocapture                                the long run: five minutes
-//! LOGRAFT_FAULT_SEED=7 cargo test --test faults                              another plan
+//!     cargo test --test integration faults:: -- --nocapture                  the long run: five minutes
+//! LOGRAFT_FAULT_SEED=7 cargo test --test integration faults::                another plan
 //! ```
 //!
 //! Throughout, nodes write snapshots and compact their logs, so a node that was down may need a snapshot to catch up.
@@ -15,16 +15,13 @@
 //! must never have had two holders. The seed determines the plan (which fault, when, on which node, for how long, and
 //! the requests), but not how the processes react.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod bench;
 mod check;
 mod checker;
-mod faults;
 mod gates;
 mod history;
 mod holders;
+mod injection;
 mod links;
 mod liveness;
 mod power;

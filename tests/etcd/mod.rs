@@ -1,10 +1,5 @@
 //! etcd's v3 API, through the client port of clusters in this process.
 
-#[path = "../support/ports.rs"]
-mod ports;
-#[path = "../support/servers.rs"]
-mod servers;
-
 mod auth;
 mod authority;
 mod client;

@@ -3,11 +3,6 @@
 //! Cases are requests in protobuf's text format. [`coverage`] compares them with the descriptors, so a new method or
 //! field fails a test until a case uses it. Assertions are on codes, metadata and effects, never on error messages.
 
-#[path = "../support/ports.rs"]
-mod ports;
-#[path = "../support/servers.rs"]
-mod servers;
-
 mod browse;
 mod call;
 mod cluster;

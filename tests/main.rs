@@ -1,0 +1,14 @@
+//! The integration tests. They form one executable, so that they are linked once, and tests that wait run alongside
+//! tests that compute. A filter selects a suite: `cargo test --test integration processes::`.
+//!
+//! All tests share this process: none may change its environment, working directory or signal handlers.
+
+mod api;
+mod cli;
+mod cluster;
+mod etcd;
+mod etcd_differential;
+mod faults;
+mod processes;
+mod support;
+mod tidy;
