@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use lograft_server::ca::{self, ADMIN, CertificateAuthority, Folders, Pair, VALID_DAYS, days};
 
 use super::exit::{Code, Failure};
 use super::output;
-use crate::cli::ca::{self, ADMIN, CertificateAuthority, Folders, Pair, VALID_DAYS, days};
 use lograft_types::check_name;
 
 pub(super) const CERT_NOTES: &str = "\

@@ -19,7 +19,6 @@ pub mod args;
 pub mod auth;
 mod backup;
 mod bench;
-pub mod ca;
 pub mod cert;
 mod cluster;
 pub mod color;

@@ -15,4 +15,4 @@ pub mod scripted_node;
 pub mod server;
 mod tls;
 
-pub use tls::reload;
+pub use tls::{ca, reload};

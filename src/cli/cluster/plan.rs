@@ -4,12 +4,12 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
+use lograft_server::ca::{self, ADMIN, CertificateAuthority, Pair};
 
 use super::super::exit::one_line;
 use super::super::output::quoted;
 use super::super::serve;
 use super::bootstrap::other_cluster;
-use crate::cli::ca::{self, ADMIN, CertificateAuthority, Pair};
 use crate::cli::command_line::{Cli, CliCommand, ClusterArgs};
 use lograft_client::TlsFiles;
 use lograft_config::ServerConfig;

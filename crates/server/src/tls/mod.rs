@@ -11,6 +11,7 @@
 //! Session resumption is disabled: each connection needs a currently valid certificate, and is closed when it expires
 //! ([`Tls::wait_until_invalid`]).
 
+pub mod ca;
 mod certificate;
 mod member;
 pub mod reload;

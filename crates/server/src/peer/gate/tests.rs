@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use lograft::cli::ca::{CertificateAuthority, Pair, params};
 use lograft_node::limits::Limits;
 use lograft_node::{Event, Refusal};
 use lograft_types::{ClusterId, LogIndex, Member, NodeId};
@@ -19,6 +18,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::*;
+use crate::ca::{CertificateAuthority, Pair, params};
 use crate::peer::join::{Caller, JoiningNode, JoiningNodeService};
 use crate::peer::testing::{self, IDENTITY, TIMEOUT};
 use crate::peer::wire::PROTOCOL;

@@ -157,6 +157,7 @@ impl Folders {
     }
 }
 
+/// Converts a number of days to a duration.
 pub fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 24 * 60 * 60)
 }
@@ -171,7 +172,9 @@ pub struct CertificateAuthority {
 /// The paths of a certificate and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pair {
+    /// The certificate, in PEM format.
     pub cert: PathBuf,
+    /// The private key, in PEM format.
     pub key: PathBuf,
 }
 
@@ -282,7 +285,7 @@ impl CertificateAuthority {
         self.issue(name, params)
     }
 
-    pub fn issue(&self, name: &str, mut params: CertificateParams) -> Result<Pair, String> {
+    pub(crate) fn issue(&self, name: &str, mut params: CertificateParams) -> Result<Pair, String> {
         if name == CA {
             return Err(format!("{CA:?} is reserved for the CA's files: choose another name"));
         }
@@ -368,7 +371,7 @@ fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 }
 
 /// Returns the certificate's subject alternative names (SANs); empty if the file does not exist.
-pub fn alternative_names(cert: &Path) -> Result<Vec<SanType>, String> {
+pub(crate) fn alternative_names(cert: &Path) -> Result<Vec<SanType>, String> {
     if !cert.exists() {
         return Ok(Vec::new());
     }
@@ -395,7 +398,7 @@ fn new_key() -> KeyPair {
     KeyPair::generate().expect("the system's random number generator should work")
 }
 
-pub fn params(common_name: &str, valid: Duration) -> CertificateParams {
+pub(crate) fn params(common_name: &str, valid: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, common_name);
