@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join3;
-use lograft::client::v1::change_auth_request::Change;
-use lograft::client::{Error, Options, RawClient, token, v1};
+use lograft_client::v1::change_auth_request::Change;
+use lograft_client::{Error, Options, RawClient, token, v1};
 use lograft_fuzzing::chance::Chance;
 use tokio::time::timeout;
 

@@ -18,11 +18,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
-use lograft::client::{Options, RawClient, TlsFiles, tls};
-use lograft::net::{self, Duplex};
-use lograft::proto::v1;
-use lograft::proto::v1::raft_client::RaftClient;
+use lograft_client::{Options, RawClient, TlsFiles, tls};
 use lograft_fuzzing::chance::Chance;
+use lograft_net::Duplex;
+use lograft_proto::v1;
+use lograft_proto::v1::raft_client::RaftClient;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     PKCS_ED25519,
@@ -146,14 +146,18 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
         let connector = connector.clone();
         async move {
             let stream = connector
-                .connect("n1".try_into().expect("n1 is a valid server name"), net::connect(address).await?)
+                .connect(
+                    "n1".try_into().expect("n1 is a valid server name"),
+                    lograft_net::connect(address).await?,
+                )
                 .await?;
             Ok(Box::new(stream) as Box<dyn Duplex>)
         }
         .boxed()
     };
     cluster.wait("n1 answers or refuses", async move {
-        let Ok(channel) = net::channel(Endpoint::from_static("http://n1"), Box::new(connect)).await else {
+        let Ok(channel) = lograft_net::channel(Endpoint::from_static("http://n1"), Box::new(connect)).await
+        else {
             return false;
         };
         RaftClient::new(channel).request_vote(vote).await.is_ok()

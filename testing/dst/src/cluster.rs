@@ -7,14 +7,14 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft::actor::{ActorEnd, NodeHandle, RequestOptions};
-use lograft::client::{Options, RawClient, TlsFiles};
-use lograft::config::{Layers, ServerConfig};
-use lograft::server::{Server, StartError};
+use lograft_actor::{ActorEnd, NodeHandle, RequestOptions};
+use lograft_client::{Options, RawClient, TlsFiles};
+use lograft_config::{Layers, ServerConfig};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::Command;
 use lograft_mem_os::MemOs;
 use lograft_node::{ClientRequest, HaltReason, Limits, RoleName, Status};
+use lograft_server::server::{Server, StartError};
 use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
 use tokio::sync::oneshot;
 

@@ -7,7 +7,7 @@ use std::thread;
 
 use clap::ValueEnum;
 use futures_util::future::join_all;
-use lograft::client::RawClient;
+use lograft_client::RawClient;
 use lograft_node::Limits;
 use tracing::Level;
 
@@ -77,7 +77,7 @@ fn load(cluster: &mut Cluster, connections: &[RawClient], operation: Operation) 
                     Operation::Get => drop(connection.get(get_request(&key)).await?),
                 }
             }
-            Ok::<_, lograft::client::Error>(())
+            Ok::<_, lograft_client::Error>(())
         }
     };
     let ended = cluster.wait("the load", join_all((0..CLIENTS).map(client)))?;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lograft::client::v1;
-use lograft::net::{self, Stream};
+use lograft_client::v1;
+use lograft_net::Stream;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
@@ -29,7 +29,7 @@ pub(crate) async fn send(endpoint: &str, request: &str, headers: &[String], body
     );
     let mut stream = timeout(
         Duration::from_secs(1),
-        net::connect(endpoint.parse().expect("the endpoint is a valid address")),
+        lograft_net::connect(endpoint.parse().expect("the endpoint is a valid address")),
     )
     .await
     .ok()?
@@ -63,7 +63,7 @@ impl Response {
     }
 
     pub(crate) fn is_not_applied(&self) -> bool {
-        self.headers.get(lograft::client::OUTCOME).is_some_and(|outcome| outcome == "not-applied")
+        self.headers.get(lograft_client::OUTCOME).is_some_and(|outcome| outcome == "not-applied")
     }
 
     /// Reads a body in Prometheus's text format up to the metric `name`, and returns its value.

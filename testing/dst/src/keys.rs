@@ -22,9 +22,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lograft::client::v1::op::Op;
-use lograft::client::v1::op_result::Result as OpResult;
-use lograft::client::{Options, RawClient, v1};
+use lograft_client::v1::op::Op;
+use lograft_client::v1::op_result::Result as OpResult;
+use lograft_client::{Options, RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 
 use crate::cluster::Cluster;

@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lograft::client::{RawClient, v1};
+use lograft_client::{RawClient, v1};
 
 /// How long the cluster may take to recover after the faults have ended.
 const RECOVERY: Duration = Duration::from_secs(60);

@@ -11,8 +11,8 @@ mod restore;
 
 use std::time::Duration;
 
-use lograft::client::v1;
-use lograft::client::v1::member_change::Change;
+use lograft_client::v1;
+use lograft_client::v1::member_change::Change;
 use lograft_fuzzing::chance::Chance;
 use lograft_node::Status;
 

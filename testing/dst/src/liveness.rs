@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use lograft::client::{Options, RawClient};
+use lograft_client::{Options, RawClient};
 use lograft_fuzzing::chance::Chance;
 use lograft_node::{Limits, RoleName};
 use lograft_types::Term;

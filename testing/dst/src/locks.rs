@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft::client::{Client, Error, Lock, RawClient, v1};
+use lograft_client::{Client, Error, Lock, RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 use tokio::time::{Instant, timeout};
 

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lograft::net::{self, Accept, Connection, Stream};
 use lograft_fuzzing::chance::Chance;
+use lograft_net::{Accept, Connection, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub use profile::{Path, Profile};
@@ -338,7 +338,7 @@ impl Network {
     }
 }
 
-impl net::Network for Network {
+impl lograft_net::Network for Network {
     fn lookup(&self, authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let state = self.state();
         let (name, port) = authority.rsplit_once(':').expect("the authority has a port");

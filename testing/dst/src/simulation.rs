@@ -174,7 +174,7 @@ impl Simulation {
             World { now: Cell::new(Duration::ZERO), disks: Disks::new(seed), started: RefCell::default() };
         let world = Rc::new(world);
         host::simulate(Rc::clone(&world) as Rc<dyn Host>);
-        lograft::net::simulate(Rc::new(network.clone()));
+        lograft_net::simulate(Rc::new(network.clone()));
         Self { world, network, machines: Vec::new(), trace, chance: Chance::new(seed, 3) }
     }
 

@@ -1,8 +1,8 @@
 //! The kinds of request that require a permission, and a caller that sends them.
 
-use lograft::client::v1::change_auth_request::Change;
-use lograft::client::v1::op::Op;
-use lograft::client::{RawClient, v1};
+use lograft_client::v1::change_auth_request::Change;
+use lograft_client::v1::op::Op;
+use lograft_client::{RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 
 use super::OWN;

@@ -1,8 +1,8 @@
 //! Random requests in which exactly one part needs a permission that the user never has.
 
-use lograft::client::v1;
-use lograft::client::v1::compare::Operand;
-use lograft::client::v1::op::Op;
+use lograft_client::v1;
+use lograft_client::v1::compare::Operand;
+use lograft_client::v1::op::Op;
 use lograft_fuzzing::chance::Chance;
 use serde_json::Value;
 

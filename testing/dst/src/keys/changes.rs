@@ -1,6 +1,6 @@
 //! Checks the list of past changes that each node serves against the model.
 
-use lograft::client::{RawClient, v1};
+use lograft_client::{RawClient, v1};
 
 use super::model::History;
 use crate::cluster::Cluster;

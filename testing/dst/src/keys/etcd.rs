@@ -5,17 +5,17 @@ pub(super) mod watcher;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lograft::client::v1::compare::{Operand, Result as Relation};
-use lograft::client::v1::list_request::Sort;
-use lograft::client::v1::op::Op;
-use lograft::client::v1::op_result::Result as OpResult;
-use lograft::client::{OUTCOME, v1};
-use lograft::net::{self, Duplex};
-use lograft::proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use lograft::proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
-use lograft::proto::etcd::etcdserverpb::request_op::Request;
-use lograft::proto::etcd::etcdserverpb::response_op::Response;
-use lograft::proto::etcd::{etcdserverpb as pb, mvccpb};
+use lograft_client::v1::compare::{Operand, Result as Relation};
+use lograft_client::v1::list_request::Sort;
+use lograft_client::v1::op::Op;
+use lograft_client::v1::op_result::Result as OpResult;
+use lograft_client::{OUTCOME, v1};
+use lograft_net::Duplex;
+use lograft_proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use lograft_proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
+use lograft_proto::etcd::etcdserverpb::request_op::Request;
+use lograft_proto::etcd::etcdserverpb::response_op::Response;
+use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
 use tokio::time::timeout;
 use tonic::client::Grpc;
 use tonic::codegen::Bytes;
@@ -33,9 +33,11 @@ const TIMEOUT: Duration = Duration::from_secs(6);
 
 async fn connect(endpoint: &str) -> Option<Grpc<Channel>> {
     let address = endpoint.parse().expect("the endpoint is a valid address");
-    let dial = move || async move { Ok(Box::new(net::connect(address).await?) as Box<dyn Duplex>) }.boxed();
+    let dial =
+        move || async move { Ok(Box::new(lograft_net::connect(address).await?) as Box<dyn Duplex>) }.boxed();
     let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("the endpoint is valid");
-    let channel = timeout(Duration::from_secs(1), net::channel(endpoint, Box::new(dial))).await.ok()?.ok()?;
+    let channel =
+        timeout(Duration::from_secs(1), lograft_net::channel(endpoint, Box::new(dial))).await.ok()?.ok()?;
     let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
     grpc.ready().await.ok()?;
     Some(grpc)

@@ -1,11 +1,11 @@
 //! A reference implementation of each request on a map of keys, independent of the server's.
 #![expect(clippy::result_large_err, reason = "a refusal is an answer like any other")]
 
-use lograft::client::v1;
-use lograft::client::v1::compare::{Operand, Result as Relation};
-use lograft::client::v1::list_request::Sort;
-use lograft::client::v1::op::Op;
-use lograft::client::v1::op_result::Result as OpResult;
+use lograft_client::v1;
+use lograft_client::v1::compare::{Operand, Result as Relation};
+use lograft_client::v1::list_request::Sort;
+use lograft_client::v1::op::Op;
+use lograft_client::v1::op_result::Result as OpResult;
 
 use super::model::Answer;
 use super::requests::{MISSING_LEASE, Operation, is_in_range, is_listed};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use lograft::client::v1::op_result::Result as OpResult;
-use lograft::client::v1::{Event, KeyValue, SetResponse, event};
+use lograft_client::v1::op_result::Result as OpResult;
+use lograft_client::v1::{Event, KeyValue, SetResponse, event};
 
 use super::execution::execute;
 use super::requests::Operation;

@@ -1,8 +1,8 @@
 //! Random requests with every option of the key-value API.
 
-use lograft::client::v1;
-use lograft::client::v1::compare::Operand;
-use lograft::client::v1::op::Op;
+use lograft_client::v1;
+use lograft_client::v1::compare::Operand;
+use lograft_client::v1::op::Op;
 use lograft_fuzzing::chance::Chance;
 
 /// How many keys there are under a prefix.

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use lograft::client::v1::compare::{Operand, Result as Relation};
-use lograft::client::v1::op::Op;
-use lograft::client::v1::op_result::Result as OpResult;
-use lograft::client::{Error, FOUND_MOD_REVISION, RawClient, Reason, v1};
+use lograft_client::v1::compare::{Operand, Result as Relation};
+use lograft_client::v1::op::Op;
+use lograft_client::v1::op_result::Result as OpResult;
+use lograft_client::{Error, FOUND_MOD_REVISION, RawClient, Reason, v1};
 use serde_json::{Value, json};
 
 use super::model::Answer;

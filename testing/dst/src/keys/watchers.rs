@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lograft::client::v1::event::Type;
-use lograft::client::{RawClient, v1};
+use lograft_client::v1::event::Type;
+use lograft_client::{RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::Position;
 use serde_json::Value;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft::client::{Error, RawClient, v1};
+use lograft_client::{Error, RawClient, v1};
 use lograft_fuzzing::chance::Chance;
 
 use crate::cluster::Cluster;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lograft::client::v1;
-use lograft::client::v1::member_change::Change;
+use lograft_client::v1;
+use lograft_client::v1::member_change::Change;
 use lograft_types::level;
 
 use super::Lifecycle;

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use lograft::client::v1::change_auth_request::Change;
-use lograft::client::{Client, Error, Mirror, RawClient, v1};
+use lograft_client::v1::change_auth_request::Change;
+use lograft_client::{Client, Error, Mirror, RawClient, v1};
 
 use super::ledger::get_at;
 use super::{Ledger, Lifecycle, WRITERS};
@@ -223,7 +223,7 @@ impl Lifecycle<'_> {
             if is_cut {
                 self.cluster.simulation.disk(&config.data_dir).stop_after(changes);
             }
-            let restored = lograft::backup::restore::restore(Path::new(BACKUP), &config, |_, _| ());
+            let restored = lograft_server::backup::restore::restore(Path::new(BACKUP), &config, |_, _| ());
             self.cluster.kill(node, !is_cut && self.chance.percent(50));
             match restored {
                 Ok(restored) => {

@@ -4,11 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::stream;
-use lograft::client::v1;
-use lograft::proto::etcd::etcdserverpb as pb;
-use lograft::proto::etcd::etcdserverpb::watch_request::RequestUnion;
-use lograft::proto::etcd::mvccpb::event::EventType;
+use lograft_client::v1;
 use lograft_fuzzing::chance::Chance;
+use lograft_proto::etcd::etcdserverpb as pb;
+use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use lograft_proto::etcd::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::codegen::http::uri::PathAndQuery;
