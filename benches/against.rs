@@ -33,10 +33,11 @@ use std::time::Duration;
 use clap::Parser;
 use lograft::bench::{Load, Plan};
 use lograft::client::RawClient;
+use lograft_harness::process;
 
 use bare::BareClient;
 use support::etcd::Etcd;
-use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib, start, url_flags};
+use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib};
 
 /// The load generator uses as much CPU as the leader, so it uses the same allocator as `lograft bench`.
 #[global_allocator]
@@ -145,7 +146,7 @@ impl Usage {
     fn sample(cluster: &Cluster) -> Vec<Self> {
         let usage =
             |node| Self { cpu_us: cpu_ticks(node) as f64 * 10_000.0, written_bytes: written_bytes(node) };
-        cluster.nodes.iter().map(usage).collect()
+        cluster.processes.nodes.iter().map(usage).collect()
     }
 }
 
@@ -177,8 +178,8 @@ impl Costs {
 }
 
 /// Bytes that a process has caused to be written to the disk.
-fn written_bytes(node: &std::process::Child) -> f64 {
-    let io = std::fs::read_to_string(format!("/proc/{}/io", node.id())).unwrap_or_default();
+fn written_bytes(node: &process::Node) -> f64 {
+    let io = std::fs::read_to_string(format!("/proc/{}/io", node.pid().as_raw_nonzero())).unwrap_or_default();
     let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
     written.and_then(|bytes| bytes.parse().ok()).unwrap_or(f64::NAN)
 }
@@ -295,7 +296,7 @@ async fn print_idle_cpu<N: Node>(clusters: &[Cluster; 2], duration: Duration) {
         ready::<N>(&cluster.endpoints).await;
         let leader = leader::<N>(&cluster.endpoints).await;
         let at = cluster.endpoints.iter().position(|endpoint| *endpoint == leader).expect("the leader");
-        leaders.push(&cluster.nodes[at]);
+        leaders.push(&cluster.processes.nodes[at]);
     }
     let before = [0, 1].map(|side| cpu_ticks(leaders[side]));
     tokio::time::sleep(duration).await;
@@ -305,18 +306,15 @@ async fn print_idle_cpu<N: Node>(clusters: &[Cluster; 2], duration: Duration) {
 }
 
 /// Starts a cluster of Lograft or etcd.
-fn start_either(program: &Path, ports: u16) -> Cluster {
-    start(program, ports, |data, name, client, peer| {
-        let mut flags = url_flags(data, name, client, peer);
-        // Nothing compacts etcd's history during a run, so it could reach the default quota of 2 GiB.
-        flags.extend(program.ends_with("etcd").then(|| format!("--quota-backend-bytes={}", 8_u64 << 30)));
-        flags
-    })
+fn start_either(program: &Path) -> Cluster {
+    // Nothing compacts etcd's history during a run, so it could reach the default quota of 2 GiB.
+    let quota = program.ends_with("etcd").then(|| format!("--quota-backend-bytes={}", 8_u64 << 30));
+    Cluster::start(3, program, quota.as_slice())
 }
 
 /// Runs the comparison. `N` is the client for the sets and gets of both clusters.
 async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
-    let clusters = [start_either(&arguments.this, 24790), start_either(other, 24890)];
+    let clusters = [start_either(&arguments.this), start_either(other)];
     print_idle_cpu::<N>(&clusters, Duration::from_secs(2 * arguments.seconds)).await;
     for cluster in &clusters {
         fill::<N>(cluster, kinds, arguments.keys).await;
@@ -338,7 +336,8 @@ async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
         }
     }
     let memory = clusters.map(|cluster| {
-        let nodes: Vec<_> = cluster.nodes.iter().map(|node| format!("{:.0}", rss_anon_mib(node))).collect();
+        let nodes: Vec<_> =
+            cluster.processes.nodes.iter().map(|node| format!("{:.0}", rss_anon_mib(node))).collect();
         nodes.join(", ")
     });
     println!("\nAnonymous memory of the nodes at the end, MiB: {} / {}", memory[0], memory[1]);

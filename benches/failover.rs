@@ -15,11 +15,11 @@ use std::time::Duration;
 use clap::Parser;
 use lograft::bench::Target;
 use lograft::client::{Options, RawClient};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use support::{PROGRAM, leader, ready, start, url_flags};
+use support::{Cluster, PROGRAM, leader, ready};
 
 #[derive(Parser, Debug)]
 struct Arguments {
@@ -55,9 +55,7 @@ async fn write_past(client: RawClient, signalled: Arc<OnceLock<Instant>>) -> Dur
 
 /// The time until the first client is served again, and until the last one is.
 async fn round(arguments: &Arguments, signal: Signal) -> [Duration; 2] {
-    let cluster = start(&arguments.program, 24790, |data, name, client, peer| {
-        [url_flags(data, name, client, peer), arguments.flag.clone()].concat()
-    });
+    let cluster = Cluster::start(3, &arguments.program, &arguments.flag);
     ready::<RawClient>(&cluster.endpoints).await;
     let leader = leader::<RawClient>(&cluster.endpoints).await;
     let (signalled, mut clients) = (Arc::new(OnceLock::new()), JoinSet::new());
@@ -74,7 +72,7 @@ async fn round(arguments: &Arguments, signal: Signal) -> [Duration; 2] {
         .iter()
         .position(|endpoint| *endpoint == leader)
         .expect("the leader is among the endpoints");
-    kill_process(Pid::from_child(&cluster.nodes[at]), signal).expect("the leader runs");
+    cluster.processes.nodes[at].signal(signal);
     signalled.get_or_init(Instant::now);
     let mut times = clients.join_all().await;
     times.sort();

@@ -17,7 +17,7 @@ use clap::Parser;
 use lograft::client::RawClient;
 use tokio::time::Instant;
 
-use support::{PROGRAM, ready, start, url_flags};
+use support::{Cluster, PROGRAM, ready};
 
 #[derive(Parser, Debug)]
 struct Arguments {
@@ -35,9 +35,6 @@ struct Arguments {
     bench: bool,
 }
 
-/// The first of the cluster's ports.
-const PORTS: u16 = 24_790;
-
 /// Returns the file that an export of the keys should produce. Each `round` has different values.
 fn jsonl(arguments: &Arguments, round: u8) -> String {
     let line = |number: u32| {
@@ -52,7 +49,7 @@ fn jsonl(arguments: &Arguments, round: u8) -> String {
 #[tokio::main]
 async fn main() {
     let arguments = Arguments::parse();
-    let cluster = start(&arguments.this, PORTS, url_flags);
+    let cluster = Cluster::start(3, &arguments.this, &[]);
     ready::<RawClient>(&cluster.endpoints).await;
     let dir = tempfile::tempdir().expect("a directory");
     let timed = |name: &str, words: &[&str]| {

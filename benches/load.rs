@@ -16,7 +16,7 @@ use lograft::bench::{Load, Part, Plan};
 use lograft::client::RawClient;
 
 use support::etcd::Etcd;
-use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib, start, url_flags};
+use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib};
 
 #[derive(Parser, Debug)]
 struct Arguments {
@@ -66,12 +66,13 @@ fn row(name: &str, part: &Part) {
 }
 
 async fn memory_and_idle(name: &str, cluster: &Cluster) {
-    let memory: Vec<_> = cluster.nodes.iter().map(|node| format!("{:.1}", rss_anon_mib(node))).collect();
+    let memory: Vec<_> =
+        cluster.processes.nodes.iter().map(|node| format!("{:.1}", rss_anon_mib(node))).collect();
     tokio::time::sleep(Duration::from_secs(1)).await;
     let idle = Duration::from_secs(5);
-    let before: Vec<_> = cluster.nodes.iter().map(cpu_ticks).collect();
+    let before: Vec<_> = cluster.processes.nodes.iter().map(cpu_ticks).collect();
     tokio::time::sleep(idle).await;
-    let used = cluster.nodes.iter().zip(before).map(|(node, before)| cpu_ticks(node) - before);
+    let used = cluster.processes.nodes.iter().zip(before).map(|(node, before)| cpu_ticks(node) - before);
     let cpu_percents: Vec<_> =
         used.map(|ticks| format!("{:.1} %", ticks as f64 / idle.as_secs_f64())).collect();
     println!(
@@ -85,7 +86,7 @@ async fn memory_and_idle(name: &str, cluster: &Cluster) {
 async fn main() {
     let arguments = Arguments::parse();
     let lograft = {
-        let cluster = start(Path::new(PROGRAM), 24790, url_flags);
+        let cluster = Cluster::start(3, Path::new(PROGRAM), &[]);
         ready::<RawClient>(&cluster.endpoints).await;
         let leader = leader::<RawClient>(&cluster.endpoints).await;
         let direct = load::<RawClient>(&[leader], &arguments).await;
@@ -100,7 +101,7 @@ async fn main() {
         println!("etcd is not measured: install it (Debian: etcd-server) for the ratio");
         return;
     }
-    let cluster = start(etcd, 24890, url_flags);
+    let cluster = Cluster::start(3, etcd, &[]);
     ready::<Etcd>(&cluster.endpoints).await;
     let peer = load::<Etcd>(&[leader::<Etcd>(&cluster.endpoints).await], &arguments).await;
     row("etcd, at the leader", &peer);

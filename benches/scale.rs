@@ -21,7 +21,7 @@ use plotters::prelude::*;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use support::{Cluster, Node, PROGRAM, leader, per_second, ready, rss_anon_mib, start_nodes, url_flags};
+use support::{Cluster, Node, PROGRAM, leader, per_second, ready, rss_anon_mib};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -79,7 +79,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("|{}", "--:|".repeat(2 + COLUMNS.len()));
     let mut rows = Vec::new();
     for &nodes in &arguments.nodes {
-        let mut cluster = start_nodes(nodes, &arguments.this, 24790, url_flags);
+        let mut cluster = Cluster::start(nodes.into(), &arguments.this, &[]);
         ready::<RawClient>(&cluster.endpoints).await;
         for &keys in &arguments.keys {
             let figures = measure(&mut cluster, keys, Duration::from_secs(arguments.seconds)).await?;
@@ -114,7 +114,7 @@ async fn measure(
     let started = Instant::now();
     client.snapshot().await?;
     let snapshot_s = started.elapsed().as_secs_f64();
-    let memory_mib = rss_anon_mib(&cluster.nodes[follower]);
+    let memory_mib = rss_anon_mib(&cluster.processes.nodes[follower]);
 
     let started = cluster.restart(follower);
     while Target::get(&client, "changed".to_owned(), false).await.is_err() {

@@ -12,12 +12,12 @@
 //! It uses the program of the same build, `lograft bench` included. Machines are noisy: compare figures of one run.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, thread};
 
 use clap::Parser;
+use lograft_harness::process::{self, Node, run};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -36,84 +36,30 @@ struct Arguments {
     bench: bool,
 }
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_lograft");
 const NODES: usize = 3;
 /// The bytes of a key and its value.
 const PAIR_BYTES: u64 = 20 + 256;
 /// The longest wait for any step. After this time the benchmark fails instead of hanging.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The nodes of one cluster. Kills their processes when dropped.
-struct Cluster {
-    names: Vec<String>,
-    nodes: Vec<Option<Child>>,
-    base: u16,
-    data: PathBuf,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        (0..self.nodes.len()).for_each(|node| self.kill(node));
-    }
-}
+/// A cluster that is observed and loaded through the command line.
+struct Cluster(process::Cluster);
 
 impl Cluster {
-    fn new(data: &Path, base: u16, nodes: usize) -> Self {
-        let names = (1..=nodes).map(|node| format!("n{node}")).collect();
-        Self { names, nodes: (0..nodes).map(|_| None).collect(), base, data: data.to_owned() }
-    }
-
     fn client(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", usize::from(self.base) + 2 * node)
+        self.0.nodes[node].endpoint()
     }
 
-    fn members(&self) -> String {
-        let peer = |(node, name): (usize, &String)| format!("{name}=http://{}", self.peer(node));
-        self.names.iter().enumerate().map(peer).collect::<Vec<_>>().join(",")
-    }
-
-    fn peer(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", usize::from(self.base) + 2 * node + 1)
-    }
-
-    fn dir(&self, node: usize) -> PathBuf {
-        self.data.join(format!("{}.lograft", self.names[node]))
-    }
-
-    fn start(&mut self, node: usize) {
-        let (client, peer) = (format!("http://{}", self.client(node)), format!("http://{}", self.peer(node)));
-        let log = fs::File::options().create(true).append(true).open(self.data.join("nodes.log"));
-        let log = log.expect("a file for the nodes' log lines");
-        let child = Command::new(PROGRAM)
-            .arg("serve")
-            .arg(format!("--name={}", self.names[node]))
-            .arg(format!("--data-dir={}", self.dir(node).display()))
-            .arg(format!("--initial-cluster={}", self.members()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn();
-        self.nodes[node] = Some(child.expect("the node starts"));
+    fn dir(&self, node: usize) -> &Path {
+        &self.0.nodes[node].data_dir
     }
 
     fn start_all(&mut self) {
-        (0..self.nodes.len()).for_each(|node| self.start(node));
-    }
-
-    /// Kills a node as a crash would: its process gets no chance to clean up.
-    fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.nodes[node].take() {
-            // The process may have exited already.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.0.nodes.iter_mut().for_each(Node::start);
     }
 
     fn kill_all(&mut self) {
-        (0..self.nodes.len()).for_each(|node| self.kill(node));
+        self.0.nodes.iter_mut().for_each(Node::kill);
     }
 
     fn status(&self, node: usize) -> Option<Value> {
@@ -128,17 +74,9 @@ impl Cluster {
 
     fn leader(&self) -> usize {
         until("there is a leader", || {
-            (0..self.nodes.len())
+            (0..self.0.nodes.len())
                 .find(|&node| self.status(node).is_some_and(|status| status["role"] == "leader"))
         })
-    }
-
-    /// Anonymous memory of a node's process, in bytes.
-    fn memory(&self, node: usize) -> u64 {
-        let id = self.nodes[node].as_ref().expect("the node runs").id();
-        let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-        line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
     }
 
     /// The size of a data directory in bytes, and how much of that is an unfinished snapshot.
@@ -153,13 +91,13 @@ impl Cluster {
     }
 
     fn is_writing(&self) -> bool {
-        (0..self.nodes.len()).any(|node| self.disk(node).1 > 0)
+        (0..self.0.nodes.len()).any(|node| self.disk(node).1 > 0)
     }
 
     /// Waits until the data directories are unchanged for two seconds. By then, nodes have deleted the files that a new
     /// snapshot supersedes.
     fn rest(&self) {
-        let files = || (0..self.nodes.len()).map(|node| self.disk(node)).collect::<Vec<_>>();
+        let files = || (0..self.0.nodes.len()).map(|node| self.disk(node)).collect::<Vec<_>>();
         until("the data directories stop changing", || {
             let before = files();
             thread::sleep(Duration::from_secs(2));
@@ -171,14 +109,14 @@ impl Cluster {
     fn settle(&self) {
         until("all nodes have applied the same index", || {
             let applied: Vec<u64> =
-                (0..self.nodes.len()).map(|node| self.number(node, "applied_index")).collect();
+                (0..self.0.nodes.len()).map(|node| self.number(node, "applied_index")).collect();
             let same = applied.iter().all(|index| *index == applied[0] && *index > 0);
             (same && !self.is_writing()).then_some(())
         });
     }
 
     fn endpoints(&self) -> String {
-        (0..self.nodes.len()).map(|node| self.client(node)).collect::<Vec<_>>().join(",")
+        self.0.endpoints().join(",")
     }
 
     /// Runs `lograft bench` and returns its measurements.
@@ -199,12 +137,8 @@ impl Cluster {
 }
 
 fn lograft(arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new(PROGRAM).args(arguments).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| error.to_string())?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    Err(String::from_utf8_lossy(&output.stderr).into_owned())
+    let (code, output, errors) = run(arguments);
+    if code == 0 { Ok(output) } else { Err(errors) }
 }
 
 /// Waits until `condition` returns something.
@@ -334,11 +268,10 @@ fn time_to_serve(cluster: &mut Cluster) -> f64 {
     begun.elapsed().as_secs_f64()
 }
 
-fn start(cluster: &mut Cluster, arguments: &Arguments, data: &Path) {
+fn start(cluster: &mut Cluster, arguments: &Arguments) {
     let tail = arguments.keys / 10;
     let rounds = arguments.rounds.min(5);
-    let mut alone = Cluster::new(data, cluster.base + 40, 1);
-    alone.names = vec!["alone".to_owned()];
+    let mut alone = Cluster(process::Cluster::new(1));
     alone.start_all();
     alone.fill(arguments.keys);
     lograft(&["snapshot", "--endpoints", &alone.client(0)]).expect("the snapshot is written");
@@ -371,7 +304,7 @@ fn start(cluster: &mut Cluster, arguments: &Arguments, data: &Path) {
 fn memory(cluster: &Cluster, arguments: &Arguments) {
     let leader = cluster.leader();
     cluster.settle();
-    let before = cluster.memory(leader);
+    let before = cluster.0.nodes[leader].anonymous_bytes();
     let overwrites = (arguments.keys * 3 / 10).to_string();
     let keys = arguments.keys.to_string();
     let endpoint = cluster.client(leader);
@@ -388,7 +321,7 @@ fn memory(cluster: &Cluster, arguments: &Arguments) {
             )
         });
         while !load.is_finished() {
-            peak = peak.max(cluster.memory(leader));
+            peak = peak.max(cluster.0.nodes[leader].anonymous_bytes());
             thread::sleep(Duration::from_millis(50));
         }
     });
@@ -415,14 +348,14 @@ fn away(cluster: &mut Cluster, arguments: &Arguments) {
         let follower = (leader + 1) % NODES;
         let term = cluster.number(leader, "term");
         let had = cluster.number(follower, "applied_index");
-        cluster.kill(follower);
+        cluster.0.nodes[follower].kill();
         let endpoint = cluster.client(leader);
         let seed = (2000 + round).to_string();
         cluster.load(&endpoint, &["--fill", &keys, "--seed", &seed, "--clients", "256"]);
         // The leader's log no longer holds the entry that the follower needs next.
         by_file += u32::from(cluster.number(leader, "first_index") > had + 1);
         let begun = Instant::now();
-        cluster.start(follower);
+        cluster.0.nodes[follower].start();
         // The follower restarts under full load.
         let load = thread::scope(|scope| {
             let load = scope.spawn(|| {
@@ -481,11 +414,17 @@ fn backup(cluster: &mut Cluster, arguments: &Arguments, data: &Path) {
     let begun = Instant::now();
     for node in 0..NODES {
         let dir = cluster.dir(node);
-        let members = cluster.members();
-        let arguments =
-            ["restore", path, "--data-dir", dir.to_str().expect("text"), "--name", &cluster.names[node]];
+        let members = &cluster.0.nodes[node].members;
+        let arguments = [
+            "restore",
+            path,
+            "--data-dir",
+            dir.to_str().expect("text"),
+            "--name",
+            &cluster.0.nodes[node].name,
+        ];
         let mut all = arguments.to_vec();
-        all.extend(["--initial-cluster", &members]);
+        all.extend(["--initial-cluster", members]);
         lograft(&all).expect("the backup is restored");
     }
     let restored = begun.elapsed().as_secs_f64();
@@ -516,7 +455,7 @@ fn main() {
     let arguments = Arguments::parse();
     let wanted = |part: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == part);
     let data = tempfile::tempdir().expect("a directory for the data");
-    let mut cluster = Cluster::new(data.path(), 24_790, NODES);
+    let mut cluster = Cluster(process::Cluster::new(NODES));
     cluster.start_all();
     let begun = Instant::now();
     cluster.fill(arguments.keys);
@@ -532,7 +471,7 @@ fn main() {
         disk(&cluster, &arguments);
     }
     if wanted("start") {
-        start(&mut cluster, &arguments, data.path());
+        start(&mut cluster, &arguments);
     }
     if wanted("away") {
         away(&mut cluster, &arguments);

@@ -13,7 +13,6 @@
 //! The clients run in this process and share the CPUs with the nodes. Compare figures only within one run.
 
 use std::collections::BTreeMap;
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,6 +23,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
+use lograft_harness::process::Cluster;
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -51,63 +51,10 @@ struct Arguments {
     bench: bool,
 }
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_lograft");
-const PORT: u16 = 24_990;
 /// Sets in flight while keys are filled in.
 const WRITERS: usize = 256;
 /// The longest wait for any step. After this time the benchmark fails instead of hanging.
 const TIMEOUT: Duration = Duration::from_secs(180);
-
-/// `lograft cluster` with its nodes. It stops when this is dropped.
-struct Cluster {
-    process: Child,
-    endpoints: Vec<String>,
-    _data: tempfile::TempDir,
-}
-
-impl Cluster {
-    async fn start(nodes: u16) -> Self {
-        let data = tempfile::tempdir().expect("a directory for the data");
-        let program = std::env::var_os("LOGRAFT").unwrap_or_else(|| PROGRAM.into());
-        let process = Command::new(program)
-            .args(["cluster", &format!("--nodes={nodes}"), &format!("--base-client-port={PORT}")])
-            .arg(format!("--data-dir={}", data.path().display()))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("the cluster starts");
-        let endpoints = (0..nodes).map(|node| format!("127.0.0.1:{}", PORT + 2 * node)).collect();
-        let cluster = Self { process, endpoints, _data: data };
-        for endpoint in &cluster.endpoints {
-            let (client, begun) = (client(endpoint), Instant::now());
-            while client.set(set("ready", "yes".to_owned())).await.is_err() {
-                assert!(begun.elapsed() < TIMEOUT, "{endpoint} never serves");
-                sleep(Duration::from_millis(50)).await;
-            }
-        }
-        cluster
-    }
-
-    /// Anonymous memory of the first node, in bytes.
-    fn memory(&self) -> u64 {
-        let id = self.process.id();
-        let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).expect("it runs");
-        let node = children.split_whitespace().next().expect("a node");
-        let status = std::fs::read_to_string(format!("/proc/{node}/status")).expect("it runs");
-        let line =
-            status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("/proc reports RssAnon");
-        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let pid = rustix::process::Pid::from_child(&self.process);
-        // The process may have exited already.
-        let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-        let _ = self.process.wait();
-    }
-}
 
 fn client(endpoint: &str) -> Arc<RawClient> {
     let options = Options { endpoints: vec![endpoint.to_owned()], ..Options::default() };
@@ -141,10 +88,10 @@ async fn memory() {
     const CONNECTIONS: u64 = 20;
     const EACH: u64 = 500;
     let cluster = Cluster::start(1).await;
-    let (received, before) = (Arc::new(AtomicU64::new(0)), cluster.memory());
-    let (mut watches, writer) = (JoinSet::new(), client(&cluster.endpoints[0]));
+    let (received, before) = (Arc::new(AtomicU64::new(0)), cluster.nodes[0].anonymous_bytes());
+    let (mut watches, writer) = (JoinSet::new(), client(&cluster.nodes[0].endpoint()));
     for connection in 0..CONNECTIONS {
-        let client = client(&cluster.endpoints[0]);
+        let client = client(&cluster.nodes[0].endpoint());
         for number in 0..EACH {
             let (client, received) = (Arc::clone(&client), Arc::clone(&received));
             let key = format!("bench/{:014}", connection * EACH + number);
@@ -159,10 +106,10 @@ async fn memory() {
     }
     let all = CONNECTIONS * EACH;
     until(|| received.load(Ordering::Relaxed) >= all).await;
-    let idle = cluster.memory();
+    let idle = cluster.nodes[0].anonymous_bytes();
     write(&writer, 0..all, "x").await;
     until(|| received.load(Ordering::Relaxed) >= 2 * all).await;
-    let after_event = cluster.memory();
+    let after_event = cluster.nodes[0].anonymous_bytes();
     println!(
         "memory: {:.0} MiB without a watch; {all} watches on {CONNECTIONS} connections take {:.0} MiB, {:.1} KiB each; \
          {:.0} MiB after each received a change",
@@ -233,7 +180,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
     let noted: Arc<Mutex<Vec<(u64, Instant)>>> = Arc::default();
     let mut watches = JoinSet::new();
     for connection in 0..CONNECTIONS {
-        let endpoint = Endpoint::from_shared(format!("http://{}", cluster.endpoints[connection % 3]));
+        let endpoint = Endpoint::from_shared(format!("http://{}", cluster.nodes[connection % 3].endpoint()));
         let endpoint = endpoint.expect("a URL").initial_stream_window_size(1 << 20);
         let channel = endpoint.initial_connection_window_size(8 << 20).connect().await.expect("a connection");
         for number in 0..EACH {
@@ -257,7 +204,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
         }
     }
     sleep(Duration::from_secs(1)).await;
-    let writer = client(&cluster.endpoints[0]);
+    let writer = client(&cluster.nodes[0].endpoint());
     let mut ticks = interval(Duration::from_secs(1) / u32::try_from(RATE).expect("the rate fits in u32"));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     let mut sets = JoinSet::new();
@@ -300,7 +247,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
 
 async fn diff(keys: u64) {
     let cluster = Cluster::start(1).await;
-    let client = client(&cluster.endpoints[0]);
+    let client = client(&cluster.nodes[0].endpoint());
     let known = write(&client, 0..keys, "a").await;
     // Write more changes than a node's recent history retains.
     let mut last = 0;
@@ -357,14 +304,14 @@ async fn quiet(seconds: u64) {
         for number in 0..count {
             // Spread the watches over connections, because each allows a limited number of streams.
             if number % 200 == 0 {
-                watches.push((client(&cluster.endpoints[0]), Vec::new()));
+                watches.push((client(&cluster.nodes[0].endpoint()), Vec::new()));
             }
             let (client, client_watches) = watches.last_mut().expect("a connection exists");
             let mut watch = client.watch(request(number));
             watch.next().await.expect("the node serves the watch");
             client_watches.push(watch);
         }
-        let (writer, begun) = (client(&cluster.endpoints[0]), Instant::now());
+        let (writer, begun) = (client(&cluster.nodes[0].endpoint()), Instant::now());
         let mut sets = 0_u64;
         let keys = std::iter::repeat_with(|| {
             sets += 1;

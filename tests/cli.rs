@@ -1,15 +1,15 @@
 //! The command line as scripts see it: exit codes, one-line errors on stderr, and output.
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::support::free_ports;
+use lograft_harness::free_ports;
+use lograft_harness::process::{Cluster, program};
 
 const OK: i32 = 0;
 const ERROR: i32 = 1;
@@ -20,7 +20,7 @@ const INTERRUPTED: i32 = 5;
 const BAD_ARGUMENTS: i32 = 128;
 
 fn lograft(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lograft"));
+    let mut command = Command::new(program());
     // The environment of the tests must not leak in.
     command.args(arguments).env_clear().stdin(Stdio::null());
     command
@@ -54,8 +54,7 @@ fn assert_contains(line: &str, parts: &[&str]) {
 
 /// An address that nothing listens on.
 fn dead_endpoint() -> String {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    listener.local_addr().unwrap().to_string()
+    format!("127.0.0.1:{}", free_ports(1)[0])
 }
 
 #[test]
@@ -325,34 +324,22 @@ fn a_set_without_a_value_and_with_nothing_on_stdin_is_invalid_input() {
     }
 }
 
-/// A single-node cluster. Its process is killed on drop.
+/// Runs commands against a single-node cluster.
 struct Solo {
-    process: Child,
+    cluster: Cluster,
     endpoint: String,
-    log: PathBuf,
-    _dir: tempfile::TempDir,
 }
 
 impl Solo {
-    fn start() -> Self {
-        let ports = free_ports(2);
-        let (client, peer) = (format!("127.0.0.1:{}", ports[0]), format!("127.0.0.1:{}", ports[1]));
-        let dir = tempfile::tempdir().unwrap();
-        let log = dir.path().join("log");
-        let mut command = lograft(&["serve", "--name", "solo", "--log-format", "json", "--data-dir"]);
-        command.arg(dir.path().join("data"));
-        command.arg(format!("--listen-client-urls=http://{client}"));
-        command.arg(format!("--listen-peer-urls=http://{peer}"));
-        let process = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
-        let solo = Self { process, endpoint: client, log, _dir: dir };
-        // Poll for up to 60 s, far longer than startup takes.
-        for _ in 0..600 {
-            if solo.run(&["health"]).status.success() {
-                return solo;
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        panic!("{}", std::fs::read_to_string(&solo.log).unwrap());
+    async fn start() -> Self {
+        let mut cluster = Cluster::new(1);
+        let node = &mut cluster.nodes[0];
+        (node.name, node.has_initial_cluster) = ("solo".to_owned(), false);
+        let mut command = lograft(&[]);
+        command.args(node.arguments()).arg("--log-format=json");
+        node.start_as(command);
+        cluster.ready().await;
+        Self { endpoint: cluster.nodes[0].endpoint(), cluster }
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
@@ -364,17 +351,9 @@ impl Solo {
     }
 }
 
-impl Drop for Solo {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-#[test]
-fn every_subcommand_alias_works_against_a_running_node() {
-    let node = Solo::start();
+#[tokio::test]
+async fn every_subcommand_alias_works_against_a_running_node() {
+    let node = Solo::start().await;
     let ok = |arguments: &[&str]| {
         let output = node.run(arguments);
         assert_eq!(output.status.code(), Some(OK), "{arguments:?}: {output:?}");
@@ -400,7 +379,7 @@ fn every_subcommand_alias_works_against_a_running_node() {
     let id = id[0]["status"]["members"][0]["id"].as_str().unwrap();
     assert!(id.parse::<u64>().is_ok(), "ids are decimal: {id}");
 
-    let log = std::fs::read_to_string(&node.log).unwrap();
+    let log = std::fs::read_to_string(node.cluster.nodes[0].log_path()).unwrap();
     let lines: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let role = lines.iter().rfind(|line| line["message"] == "became leader").unwrap();
     assert!(role["term"].is_u64(), "the term must be a JSON number: {role}");
@@ -408,9 +387,9 @@ fn every_subcommand_alias_works_against_a_running_node() {
     assert!(recovered["term"].is_u64() && recovered["entries"].is_u64(), "{recovered}");
 }
 
-#[test]
-fn every_client_flag_has_an_environment_variable() {
-    let (node, dir) = (Solo::start(), tempfile::tempdir().unwrap());
+#[tokio::test]
+async fn every_client_flag_has_an_environment_variable() {
+    let (node, dir) = (Solo::start().await, tempfile::tempdir().unwrap());
     let [token, empty] = ["token", "empty"].map(|name| dir.path().join(name).display().to_string());
     let with = |variables: &[(&str, &str)], arguments: &[&str]| {
         let mut command = node.command(arguments);
@@ -453,9 +432,9 @@ fn every_client_flag_has_an_environment_variable() {
     }
 }
 
-#[test]
-fn any_bytes_come_back_from_stdin_a_file_and_an_argument() {
-    let node = Solo::start();
+#[tokio::test]
+async fn any_bytes_come_back_from_stdin_a_file_and_an_argument() {
+    let node = Solo::start().await;
     let value = b"\0\r\n\xff\xfe";
     let mut set = node.command(&["set", "from/stdin"]);
     let mut set = set.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
@@ -482,9 +461,9 @@ fn any_bytes_come_back_from_stdin_a_file_and_an_argument() {
     );
 }
 
-#[test]
-fn a_watch_ends_with_its_reader_and_never_takes_an_empty_key_for_all() {
-    let node = Solo::start();
+#[tokio::test]
+async fn a_watch_ends_with_its_reader_and_never_takes_an_empty_key_for_all() {
+    let node = Solo::start().await;
     assert!(node.run(&["set", "k", "v"]).status.success());
     let mut watch = node.command(&["watch", "--initial"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
@@ -495,9 +474,9 @@ fn a_watch_ends_with_its_reader_and_never_takes_an_empty_key_for_all() {
     assert_contains(&fails(node.command(&["watch", ""]), INVALID_INPUT), &["key is 0 bytes"]);
 }
 
-#[test]
-fn a_bench_measures_and_checks_a_running_node() {
-    let node = Solo::start();
+#[tokio::test]
+async fn a_bench_measures_and_checks_a_running_node() {
+    let node = Solo::start().await;
     let flags =
         ["--fill", "1000", "--duration", "1s", "--reads", "50", "--clients", "8", "--check", "-w", "json"];
     for extra in [&[][..], &["--rate", "200", "--distribution", "zipf", "--warm-up", "100ms"]] {
@@ -535,9 +514,9 @@ fn a_bench_measures_and_checks_a_running_node() {
     assert_contains(&String::from_utf8(refused.stderr).unwrap(), &["3 operations failed", "1572865"]);
 }
 
-#[test]
-fn a_bench_that_is_interrupted_prints_the_figures_until_then() {
-    let node = Solo::start();
+#[tokio::test]
+async fn a_bench_that_is_interrupted_prints_the_figures_until_then() {
+    let node = Solo::start().await;
     let arguments = ["bench", "--clients", "2", "--duration", "1h", "--check", "-w", "json"];
     let mut bench = node.command(&arguments);
     let bench = bench.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -586,9 +565,9 @@ fn closed_pipe() -> Stdio {
     std::io::pipe().unwrap().1.into()
 }
 
-#[test]
-fn closed_output_never_changes_the_exit_code() {
-    let node = Solo::start();
+#[tokio::test]
+async fn closed_output_never_changes_the_exit_code() {
+    let node = Solo::start().await;
     let dir = tempfile::tempdir().unwrap();
     let backup = dir.path().join("backup.db");
     let file = backup.to_str().unwrap();
@@ -615,9 +594,9 @@ fn closed_output_never_changes_the_exit_code() {
     }
 }
 
-#[test]
-fn endless_commands_exit_with_the_reader_of_their_output() {
-    let node = Solo::start();
+#[tokio::test]
+async fn endless_commands_exit_with_the_reader_of_their_output() {
+    let node = Solo::start().await;
     assert!(node.run(&["lease", "grant", "1h", "--id", "7"]).status.success());
     assert!(node.run(&["set", "k/1", "v"]).status.success());
     let mut candidate = lograft(&["elect", "job", "me", "--endpoints", &node.endpoint])

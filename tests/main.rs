@@ -10,5 +10,4 @@ mod etcd;
 mod etcd_differential;
 mod faults;
 mod processes;
-mod support;
 mod tidy;

@@ -18,8 +18,6 @@ use lograft::proto::etcd::etcdserverpb::{self as pb, compare, request_op, respon
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Streaming;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic_prost::ProstCodec;
 
 use crate::support::Node;
 use crate::support::etcd::Etcd;
@@ -158,7 +156,7 @@ pub(crate) async fn txns(endpoint: &str, clients: usize, duration: Duration) -> 
             for index in (0..own.len()).cycle().take_while(|_| started.elapsed() < duration) {
                 let object = &mut own[index];
                 let (txn, sent) = (update(&object.key, object.mod_revision), Instant::now());
-                match etcd.call::<_, pb::TxnResponse>("/etcdserverpb.KV/Txn", txn).await {
+                match etcd.0.txn(txn).await {
                     Ok(response) if response.succeeded => {
                         tally.record(1, sent.elapsed());
                         object.mod_revision = response.header.expect("a header").revision;
@@ -212,15 +210,13 @@ pub(crate) async fn lists(endpoint: &str, clients: usize, duration: Duration) ->
 }
 
 /// Creates watchers on one stream, as etcd's client does.
-async fn open_watchers(Etcd(mut grpc): Etcd, watchers: usize) -> Streaming<pb::WatchResponse> {
+async fn open_watchers(Etcd(etcd): Etcd, watchers: usize) -> Streaming<pb::WatchResponse> {
     let create =
         pb::WatchCreateRequest { key: WATCHED.into(), range_end: prefix_end(WATCHED), ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
-    let requests = tonic::Request::new(stream::iter(vec![create; watchers]).chain(stream::pending()));
-    grpc.ready().await.expect("the connection is open");
-    let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
-    let opened = grpc.streaming(requests, path, ProstCodec::<_, pb::WatchResponse>::default()).await;
-    let mut responses = opened.expect("the stream opens").into_inner();
+    let requests = stream::iter(vec![create; watchers]).chain(stream::pending());
+    let mut responses =
+        etcd.open::<_, pb::WatchResponse>("Watch/Watch", requests).await.expect("the stream opens");
     for _ in 0..watchers {
         let response = responses.message().await.expect("the stream is open").expect("a response");
         assert!(response.created && !response.canceled, "a watcher was not created: {response:?}");

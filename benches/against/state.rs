@@ -10,13 +10,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::kubernetes::{fill, object_key};
 use crate::support::etcd::Etcd;
-use crate::support::{Node, leader, ready, rss_anon_mib, start, url_flags};
+use crate::support::{Cluster, Node, leader, ready, rss_anon_mib};
 
 const VALUE_BYTES: usize = 5000;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(crate) async fn measure(program: &Path, size_bytes: u64) {
-    let mut cluster = start(program, 24790, url_flags);
+    let mut cluster = Cluster::start(3, program, &[]);
     ready::<Etcd>(&cluster.endpoints).await;
     let (objects, started) = (size_bytes.div_ceil(VALUE_BYTES as u64).max(1), Instant::now());
     fill(&leader::<Etcd>(&cluster.endpoints).await, objects, VALUE_BYTES..=VALUE_BYTES).await;
@@ -25,10 +25,11 @@ pub(crate) async fn measure(program: &Path, size_bytes: u64) {
     let leader = leader::<Etcd>(&cluster.endpoints).await;
     let follower = cluster.endpoints.iter().position(|endpoint| *endpoint != leader).expect("a follower");
     await_read(&cluster.endpoints[follower], objects - 1).await;
-    let before_mib = rss_anon_mib(&cluster.nodes[follower]);
+    let before_mib = rss_anon_mib(&cluster.processes.nodes[follower]);
     let started = cluster.restart(follower);
     await_read(&cluster.endpoints[follower], objects - 1).await;
-    let (start_s, after_mib) = (started.elapsed().as_secs_f64(), rss_anon_mib(&cluster.nodes[follower]));
+    let (start_s, after_mib) =
+        (started.elapsed().as_secs_f64(), rss_anon_mib(&cluster.processes.nodes[follower]));
 
     println!(
         "| state, MiB | keys | fill, s | anonymous memory, MiB | after the restart, MiB | start to first read, s |"

@@ -57,7 +57,7 @@ struct Load {
 impl Load {
     /// Runs a turn, and returns its figures in the order of the table's columns.
     async fn measure(&self, program: &Path) -> [f64; 5] {
-        let cluster = start_either(program, 24790);
+        let cluster = start_either(program);
         ready::<Etcd>(&cluster.endpoints).await;
         let leader = leader::<Etcd>(&cluster.endpoints).await;
         let at = cluster.endpoints.iter().position(|endpoint| *endpoint == leader).expect("the leader");

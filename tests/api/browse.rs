@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use lograft::proto::v1;
+use lograft_harness::TIMEOUT;
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
 use crate::api::call::{Protocol, call};
-use crate::api::cluster::{Cluster, TIMEOUT};
+use crate::api::cluster::Cluster;
 use crate::api::endpoint::Endpoint;
 
 /// Returns the response to a request, which must be the same in every encoding.

@@ -2,26 +2,29 @@
 
 use std::collections::BTreeMap;
 
-use lograft::proto::v1::kv_client::KvClient;
 use lograft::proto::v1::pipeline_operation::Request as Operation;
 use lograft::proto::{OUTCOME, v1};
+use lograft_harness::TIMEOUT;
+use lograft_harness::etcd::{Etcd, next};
+use lograft_harness::http::{Connection, Response};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor, Value};
 use serde_json::Value as Json;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpSocket;
 use tokio::time::timeout;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt;
 
 use crate::api::call::{Call, Protocol};
-use crate::api::cluster::TIMEOUT;
 use crate::api::{gateway, http};
 
 /// The flow control window of a response. It is small, so that a slow reader causes backpressure.
 const WINDOW_BYTES: u32 = 64 << 10;
+
+/// The default message size limit of gRPC clients.
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 pub(crate) type Reply = Result<DynamicMessage, Failure>;
 
@@ -67,13 +70,13 @@ impl Failure {
         Self { code: status.code(), reason, oldest_revision, headers: headers.collect(), body }
     }
 
-    fn from_http(status: &str, headers: BTreeMap<String, String>, body: String) -> Self {
+    fn from_http(status: u16, headers: BTreeMap<String, String>, body: String) -> Self {
         let code = match status {
-            "400" => Code::InvalidArgument,
-            "401" => Code::Unauthenticated,
-            "403" => Code::PermissionDenied,
-            "404" => Code::NotFound,
-            "412" => Code::FailedPrecondition,
+            400 => Code::InvalidArgument,
+            401 => Code::Unauthenticated,
+            403 => Code::PermissionDenied,
+            404 => Code::NotFound,
+            412 => Code::FailedPrecondition,
             _ => Code::Unknown,
         };
         let document: Json = serde_json::from_str(&body).unwrap_or_default();
@@ -140,11 +143,10 @@ impl Endpoint {
     }
 
     pub(crate) async fn open(&self, protocol: Protocol, call: &Call) -> Result<Responses, Failure> {
-        let opened = match protocol {
-            Protocol::Grpc => timeout(TIMEOUT, self.open_grpc(call)).await,
-            Protocol::Http => timeout(TIMEOUT, self.open_http(call)).await,
-        };
-        opened.unwrap_or_else(|_| panic!("{protocol:?} {call}: no response"))
+        match protocol {
+            Protocol::Grpc => self.open_grpc(call).await,
+            Protocol::Http => self.open_http(call).await,
+        }
     }
 
     /// Sends a request as the only operation of a pipeline. Returns `None` if pipelines do not carry its method.
@@ -159,53 +161,49 @@ impl Endpoint {
         };
         let request = Some(request.expect("the method's request type"));
         let operations = vec![v1::PipelineOperation { request, ..Default::default() }];
-        let request = self.request(tokio_stream::once(v1::PipelineRequest { operations }));
-        let opened = KvClient::new(self.channel.clone()).pipeline(request).await;
-        let response = opened.expect("the stream opens").into_inner().message().await;
-        let result = response.expect("no error").expect("a message").results.remove(0);
+        let opened =
+            self.grpc().server_stream("lograft.v1.Kv/Pipeline", v1::PipelineRequest { operations }).await;
+        let mut response: v1::PipelineResponse =
+            next(&mut opened.expect("the stream opens")).await.expect("no error");
+        let result = response.results.remove(0);
         Some(result.response.expect("a response"))
     }
 
-    fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("ASCII"));
+    fn grpc(&self) -> Etcd {
+        let client = Etcd::over(self.channel.clone()).max_response_bytes(MAX_RESPONSE_BYTES);
+        match &self.token {
+            Some(token) => client.with("authorization", &format!("Bearer {token}")),
+            None => client,
         }
-        request
     }
 
     async fn open_grpc(&self, call: &Call) -> Result<Responses, Failure> {
-        let request = self.request(call.message.clone());
-        let mut client = tonic::client::Grpc::new(self.channel.clone());
-        client.ready().await.expect("the channel is open");
-        let path = format!("/{}/{}", call.method.parent_service().full_name(), call.method.name());
-        let path = path.parse().expect("a path");
+        let method = format!("{}/{}", call.method.parent_service().full_name(), call.method.name());
         // On the wire, a unary call is a stream with one message.
-        let response = client.server_streaming(request, path, DynamicCodec(call.method.output())).await;
-        Ok(Responses::Grpc(Box::new(response.map_err(Failure::from_grpc)?.into_inner())))
+        let request = tokio_stream::once(call.message.clone());
+        let responses = self.grpc().open_with(&method, request, DynamicCodec(call.method.output())).await;
+        Ok(Responses::Grpc(Box::new(responses.map_err(Failure::from_grpc)?)))
     }
 
     async fn open_http(&self, call: &Call) -> Result<Responses, Failure> {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.set_recv_buffer_size(WINDOW_BYTES).expect("a socket option");
-        let mut stream = socket.connect(([127, 0, 0, 1], self.port).into()).await.expect("the node listens");
+        let stream = socket.connect(([127, 0, 0, 1], self.port).into()).await.expect("the node listens");
         let encode = if call.is_etcd() { gateway::request } else { http::request };
-        stream.write_all(&encode(call, self.token.as_deref())).await.expect("the request is sent");
-        let mut stream = BufReader::new(stream);
-        let status = read_line(&mut stream).await.split(' ').nth(1).expect("a status line").to_owned();
-        let mut headers = read_fields(&mut stream).await;
+        let request = encode(call, self.token.as_deref());
+        let mut response = Connection::over(stream).await.send(request).await.expect("a response");
+        let (status, mut headers) = (response.status, response.headers.clone());
         headers.remove("date");
         let content_type = headers.get("content-type").cloned().unwrap_or_default();
         if content_type == "text/event-stream" {
-            return Ok(Responses::Events(stream, call.method.output()));
+            return Ok(Responses::Events(response, call.method.output()));
         }
-        if call.is_etcd() && status == "200" {
-            return Ok(Responses::Lines(stream, call.method.output()));
+        if call.is_etcd() && status == 200 {
+            return Ok(Responses::Lines(response, call.method.output()));
         }
-        let mut body = Vec::new();
-        stream.read_to_end(&mut body).await.expect("a body");
-        if !status.starts_with(['2', '3']) {
-            return Err(Failure::from_http(&status, headers, String::from_utf8_lossy(&body).into()));
+        let body = response.bytes().await.expect("a body");
+        if !(200..400).contains(&status) {
+            return Err(Failure::from_http(status, headers, String::from_utf8_lossy(&body).into()));
         }
         let has_json = content_type == "application/json" && !body.is_empty();
         let json = if has_json { serde_json::from_slice(&body).expect("JSON") } else { Json::Null };
@@ -218,9 +216,9 @@ pub(crate) enum Responses {
     Grpc(Box<Streaming<DynamicMessage>>),
     Document(DynamicMessage),
     /// Server-Sent Events.
-    Events(BufReader<TcpStream>, MessageDescriptor),
+    Events(Response, MessageDescriptor),
     /// The documents of etcd's gateway.
-    Lines(BufReader<TcpStream>, MessageDescriptor),
+    Lines(Response, MessageDescriptor),
 }
 
 impl Responses {
@@ -235,7 +233,7 @@ impl Responses {
                 Self::Grpc(mut stream) => matches!(stream.message().await, Ok(None)),
                 Self::Document(_) => true,
                 Self::Events(mut stream, _) | Self::Lines(mut stream, _) => {
-                    stream.fill_buf().await.is_ok_and(<[u8]>::is_empty)
+                    stream.bytes().await.is_ok_and(|rest| rest.is_empty())
                 }
             }
         };
@@ -247,18 +245,19 @@ impl Responses {
             Self::Grpc(stream) => Ok(stream.message().await.map_err(Failure::from_grpc)?.expect("a message")),
             Self::Document(message) => Ok(message.clone()),
             Self::Lines(stream, descriptor) => {
-                let document: Json = serde_json::from_str(&read_line(stream).await).expect("JSON");
+                let document: Json =
+                    serde_json::from_str(&stream.line().await.expect("a line")).expect("JSON");
                 if let Some(error) = document.get("error") {
-                    return Err(Failure::from_http("200", BTreeMap::new(), error.to_string()));
+                    return Err(Failure::from_http(200, BTreeMap::new(), error.to_string()));
                 }
                 let message = document.get("result").unwrap_or(&document);
                 Ok(DynamicMessage::deserialize(descriptor.clone(), message).expect("a message"))
             }
             Self::Events(stream, descriptor) => {
-                let mut fields = read_fields(stream).await;
+                let mut fields = stream.event().await.expect("an event");
                 let data = fields.remove("data").unwrap_or_else(|| "{}".to_owned());
                 if fields.get("event").is_some_and(|event| event == "error") {
-                    return Err(Failure::from_http("200", BTreeMap::new(), data));
+                    return Err(Failure::from_http(200, BTreeMap::new(), data));
                 }
                 let mut message = http::from_json(descriptor, &serde_json::from_str(&data).expect("JSON"));
                 if let Some(id) = fields.remove("id") {
@@ -268,21 +267,6 @@ impl Responses {
             }
         }
     }
-}
-
-async fn read_line(stream: &mut BufReader<TcpStream>) -> String {
-    let mut line = String::new();
-    assert_ne!(stream.read_line(&mut line).await.expect("a line"), 0, "the connection was closed");
-    line
-}
-
-/// Reads `name: value` lines up to an empty line: the headers of a response, or one event.
-async fn read_fields(stream: &mut BufReader<TcpStream>) -> BTreeMap<String, String> {
-    let mut fields = BTreeMap::new();
-    while let Some((name, value)) = read_line(stream).await.split_once(':') {
-        fields.insert(name.to_lowercase(), value.trim().to_owned());
-    }
-    fields
 }
 
 /// A codec that encodes any message, and decodes messages of the given descriptor.

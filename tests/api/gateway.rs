@@ -1,5 +1,7 @@
 //! Encodes a [`Call`] of etcd's API for its JSON gateway.
 
+use lograft_harness::http::Request;
+
 use crate::api::call::Call;
 
 /// Returns the path of a method after `/v3/`; `None` if the gateway does not serve it.
@@ -16,13 +18,13 @@ pub(crate) fn path(call: &Call) -> Option<String> {
     })
 }
 
-/// Returns the request in HTTP/1.0, so that the response is not chunked.
-pub(crate) fn request(call: &Call, token: Option<&str>) -> Vec<u8> {
+/// Encodes a request in HTTP/1.0. The `etcd` suite covers the gateway in HTTP/1.1.
+pub(crate) fn request(call: &Call, token: Option<&str>) -> Request {
     let (path, body) = (path(call).expect("a path"), serde_json::to_string(&call.message).expect("JSON"));
-    let token = token.map(|token| format!("authorization: {token}\r\n")).unwrap_or_default();
-    format!(
-        "POST /v3/{path} HTTP/1.0\r\nhost: localhost\r\n{token}content-length: {}\r\n\r\n{body}",
-        body.len()
-    )
-    .into()
+    let token = token.map(|token| format!("authorization: {token}"));
+    Request::new("POST", &format!("/v3/{path}"))
+        .http10()
+        .headers(["host: localhost"])
+        .headers(token)
+        .body(body)
 }

@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use lograft_harness::http::Request;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 use serde_json::Value as Json;
@@ -53,8 +54,8 @@ pub(crate) fn has_json_body(call: &Call) -> bool {
     matches!(call.name, "Kv/Txn" | "Cluster/MemberChange" | "Auth/Change")
 }
 
-/// Encodes a request. It uses HTTP/1.0, so the response body is not chunked and ends with the connection.
-pub(crate) fn request(call: &Call, token: Option<&str>) -> Vec<u8> {
+/// Encodes a request.
+pub(crate) fn request(call: &Call, token: Option<&str>) -> Request {
     let (mut target, mut query, mut body) = (route(call).to_owned(), Vec::new(), Vec::new());
     let mut headers = vec!["Host: 127.0.0.1".to_owned()];
     headers.extend(call.route.is_none().then(|| "Accept: application/json".to_owned()));
@@ -89,9 +90,8 @@ pub(crate) fn request(call: &Call, token: Option<&str>) -> Vec<u8> {
     if !query.is_empty() {
         target = format!("{target}?{}", query.join("&"));
     }
-    let (headers, length) = (headers.join("\r\n"), body.len());
-    [format!("{target} HTTP/1.0\r\n{headers}\r\nContent-Length: {length}\r\n\r\n").into_bytes(), body]
-        .concat()
+    let (method, target) = target.split_once(' ').expect("a method and a path");
+    Request::new(method, target).headers(headers).body(body)
 }
 
 /// The name of a field, without the suffix `_bytes`.

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use lograft::client::token;
 use lograft::proto::v1;
+use lograft_harness::auth::digest;
 use tonic::Code;
 
 use crate::api::call::{Call, Protocol, call, coin, product};
-use crate::api::cluster::{Cluster, SAMPLE, digest};
+use crate::api::cluster::{Cluster, SAMPLE};
 use crate::api::endpoint::{Endpoint, Failure, code};
 
 /// A bit set of permissions, such as [`READ`] and [`WRITE`].
@@ -339,7 +340,7 @@ fn admin_cases() -> Vec<Case> {
         // The learner does not run, so it has not caught up.
         Case { permitted: Code::FailedPrecondition, ..members("changes{promote{member:'new'}}") },
         members(remove).after(&[("Cluster/MemberChange", add)]),
-        case("Cluster/TransferLeadership", "to:'n1'", &[OPERATE]),
+        case("Cluster/TransferLeadership", "to:'n2'", &[OPERATE]),
         case("Cluster/TransferLeadership", "", &[OPERATE]),
     ]
 }

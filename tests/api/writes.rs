@@ -3,11 +3,12 @@
 pub(crate) mod etcd;
 
 use lograft::proto::{FOUND_MOD_REVISION, v1};
+use lograft_harness::auth::digest;
 use prost_reflect::{DynamicMessage, Value};
 use tonic::Code;
 
 use crate::api::call::{Call, Protocol, call, coin, product};
-use crate::api::cluster::{Cluster, SAMPLE, digest};
+use crate::api::cluster::{Cluster, SAMPLE};
 use crate::api::endpoint::{Endpoint, Reply};
 use crate::api::model::{LEASE, Model, Rejection};
 

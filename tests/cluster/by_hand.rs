@@ -1,11 +1,11 @@
 //! A hand-written AppendEntries stream is processed and validated like a real peer's.
 
 use lograft::proto::v1;
+use lograft_harness::TIMEOUT;
+use lograft_harness::in_process::{Cluster, Node};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
-
-use super::nodes::{Node, Nodes, TIMEOUT};
 
 /// Impersonates a peer that is not running, and sends this node appends as the leader of term 7.
 struct FakeLeader<'a> {
@@ -15,7 +15,7 @@ struct FakeLeader<'a> {
 
 impl<'a> FakeLeader<'a> {
     async fn new(node: &'a Node) -> Self {
-        let status = node.status().await;
+        let status = node.status().await.expect("a status");
         let header = status.header.expect("a header");
         let peer = status.members.iter().find(|member| member.id != header.node_id).expect("a peer").id;
         let heartbeat = v1::AppendEntriesRequest {
@@ -52,22 +52,20 @@ impl<'a> FakeLeader<'a> {
 
     /// Sends one message and closes the sending side, as `grpcurl -d` does.
     async fn send(&self, message: v1::AppendEntriesRequest) -> Result<v1::AppendEntriesResponse, Status> {
-        let mut raft = self.node.raft.clone();
+        let mut raft = self.node.raft();
         let mut answers = raft.append_entries(tokio_stream::iter([message])).await?.into_inner();
         let answer = timeout(TIMEOUT, answers.next()).await.expect("a response in time");
         answer.expect("each request gets a response")
     }
 
     async fn value(&self, key: &str) -> Option<String> {
-        let request = v1::GetRequest { key: key.to_owned(), serializable: true, ..Default::default() };
-        let answer = self.node.kv.clone().get(request).await.expect("a local read").into_inner();
-        answer.kv.map(|kv| kv.value)
+        self.node.get_serializable(key).await.expect("a local read")
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_typed_by_hand_works_like_any_peers() {
-    let cluster = Nodes::with(1, 3, &[]).await;
+    let cluster = Cluster::with(1, 3, &[]).await;
     let hand = FakeLeader::new(&cluster.nodes[0]).await;
     let answer =
         hand.send(hand.append((0, 0), &[(1, 7, "a"), (2, 7, "b")], 1)).await.expect("the append is accepted");
@@ -86,15 +84,15 @@ async fn a_stream_typed_by_hand_works_like_any_peers() {
     let old = v1::AppendEntriesRequest { term: 6, ..hand.append((2, 6), &[(3, 6, "old")], 3) };
     let answer = hand.send(old).await;
     assert!(answer.is_err() || answer.is_ok_and(|answer| !answer.success && answer.term >= 7));
-    assert_eq!(hand.node.status().await.last_index, 2);
+    assert_eq!(hand.node.status().await.expect("a status").last_index, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_peer_messages_are_refused_counted_and_change_nothing() {
-    let cluster = Nodes::with(1, 3, &[]).await;
+    let cluster = Cluster::with(1, 3, &[]).await;
     let hand = FakeLeader::new(&cluster.nodes[0]).await;
     hand.send(hand.append((0, 0), &[(1, 7, "a")], 1)).await.expect("the append is accepted");
-    let before = cluster.nodes[0].status().await;
+    let before = cluster.nodes[0].status().await.expect("a status");
     let good = hand.append((1, 7), &[(2, 7, "b"), (3, 7, "c")], 3);
     let invalid = [
         (Code::FailedPrecondition, v1::AppendEntriesRequest { cluster_id: 1, ..good.clone() }),
@@ -117,7 +115,7 @@ async fn invalid_peer_messages_are_refused_counted_and_change_nothing() {
         let refused = hand.send(message.clone()).await.expect_err("the request is rejected");
         assert_eq!(refused.code(), code, "{message:?}: {refused}");
         assert!(refused.message().starts_with("refused"), "{refused}");
-        let now = cluster.nodes[0].status().await;
+        let now = cluster.nodes[0].status().await.expect("a status");
         assert_eq!(now.refused_messages, before.refused_messages + index as u64 + 1, "{message:?}");
         assert_eq!((now.last_index, now.commit_index), (1, 1), "{message:?}");
         assert_eq!(now.header.expect("a header").term, 7, "{message:?}");

@@ -2,8 +2,7 @@
 
 use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
-
-use super::nodes::Nodes;
+use lograft_harness::in_process::Cluster;
 
 #[allow(dead_code, unreachable_pub, reason = "also built as a standalone example")]
 #[path = "../../examples/coordination.rs"]
@@ -11,8 +10,8 @@ mod coordination;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_example_runs_as_documented() {
-    let cluster = Nodes::three().await;
-    let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
+    let cluster = Cluster::three().await;
+    let endpoints = cluster.endpoints();
     let client = RawClient::new(&Options { endpoints, ..Options::default() }).expect("valid endpoints");
     coordination::coordinate(&client.clone().into()).await.expect("the example succeeds");
     let list = client.list(v1::ListRequest::default()).await.expect("list");

@@ -4,29 +4,21 @@ use std::time::Duration;
 
 use lograft::client::{Client, Options, RawClient};
 use lograft::proto::v1;
+use lograft_harness::in_process::Cluster;
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::Instant;
 
-use super::nodes::{Node, Nodes, TIMEOUT, pause};
 use super::snapshots::{fill, small_files};
 
-fn client(cluster: &Nodes) -> RawClient {
-    let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
+fn client(cluster: &Cluster) -> RawClient {
+    let endpoints = cluster.endpoints();
     let options = Options { endpoints, command_timeout: TIMEOUT, ..Options::default() };
     RawClient::new(&options).expect("valid endpoints")
 }
 
-/// Waits until a node no longer has a key.
-async fn until_gone(node: &Node, key: &str) {
-    let begun = Instant::now();
-    while !matches!(node.get(key).await, Ok(None)) {
-        assert!(begun.elapsed() < TIMEOUT, "{key} is never deleted");
-        pause().await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_lease_survives_leader_changes() {
-    let mut cluster = Nodes::three().await;
+    let mut cluster = Cluster::three().await;
     let client = client(&cluster);
     // The TTL is much longer than an election, and much shorter than the test.
     let ttl = Duration::from_secs(4);
@@ -36,9 +28,8 @@ async fn a_renewed_lease_survives_leader_changes() {
     let begun = Instant::now();
     while begun.elapsed() < 2 * ttl {
         let gone = cluster.leader().await;
-        cluster.nodes[gone].begin_stop();
-        cluster.nodes[gone].ended().await;
-        cluster.start_again(gone).await;
+        cluster.stop(gone).await;
+        cluster.nodes[gone].start().await;
         assert!(lease.is_held(), "the lease must still be held");
     }
     for node in &cluster.nodes {
@@ -50,13 +41,13 @@ async fn a_renewed_lease_survives_leader_changes() {
     // Simulate a crash of the lease holder: keep-alives stop.
     lease.abandon();
     let last_kept = Instant::now();
-    until_gone(&cluster.nodes[0], "worker").await;
+    cluster.nodes[0].eventually_gets("worker", |value| value.is_none()).await;
     assert!(last_kept.elapsed() > ttl / 2, "the lease expired too soon after its last keep-alive");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_is_recognized_after_failovers_restarts_and_snapshots() {
-    let mut cluster = Nodes::adjusted(3, 3, &[], small_files).await;
+    let mut cluster = Cluster::adjusted(3, 3, &[], small_files).await;
     let request = v1::SetRequest {
         key: "once".to_owned(),
         value: "first".to_owned(),
@@ -64,23 +55,21 @@ async fn a_request_is_recognized_after_failovers_restarts_and_snapshots() {
         request_id: "8e03978e".to_owned(),
         ..Default::default()
     };
-    let first = cluster.nodes[0].kv.clone().set(request.clone()).await.expect("set").into_inner();
+    let first = cluster.nodes[0].kv().set(request.clone()).await.expect("set").into_inner();
     cluster.nodes[1].set("once", "second").await.expect("set");
     let away = (cluster.leader().await + 1) % 3;
-    cluster.nodes[away].begin_stop();
-    cluster.nodes[away].ended().await;
+    cluster.stop(away).await;
     fill(&cluster.nodes[(away + 1) % 3]).await;
-    cluster.start_again(away).await;
+    cluster.nodes[away].start().await;
     for index in 0..3 {
-        cluster.nodes[index].begin_stop();
-        cluster.nodes[index].ended().await;
-        cluster.start_again(index).await;
+        cluster.stop(index).await;
+        cluster.nodes[index].start().await;
         let again = client(&cluster).set(request.clone()).await.expect("set");
         let revision = |answer: &v1::SetResponse| answer.header.map(|header| header.revision);
         assert_eq!((revision(&again), &again.prev_kv), (revision(&first), &first.prev_kv));
         for node in &cluster.nodes {
             let begun = Instant::now();
-            while !node.get("once").await.is_ok_and(|kv| kv.is_some_and(|kv| kv.value == "second")) {
+            while !node.get("once").await.is_ok_and(|value| value.as_deref() == Some("second")) {
                 assert!(begun.elapsed() < TIMEOUT, "the request was applied twice");
                 pause().await;
             }
@@ -91,7 +80,7 @@ async fn a_request_is_recognized_after_failovers_restarts_and_snapshots() {
 /// Opens so many unread watches that their responses exceed what one connection can buffer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_survives_beside_a_thousand_unread_watches() {
-    let cluster = Nodes::three().await;
+    let cluster = Cluster::three().await;
     let client = client(&cluster);
     let ttl = Duration::from_secs(2);
     let lease = Client::from(client.clone()).lease(ttl).await.expect("a lease");

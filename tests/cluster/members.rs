@@ -2,11 +2,10 @@
 
 use lograft::proto::v1;
 use lograft::proto::v1::member_change::Change;
+use lograft_harness::in_process::{Cluster, Node};
+use lograft_harness::pause;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
-
-use super::http::ask;
-use super::nodes::{Node, Nodes, pause};
 
 fn add(name: &str, url: &str) -> Value {
     json!({ "add": { "name": name, "peer_urls": [url] } })
@@ -47,14 +46,14 @@ fn message(change: &Value) -> v1::MemberChange {
 
 async fn change(node: &Node, changes: &[Value]) -> Result<v1::MemberChangeResponse, Status> {
     let changes = changes.iter().map(message).collect();
-    Ok(node.cluster.clone().member_change(v1::MemberChangeRequest { changes }).await?.into_inner())
+    Ok(node.cluster().member_change(v1::MemberChangeRequest { changes }).await?.into_inner())
 }
 
 /// Sends invalid changes over gRPC and HTTP. Returns the gRPC code, and the one-line error that both must report.
 async fn refused(node: &Node, changes: &[Value]) -> (Code, String) {
     let status = change(node, changes).await.expect_err("the request is rejected");
     let body = json!({ "changes": changes }).to_string();
-    let (http_status, body) = ask(node, "POST", "/v1/members", &body).await;
+    let (http_status, body) = node.http("POST", "/v1/members", &body).await;
     let document: Value = serde_json::from_str(&body).expect("JSON");
     assert_eq!(document["message"], status.message(), "gRPC and HTTP must report the same error");
     let expected = if status.code() == Code::InvalidArgument { 400 } else { 412 };
@@ -65,12 +64,12 @@ async fn refused(node: &Node, changes: &[Value]) -> (Code, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invalid_membership_change_is_refused_in_one_line_with_a_remedy() {
-    let cluster = Nodes::with(1, 1, &[]).await;
+    let cluster = Cluster::with(1, 1, &[]).await;
     let node = &cluster.nodes[0];
-    while node.status().await.configuration_index == 0 {
+    while node.status().await.expect("a status").configuration_index == 0 {
         pause().await;
     }
-    let n1 = node.status().await.members[0].peer_urls[0].clone();
+    let n1 = node.status().await.expect("a status").members[0].peer_urls[0].clone();
     change(node, &[add("n2", "http://127.0.0.1:1")]).await.expect("a learner");
     let (failed, invalid) = (Code::FailedPrecondition, Code::InvalidArgument);
     for (changes, code, expected) in [
@@ -109,29 +108,27 @@ async fn an_invalid_membership_change_is_refused_in_one_line_with_a_remedy() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_no_change_of_the_members_begins() {
     let flags = [("election-timeout", "30s"), ("heartbeat-interval", "100ms"), ("request-timeout", "1s")];
-    let mut cluster = Nodes::with(2, 2, &flags).await;
+    let mut cluster = Cluster::with(2, 2, &flags).await;
     let leader = cluster.leader().await;
-    while !cluster.nodes[leader].status().await.all_pinned {
+    while !cluster.nodes[leader].status().await.expect("a status").all_pinned {
         pause().await;
     }
     // The leader heard from the follower a moment ago, so it has not yet noticed the loss of its quorum.
-    let other = &mut cluster.nodes[1 - leader];
-    other.begin_stop();
-    other.ended().await;
+    cluster.stop(1 - leader).await;
     let node = &cluster.nodes[leader];
-    let before = node.status().await;
+    let before = node.status().await.expect("a status");
     let refused =
         change(node, &[add("n3", "http://127.0.0.1:3")]).await.expect_err("the change needs a quorum");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     assert_eq!(refused.metadata().get("lograft-outcome").expect("an outcome"), "not-applied");
-    assert_eq!(node.status().await.configuration_index, before.configuration_index);
+    assert_eq!(node.status().await.expect("a status").configuration_index, before.configuration_index);
     // A serializable member list needs no quorum.
     let list = v1::MemberListRequest { serializable: true };
-    let list = node.cluster.clone().member_list(list).await.expect("a list").into_inner();
+    let list = node.cluster().member_list(list).await.expect("a list").into_inner();
     assert_eq!(list.members.len(), 2);
 
     let other = 1 - leader;
-    cluster.start_again(other).await;
+    cluster.nodes[other].start().await;
     while change(&cluster.nodes[other], &[add("n3", "http://127.0.0.1:3")]).await.is_err() {
         pause().await;
     }

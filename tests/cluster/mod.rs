@@ -7,7 +7,6 @@ mod http;
 mod leases;
 mod limits;
 mod members;
-mod nodes;
 mod pipelining;
 mod reference;
 mod requests;

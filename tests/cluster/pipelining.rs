@@ -5,27 +5,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::try_join_all;
 use lograft::client::Client;
+use lograft_harness::in_process::{Cluster, Node};
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::Instant;
-
-use super::http::ask;
-use super::nodes::{Node, Nodes, TIMEOUT, pause};
 
 const WRITERS: usize = 200;
 
 /// How many writes each writer begins after the leader is lost.
 const LATER_WRITES: usize = 5;
 
-async fn pipelined_operations(node: &Node) -> f64 {
-    let (_, metrics) = ask(node, "GET", "/metrics", "").await;
-    let count = metrics.lines().find_map(|line| line.strip_prefix("lograft_pipelined_operations_total "));
-    count.expect("the metric is exported").parse().expect("a number")
-}
-
-async fn assert_each_write_is_applied_once(lose: fn(&mut Node)) {
-    let mut cluster = Nodes::three().await;
+async fn assert_each_write_is_applied_once(lose: fn(&Node)) {
+    let cluster = Cluster::three().await;
     let leader = cluster.leader().await;
-    let endpoints =
-        [0, 1, 2].map(|step| format!("127.0.0.1:{}", cluster.nodes[(leader + step) % 3].client_port));
+    let endpoints = [0, 1, 2].map(|step| cluster.nodes[(leader + step) % 3].endpoint());
     let client =
         Client::builder().endpoints(&endpoints.join(",")).timeout(TIMEOUT).build().expect("a client");
     let is_lost = Arc::new(AtomicBool::new(false));
@@ -44,13 +36,13 @@ async fn assert_each_write_is_applied_once(lose: fn(&mut Node)) {
     let (writers, begun): (Vec<_>, _) = (writers.collect(), Instant::now());
     // After a slow response, the client has failed over to a follower.
     for node in cluster.nodes.iter().cycle() {
-        if pipelined_operations(node).await >= 4.0 * WRITERS as f64 {
+        if node.metric("lograft_pipelined_operations_total").await >= 4.0 * WRITERS as f64 {
             break;
         }
         assert!(begun.elapsed() < TIMEOUT, "the client does not use a pipeline");
         pause().await;
     }
-    lose(&mut cluster.nodes[leader]);
+    lose(&cluster.nodes[leader]);
     is_lost.store(true, Ordering::Relaxed);
     let written: usize = try_join_all(writers).await.expect("no panic").into_iter().sum();
     let entries = client.list("").await.expect("the keys are listed");

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use lograft_fuzzing::reference;
+use lograft_harness::http::Request;
+use lograft_harness::in_process::Cluster;
+use lograft_harness::{TIMEOUT, pause};
 use lograft_types::token;
 use serde_json::json;
 use tokio::time::Instant;
-
-use super::http::ask_with_headers;
-use super::nodes::{Nodes, TIMEOUT, pause};
 
 /// A metric with labels is exported only while it has a series. The test must create one for each such metric.
 const CONDITIONAL: [&str; 3] =
@@ -28,26 +28,26 @@ fn row(family: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_reference_lists_every_metric() {
-    let cluster = Nodes::three().await;
+    let cluster = Cluster::three().await;
     let leader = &cluster.nodes[cluster.leader().await];
     // Quotas are exported only while auth is enabled.
     let token = token::new();
-    let headers = format!("authorization: Bearer {token}\r\n");
+    let headers = [format!("authorization: Bearer {token}")];
     for change in [
         json!({"set_role": {"name": "admin", "operator": true, "quota": {"leases": 1}}}),
         json!({"set_user": {"name": "ann", "roles": ["admin"]}}),
         json!({"add_token": {"user": "ann", "sha256": token::digest(&token).expect("the token is valid")}}),
         json!({"enabled": true}),
     ] {
-        let (status, body) =
-            ask_with_headers(leader, "POST", "/v1/auth", &headers, &change.to_string()).await;
+        let request = Request::new("POST", "/v1/auth").headers(&headers).body(change.to_string());
+        let (status, body) = request.fetch(leader.client_port).await;
         assert_eq!(status, 200, "{change}: {body}");
     }
     // Try each node in turn, because leadership may have moved.
     let (begun, mut nodes) = (Instant::now(), cluster.nodes.iter().cycle());
     let metrics = loop {
         let node = nodes.next().expect("the cycle never ends");
-        let (_, metrics) = ask_with_headers(node, "GET", "/metrics", &headers, "").await;
+        let (_, metrics) = Request::new("GET", "/metrics").headers(&headers).fetch(node.client_port).await;
         if CONDITIONAL.iter().all(|name| metrics.contains(name)) {
             break metrics;
         }

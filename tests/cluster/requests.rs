@@ -1,18 +1,18 @@
 //! Every node accepts every request, and all nodes expose the same store.
 
 use lograft::proto::v1;
+use lograft_harness::in_process::Cluster;
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::nodes::{Nodes, TIMEOUT, pause};
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_through_every_node() {
-    let cluster = Nodes::three().await;
+    let cluster = Cluster::three().await;
     let mut node_ids = Vec::new();
     for (index, node) in cluster.nodes.iter().enumerate() {
         let key = format!("via/{index}");
-        let mut kv = node.kv.clone();
+        let mut kv = node.kv();
         let set = |value: &str, prev_kv| v1::SetRequest {
             key: key.clone(),
             value: value.to_owned(),
@@ -32,7 +32,8 @@ async fn every_call_through_every_node() {
         let seen = kv.get(own).await.expect("get").into_inner().kv.expect("the key exists");
         assert_eq!(seen.value, "two", "a node must serve a write that it acknowledged");
 
-        let found = node.get(&key).await.expect("get").expect("the key exists");
+        let get = v1::GetRequest { key: key.clone(), ..Default::default() };
+        let found = kv.get(get).await.expect("get").into_inner().kv.expect("the key exists");
         assert_eq!((found.value.as_str(), found.version), ("two", 2));
         assert_eq!((found.create_revision, found.mod_revision), (created, created + 1));
 
@@ -51,7 +52,7 @@ async fn every_call_through_every_node() {
         assert_eq!((deleted.deleted, deleted.prev_kv.expect("prev_kv").value), (1, "two".to_owned()));
         assert_eq!(kv.delete(delete).await.expect("delete").into_inner().deleted, 0);
 
-        let status = node.status().await;
+        let status = node.status().await.expect("a status");
         assert_eq!((status.name, status.members.len()), (format!("n{}", index + 1), 3));
         assert_eq!(status.header.expect("a header").node_id, header.node_id);
     }
@@ -62,31 +63,30 @@ async fn every_call_through_every_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_moves_through_every_node() {
-    let cluster = Nodes::three().await;
+    let cluster = Cluster::three().await;
     for node in &cluster.nodes {
-        let before = node.status().await.leader_id;
+        let before = node.status().await.expect("a status").leader_id;
         let request = v1::TransferLeadershipRequest::default();
         let moved = node
-            .cluster
-            .clone()
+            .cluster()
             .transfer_leadership(request)
             .await
             .expect("leadership is transferred")
             .into_inner();
         assert_ne!(moved.leader_id, before, "the leader must change");
-        let mut kv = node.kv.clone();
+        let mut kv = node.kv();
         kv.set(v1::SetRequest { key: "k".to_owned(), ..Default::default() }).await.expect("set");
-        assert_eq!(node.status().await.leader_id, moved.leader_id);
+        assert_eq!(node.status().await.expect("a status").leader_id, moved.leader_id);
     }
     let request = v1::TransferLeadershipRequest { to: "n9".to_owned() };
     let refused =
-        cluster.nodes[0].cluster.clone().transfer_leadership(request).await.expect_err("n9 is not a member");
+        cluster.nodes[0].cluster().transfer_leadership(request).await.expect_err("n9 is not a member");
     assert_eq!((refused.code(), refused.message().contains("n1, n2, n3")), (Code::NotFound, true));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_through_different_nodes_make_one_list() {
-    let cluster = Nodes::three().await;
+    let cluster = Cluster::three().await;
     let keys: Vec<_> = (0..25).map(|index| format!("page/{index:02}")).collect();
     for (index, key) in keys.iter().enumerate() {
         cluster.nodes[index % 3].set(key, "v").await.expect("set");
@@ -94,7 +94,7 @@ async fn pages_through_different_nodes_make_one_list() {
     cluster.nodes[0].set("pagf", "after the prefix").await.expect("set");
     let (mut listed, mut start_after, mut pages) = (Vec::new(), String::new(), 0);
     loop {
-        let mut kv = cluster.nodes[pages % 3].kv.clone();
+        let mut kv = cluster.nodes[pages % 3].kv();
         let request =
             v1::ListRequest { prefix: "page/".to_owned(), start_after, limit: 10, ..Default::default() };
         let page = kv.list(request).await.expect("list").into_inner();
@@ -111,12 +111,12 @@ async fn pages_through_different_nodes_make_one_list() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_permit_is_refused_at_once_and_all_come_back() {
-    let cluster = Nodes::with(3, 3, &[("max-pending-requests", "8")]).await;
+    let cluster = Cluster::with(3, 3, &[("max-pending-requests", "8")]).await;
     let mut refused = 0;
     for round in 0..5 {
         let burst: Vec<_> = (0..96)
             .map(|index| {
-                let mut kv = cluster.nodes[index % 3].kv.clone();
+                let mut kv = cluster.nodes[index % 3].kv();
                 let key = format!("{round}/{index}");
                 tokio::spawn(async move {
                     match index % 2 {
@@ -141,7 +141,7 @@ async fn no_permit_is_refused_at_once_and_all_come_back() {
     for node in &cluster.nodes {
         let all_permits: Vec<_> = (0..8)
             .map(|index| {
-                let mut kv = node.kv.clone();
+                let mut kv = node.kv();
                 let request = v1::SetRequest { key: format!("last/{index}"), ..Default::default() };
                 tokio::spawn(async move { kv.set(request).await })
             })
@@ -149,26 +149,26 @@ async fn no_permit_is_refused_at_once_and_all_come_back() {
         for request in all_permits {
             request.await.expect("no panic").expect("as many requests as permits");
         }
-        assert_eq!(node.status().await.pending_requests, 0);
+        assert_eq!(node.status().await.expect("a status").pending_requests, 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_of_the_largest_size_reach_a_node_that_was_behind() {
-    let mut cluster = Nodes::with(2, 3, &[]).await;
+    let mut cluster = Cluster::with(2, 3, &[]).await;
     // Control characters take six bytes each in the log, so one such entry exceeds the size of a batch.
     let value = "\u{1}".repeat(1 << 20);
     for index in 0..6 {
         cluster.nodes[index % 2].set(&format!("large/{index}"), &value).await.expect("set");
     }
-    cluster.start_next().await;
+    cluster.nodes[2].start().await;
     let begun = Instant::now();
-    let applied = cluster.nodes[0].status().await.applied_index;
-    while cluster.nodes[2].status().await.applied_index < applied {
+    let applied = cluster.nodes[0].status().await.expect("a status").applied_index;
+    while cluster.nodes[2].status().await.expect("a status").applied_index < applied {
         assert!(begun.elapsed() < TIMEOUT, "the node never catches up");
         pause().await;
     }
     let request = v1::GetRequest { key: "large/5".to_owned(), serializable: true, ..Default::default() };
-    let found = cluster.nodes[2].kv.clone().get(request).await.expect("get").into_inner();
+    let found = cluster.nodes[2].kv().get(request).await.expect("get").into_inner();
     assert_eq!(found.kv.expect("the key exists").value, value);
 }

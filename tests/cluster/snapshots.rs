@@ -2,10 +2,10 @@
 
 use lograft::config::ServerConfig;
 use lograft::proto::v1;
+use lograft_harness::in_process::{Cluster, Node};
+use lograft_harness::{TIMEOUT, pause};
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, timeout};
-
-use super::nodes::{Node, Nodes, TIMEOUT, pause};
 
 /// The deadline for a Status call, whatever the node is doing. It needs 1 ms; the rest allows for a busy machine.
 const PROMPT: Duration = Duration::from_secs(2);
@@ -21,11 +21,11 @@ pub(super) fn small_files(config: &mut ServerConfig) {
 
 /// Writes through a node until all its earlier log entries are compacted. Returns the number of keys written.
 pub(super) async fn fill(node: &Node) -> usize {
-    let before = node.status().await.last_index;
+    let before = node.status().await.expect("a status").last_index;
     let value = "v".repeat(200);
     for round in 0..10_000 {
         node.set(&format!("k{round:05}"), &value).await.expect("a write");
-        if round % 50 == 0 && node.status().await.first_index > before {
+        if round % 50 == 0 && node.status().await.expect("a status").first_index > before {
             return round + 1;
         }
     }
@@ -33,13 +33,13 @@ pub(super) async fn fill(node: &Node) -> usize {
 }
 
 /// Waits until all nodes have applied the same index, and returns their status.
-async fn agree(cluster: &Nodes) -> Vec<v1::StatusResponse> {
+async fn agree(cluster: &Cluster) -> Vec<v1::StatusResponse> {
     let begun = Instant::now();
     loop {
         let mut all = Vec::new();
         for node in &cluster.nodes {
             let status = timeout(PROMPT, node.status()).await;
-            all.push(status.expect("a node answers Status whatever it is doing"));
+            all.push(status.expect("a node answers Status whatever it is doing").expect("a status"));
         }
         let applied = all[0].applied_index;
         if all.iter().all(|status| status.applied_index == applied && status.commit_index == applied) {
@@ -52,10 +52,10 @@ async fn agree(cluster: &Nodes) -> Vec<v1::StatusResponse> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_while_the_log_was_compacted_installs_a_snapshot() {
-    let mut cluster = Nodes::adjusted(2, 3, &[], small_files).await;
+    let mut cluster = Cluster::adjusted(2, 3, &[], small_files).await;
     let keys = fill(&cluster.nodes[0]).await as u64;
-    let term = cluster.nodes[0].status().await.header.expect("a header").term;
-    cluster.start_next().await;
+    let term = cluster.nodes[0].status().await.expect("a status").header.expect("a header").term;
+    cluster.nodes[2].start().await;
     let all = agree(&cluster).await;
     for status in &all {
         assert_eq!(status.state_hash, all[0].state_hash);
@@ -69,30 +69,29 @@ async fn a_node_that_was_away_while_the_log_was_compacted_installs_a_snapshot() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_catches_up_although_its_peers_snapshots_are_corrupt() {
-    let mut cluster = Nodes::adjusted(2, 3, &[], small_files).await;
+    let mut cluster = Cluster::adjusted(2, 3, &[], small_files).await;
     fill(&cluster.nodes[0]).await;
-    for index in 0..2 {
-        let path = cluster.newest_file(index);
+    for node in &cluster.nodes[..2] {
+        let path = node.files("db").pop().expect("a snapshot");
         let mut bytes = std::fs::read(&path).expect("readable");
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         std::fs::write(&path, bytes).expect("writable");
     }
-    cluster.start_next().await;
+    cluster.nodes[2].start().await;
     let all = agree(&cluster).await;
     assert!(all.iter().all(|status| status.state_hash == all[0].state_hash), "{all:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_comes_back_under_load_with_the_same_state() {
-    let mut cluster = Nodes::adjusted(3, 3, &[], small_files).await;
+    let mut cluster = Cluster::adjusted(3, 3, &[], small_files).await;
     let leader = cluster.leader().await;
     let away = (leader + 1) % 3;
-    let last = cluster.nodes[away].status().await.last_index;
-    cluster.nodes[away].begin_stop();
-    cluster.nodes[away].ended().await;
+    let last = cluster.nodes[away].status().await.expect("a status").last_index;
+    cluster.stop(away).await;
     let keys = fill(&cluster.nodes[leader]).await as u64;
-    let leading = cluster.nodes[leader].status().await;
+    let leading = cluster.nodes[leader].status().await.expect("a status");
     assert!(leading.first_index > last + 1, "the follower's next entry must be compacted");
     let progress: Vec<_> = leading.members.iter().map(|member| member.progress.as_str()).collect();
     assert!(progress.contains(&"snapshot"), "{progress:?}");
@@ -101,7 +100,7 @@ async fn a_node_that_was_away_comes_back_under_load_with_the_same_state() {
     let (done, stopped) = watch::channel(false);
     let writers: Vec<_> = (0..4)
         .map(|writer| {
-            let (mut kv, stopped) = (cluster.nodes[leader].kv.clone(), stopped.clone());
+            let (mut kv, stopped) = (cluster.nodes[leader].kv(), stopped.clone());
             tokio::spawn(async move {
                 let mut round = 0;
                 while !*stopped.borrow() {
@@ -114,12 +113,14 @@ async fn a_node_that_was_away_comes_back_under_load_with_the_same_state() {
             })
         })
         .collect();
-    cluster.start_again(away).await;
+    cluster.nodes[away].start().await;
     let begun = Instant::now();
     loop {
-        let status =
-            timeout(PROMPT, cluster.nodes[away].status()).await.expect("Status responds during catch-up");
-        let leading = cluster.nodes[leader].status().await;
+        let status = timeout(PROMPT, cluster.nodes[away].status())
+            .await
+            .expect("Status responds during catch-up")
+            .expect("a status");
+        let leading = cluster.nodes[leader].status().await.expect("a status");
         if status.keys >= keys && status.applied_index + 100 > leading.applied_index {
             break;
         }

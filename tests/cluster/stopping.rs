@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use lograft::actor::ActorEnd;
 use lograft::proto::v1;
+use lograft_harness::in_process::Cluster;
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::timeout;
 use tonic::{Code, Status};
-
-use super::nodes::{Nodes, TIMEOUT, pause};
 
 /// Asserts that a failed write is UNAVAILABLE, and that its message and metadata report the same outcome.
 fn assert_outcome_is_reported(status: &Status) {
@@ -22,12 +22,12 @@ fn assert_outcome_is_reported(status: &Status) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_forwarded_is_answered_when_the_leader_stops() {
-    let mut cluster = Nodes::three().await;
+    let cluster = Cluster::three().await;
     let leader = cluster.leader().await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let writers: Vec<_> = (0..8)
         .map(|writer| {
-            let mut kv = cluster.nodes[followers[writer % 2]].kv.clone();
+            let mut kv = cluster.nodes[followers[writer % 2]].kv();
             tokio::spawn(async move {
                 let (mut acknowledged, mut unknown) = (Vec::new(), Vec::new());
                 for index in 0..150 {
@@ -47,7 +47,7 @@ async fn what_was_forwarded_is_answered_when_the_leader_stops() {
             })
         })
         .collect();
-    while cluster.nodes[followers[0]].status().await.applied_index < 50 {
+    while cluster.nodes[followers[0]].status().await.expect("a status").applied_index < 50 {
         pause().await;
     }
     cluster.nodes[leader].begin_stop();
@@ -67,16 +67,16 @@ async fn what_was_forwarded_is_answered_when_the_leader_stops() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopping_node_answers_pending_requests() {
-    let mut cluster = Nodes::with(1, 3, &[]).await;
-    let node = &mut cluster.nodes[0];
-    let (mut writer, mut reader) = (node.kv.clone(), node.kv.clone());
+    let cluster = Cluster::with(1, 3, &[]).await;
+    let node = &cluster.nodes[0];
+    let (mut writer, mut reader) = (node.kv(), node.kv());
     let written = tokio::spawn(async move {
         writer.set(v1::SetRequest { key: "k".to_owned(), ..Default::default() }).await
     });
     let read = tokio::spawn(async move {
         reader.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await
     });
-    while node.status().await.pending_requests < 2 {
+    while node.status().await.expect("a status").pending_requests < 2 {
         pause().await;
     }
     node.begin_stop();
@@ -91,8 +91,8 @@ async fn a_stopping_node_answers_pending_requests() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_leader_a_request_waits_until_its_deadline() {
-    let cluster = Nodes::with(1, 3, &[]).await;
-    let mut kv = cluster.nodes[0].kv.clone();
+    let cluster = Cluster::with(1, 3, &[]).await;
+    let mut kv = cluster.nodes[0].kv();
     let mut request = tonic::Request::new(v1::SetRequest { key: "k".to_owned(), ..Default::default() });
     request.set_timeout(Duration::from_millis(500));
     let status = timeout(TIMEOUT, kv.set(request)).await.expect("answered").expect_err("no leader");

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use lograft::proto::v1;
+use lograft_harness::in_process::Cluster;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
     TraceService, TraceServiceServer,
 };
@@ -14,8 +15,6 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
-
-use crate::cluster::nodes::Nodes;
 
 #[derive(Clone, Default)]
 struct Collector(Arc<Mutex<Vec<Span>>>);
@@ -42,7 +41,7 @@ async fn one_trace_shows_a_write_on_its_way_through_two_nodes() {
     tokio::spawn(
         Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener)),
     );
-    let mut cluster = Nodes::with(3, 3, &[("otlp-endpoint", &collector_url)]).await;
+    let cluster = Cluster::with(3, 3, &[("otlp-endpoint", &collector_url)]).await;
     let follower = &cluster.nodes[(cluster.leader().await + 1) % 3];
     let (asked, silent, client) = ([0xa5; 16], [0x5a; 16], [0x11; 8]);
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -50,13 +49,13 @@ async fn one_trace_shows_a_write_on_its_way_through_two_nodes() {
         let mut request = Request::new(v1::SetRequest { key: "k".to_owned(), ..Default::default() });
         let parent = format!("00-{}-{}-{flag}", hex(&trace), hex(&client));
         request.metadata_mut().insert("traceparent", parent.parse().expect("text"));
-        follower.kv.clone().set(request).await.expect("set");
+        follower.kv().set(request).await.expect("set");
     }
     // A node exports its buffered spans when it shuts down.
-    for node in &mut cluster.nodes {
+    for node in &cluster.nodes {
         node.begin_stop();
     }
-    for node in &mut cluster.nodes {
+    for node in &cluster.nodes {
         node.ended().await;
     }
     let spans = collector.0.lock().expect("the mutex is not poisoned").clone();

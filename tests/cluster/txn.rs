@@ -1,11 +1,9 @@
 //! Transactions through every node: all of their changes take effect, or none.
 
 use lograft::proto::v1;
+use lograft_harness::in_process::Cluster;
 use serde_json::json;
 use tonic::Code;
-
-use super::http::ask;
-use super::nodes::Nodes;
 
 fn op(op: v1::op::Op) -> v1::Op {
     v1::Op { op: Some(op) }
@@ -18,7 +16,7 @@ fn set(key: &str, value: u64) -> v1::Op {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_operation_is_answered_through_every_node() {
-    let cluster = Nodes::three().await;
+    let cluster = Cluster::three().await;
     for node in &cluster.nodes {
         for key in ["t/a", "t/b", "t/c"] {
             node.set(key, "1").await.expect("set");
@@ -34,7 +32,7 @@ async fn every_operation_is_answered_through_every_node() {
                 {"list": {"prefix": "t/", "keys_only": true}},
             ],
         });
-        let (status, body) = ask(node, "POST", "/v1/txn", &txn.to_string()).await;
+        let (status, body) = node.http("POST", "/v1/txn", &txn.to_string()).await;
         assert_eq!(status, 200, "{body}");
         let answer: serde_json::Value = serde_json::from_str(&body).expect("JSON");
         assert_eq!(answer["succeeded"], true, "{answer}");
@@ -46,24 +44,24 @@ async fn every_operation_is_answered_through_every_node() {
         assert_eq!(results[4]["delete_range"]["prev_kvs"][0]["key"], "t/c", "{answer}");
         assert_eq!(results[5]["list"]["kvs"][0]["mod_revision"], answer["header"]["revision"], "{answer}");
         // The first transaction changed the compared keys, so its comparison now fails.
-        let (_, body) = ask(node, "POST", "/v1/txn", &txn.to_string()).await;
+        let (_, body) = node.http("POST", "/v1/txn", &txn.to_string()).await;
         assert!(body.contains(r#""succeeded":false,"results":[]"#), "{body}");
 
-        let (status, body) = ask(node, "DELETE", "/v1/kv?prefix=t/", "").await;
+        let (status, body) = node.http("DELETE", "/v1/kv?prefix=t/", "").await;
         assert!(status == 200 && body.contains(r#""deleted":1"#), "{body}");
         for key in ["t/a", "t/b", "t/c"] {
             node.set(key, "1").await.expect("set");
         }
         for (deleted, more) in [(2, true), (1, false), (0, false)] {
-            let (_, body) = ask(node, "DELETE", "/v1/kv?prefix=t/&limit=2", "").await;
+            let (_, body) = node.http("DELETE", "/v1/kv?prefix=t/&limit=2", "").await;
             let answer: serde_json::Value = serde_json::from_str(&body).expect("JSON");
             let reported = (answer["deleted"].as_u64(), answer["more"].as_bool().unwrap_or_default());
             assert_eq!(reported, (Some(deleted), more), "{body}");
         }
-        let (status, body) = ask(node, "DELETE", "/v1/kv", "").await;
+        let (status, body) = node.http("DELETE", "/v1/kv", "").await;
         assert!(status == 400 && body.contains("no range is given"), "{body}");
     }
     let twice = v1::TxnRequest { success: vec![set("a", 1), set("a", 2)], ..Default::default() };
-    let refused = cluster.nodes[0].kv.clone().txn(twice).await.expect_err("a key would change twice");
+    let refused = cluster.nodes[0].kv().txn(twice).await.expect_err("a key would change twice");
     assert_eq!((refused.code(), refused.message().contains("twice")), (Code::InvalidArgument, true));
 }

@@ -2,27 +2,19 @@
 
 use lograft::proto::v1;
 use lograft::proto::v1::history_client::HistoryClient;
+use lograft_harness::TIMEOUT;
+use lograft_harness::copy::Copy;
+use lograft_harness::http::{Request, Response};
+use lograft_harness::in_process::{Cluster, Node};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::http::ask;
-use super::nodes::{Node, Nodes, TIMEOUT};
 use super::snapshots::{fill, small_files};
-use crate::support::copy::{Contents, Copy};
 
 const PREFIX: &str = "w/";
 
 fn request(from_revision: u64) -> v1::WatchRequest {
     v1::WatchRequest { prefix: PREFIX.to_owned(), from_revision, ..Default::default() }
-}
-
-/// Lists a node's keys under [`PREFIX`].
-async fn contents(node: &Node) -> Contents {
-    let list = v1::ListRequest { prefix: PREFIX.to_owned(), ..Default::default() };
-    let kvs = node.kv.clone().list(list).await.expect("list").into_inner().kvs;
-    kvs.into_iter().map(|kv| (kv.key, (kv.value, kv.mod_revision))).collect()
 }
 
 /// Sets, deletes and changes several keys at once, through all nodes. Returns the last revision.
@@ -35,7 +27,7 @@ async fn change(nodes: &[&Node], name: &str) -> u64 {
             r#"{{"success":[{{"delete":{{"key":"{PREFIX}{}"}}}},{{"set":{{"key":"{PREFIX}{name}","value":"{round}"}}}}]}}"#,
             (round + 2) % 5
         );
-        let (status, body) = ask(node, "POST", "/v1/txn", &txn).await;
+        let (status, body) = node.http("POST", "/v1/txn", &txn).await;
         assert_eq!(status, 200, "{body}");
         let answer: Value = serde_json::from_str(&body).expect("JSON");
         last = answer["header"]["revision"].as_u64().expect("a revision");
@@ -43,22 +35,17 @@ async fn change(nodes: &[&Node], name: &str) -> u64 {
     last
 }
 
-/// Opens a watch over HTTP. It uses HTTP/1.0, so that the event stream is not chunked.
-async fn listen(node: &Node, last_event_id: u64) -> Lines<BufReader<TcpStream>> {
-    let mut stream = TcpStream::connect(("127.0.0.1", node.client_port)).await.expect("a connection");
-    let request = format!("GET /v1/watch?prefix={PREFIX} HTTP/1.0\r\nLast-Event-ID: {last_event_id}\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.expect("sent");
-    BufReader::new(stream).lines()
+/// Opens a watch over HTTP/1.0, in which the event stream is not chunked.
+async fn listen(node: &Node, last_event_id: u64) -> Response {
+    let request = Request::new("GET", &format!("/v1/watch?prefix={PREFIX}")).http10();
+    request.headers([format!("Last-Event-ID: {last_event_id}")]).send(node.client_port).await
 }
 
 /// Reads events up to revision `last`. Returns the revision of each.
-async fn read_events(events: &mut Lines<BufReader<TcpStream>>, last: u64) -> Vec<u64> {
+async fn read_events(events: &mut Response, last: u64) -> Vec<u64> {
     let mut revisions = Vec::new();
     while revisions.last().is_none_or(|revision| *revision < last) {
-        let line = timeout(TIMEOUT, events.next_line()).await.expect("an event").expect("a line");
-        let Some(data) = line.expect("the watch continues").strip_prefix("data: ").map(str::to_owned) else {
-            continue;
-        };
+        let Some(data) = events.event().await.expect("the watch continues").remove("data") else { continue };
         let document: Value = serde_json::from_str(&data).expect("JSON");
         let events = document["events"].as_array().expect("events").clone();
         revisions
@@ -69,18 +56,18 @@ async fn read_events(events: &mut Lines<BufReader<TcpStream>>, last: u64) -> Vec
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_sends_every_change_once_and_in_order() {
-    let cluster = Nodes::three().await;
+    let cluster = Cluster::three().await;
     let begin = cluster.nodes[0].set("before", "").await.expect("set").header.expect("a header").revision;
     let mut watches = Vec::new();
     for node in &cluster.nodes {
         // These watches start before the writes. A second set starts after them, from the same revision.
-        watches.push(node.kv.clone().watch(request(begin + 1)).await.expect("a watch").into_inner());
+        watches.push(node.kv().watch(request(begin + 1)).await.expect("a watch").into_inner());
     }
     let last = change(&cluster.nodes.iter().collect::<Vec<_>>(), "first").await;
     for node in &cluster.nodes {
-        watches.push(node.kv.clone().watch(request(begin + 1)).await.expect("a watch").into_inner());
+        watches.push(node.kv().watch(request(begin + 1)).await.expect("a watch").into_inner());
     }
-    let expected = contents(&cluster.nodes[0]).await;
+    let expected = cluster.nodes[0].contents(PREFIX).await;
     for watch in &mut watches {
         let mut copy = Copy { complete: begin, ..Copy::default() };
         while copy.complete < last {
@@ -110,13 +97,12 @@ async fn a_watch_receives_a_diff_when_its_node_installs_a_compacted_snapshot() {
 
 /// Watches changes that a node receives only through a snapshot. Returns the watcher's copy, which must be complete.
 async fn watch_through_an_install(is_compacted: bool) -> Copy {
-    let mut cluster = Nodes::adjusted(3, 3, &[], small_files).await;
+    let mut cluster = Cluster::adjusted(3, 3, &[], small_files).await;
     let begin = change(&cluster.nodes.iter().collect::<Vec<_>>(), "early").await;
-    let mut copy = Copy { keys: contents(&cluster.nodes[0]).await, complete: begin, ..Copy::default() };
+    let mut copy = Copy { keys: cluster.nodes[0].contents(PREFIX).await, complete: begin, ..Copy::default() };
     let leader = cluster.leader().await;
     let away = (leader + 1) % 3;
-    cluster.nodes[away].begin_stop();
-    cluster.nodes[away].ended().await;
+    cluster.stop(away).await;
     let node = &cluster.nodes[leader];
     let revision = change(&[node], "late").await;
     if is_compacted {
@@ -126,15 +112,14 @@ async fn watch_through_an_install(is_compacted: bool) -> Copy {
     }
     fill(node).await;
     let last = node.set("w/last", "").await.expect("set").header.expect("a header").revision;
-    cluster.start_again(away).await;
+    cluster.nodes[away].start().await;
     // The restarted node may not have reached the watch's start revision yet.
-    let mut watch =
-        cluster.nodes[away].kv.clone().watch(request(begin + 1)).await.expect("a watch").into_inner();
+    let mut watch = cluster.nodes[away].kv().watch(request(begin + 1)).await.expect("a watch").into_inner();
     while copy.complete < last {
         let response =
             timeout(TIMEOUT, watch.message()).await.expect("a response").expect("the watch continues");
         copy.apply(response.expect("the watch continues"));
     }
-    assert_eq!(copy.keys, contents(&cluster.nodes[away]).await);
+    assert_eq!(copy.keys, cluster.nodes[away].contents(PREFIX).await);
     copy
 }

@@ -3,10 +3,10 @@
 use lograft::client::token;
 use lograft::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft::proto::etcd::{etcdserverpb as pb, v3lockpb};
+use lograft_harness::etcd::{Etcd, assert_fails, bytes, next};
+use lograft_harness::in_process::Cluster;
+use lograft_harness::until;
 use tonic::{Code, Status};
-
-use crate::etcd::client::{Etcd, assert_fails, bytes, next};
-use crate::etcd::cluster::Cluster;
 
 const DENIED: &str = "etcdserver: permission denied";
 
@@ -22,7 +22,7 @@ async fn is_enabled(etcd: &Etcd) -> bool {
 #[tokio::test]
 async fn without_auth_a_stale_token_is_ignored() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = cluster.nodes[0].with("token", "AbCdEf.42");
+    let etcd = cluster.etcd(0).with("token", "AbCdEf.42");
     let not_enabled = "etcdserver: authentication is not enabled";
     assert_fails(authenticate(&etcd, "ann", "secret").await, Code::FailedPrecondition, not_enabled);
     assert!(!is_enabled(&etcd).await);
@@ -32,7 +32,7 @@ async fn without_auth_a_stale_token_is_ignored() {
 #[tokio::test]
 async fn the_auth_status_has_an_empty_header_for_an_unauthenticated_caller() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, ann) = (&cluster.nodes[0], cluster.add_user("ann", "ann/").await);
+    let (etcd, ann) = (&cluster.etcd(0), cluster.add_user("ann", "ann/").await);
     let header = async |token: &str| {
         let status: pb::AuthStatusResponse =
             etcd.with("token", token).call("Auth/AuthStatus", ()).await.unwrap();
@@ -51,7 +51,7 @@ async fn a_password_is_a_token_of_that_user_and_failures_are_audited() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("audit.log");
     let cluster = Cluster::start(1, &[("audit-log", log.to_str().unwrap())]).await;
-    let (etcd, ann) = (&cluster.nodes[0], cluster.add_user("ann", "ann/").await);
+    let (etcd, ann) = (&cluster.etcd(0), cluster.add_user("ann", "ann/").await);
     cluster.enable_auth().await;
     assert!(is_enabled(etcd).await);
     // Clients send their old token when they authenticate again.
@@ -66,14 +66,14 @@ async fn a_password_is_a_token_of_that_user_and_failures_are_audited() {
         );
     }
     let audit = || std::fs::read_to_string(&log).unwrap();
-    crate::etcd::cluster::until("a failure is audited", async || audit().contains("Auth/Authenticate")).await;
+    until("a failure is audited", async || audit().contains("Auth/Authenticate")).await;
     assert!(!audit().contains(&ann));
 }
 
 #[tokio::test]
 async fn tokens_are_accepted_in_every_form_and_refused_with_the_errors_of_etcd() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, ann) = (&cluster.nodes[0], cluster.add_user("ann", "ann/").await);
+    let (etcd, ann) = (&cluster.etcd(0), cluster.add_user("ann", "ann/").await);
     cluster.enable_auth().await;
     for (name, value) in
         [("token", &ann), ("authorization", &ann), ("authorization", &format!("Bearer {ann}"))]
@@ -113,7 +113,7 @@ async fn only_a_user_who_may_read_every_value_sees_a_hash_of_values() {
         let role = v1::Role { name: name.into(), keys, observer: true, ..Default::default() };
         cluster.change_auth(Change::SetRole(role)).await;
         observers
-            .push((cluster.nodes[0].with("authorization", &format!("Bearer {token}")), prefix.is_empty()));
+            .push((cluster.etcd(0).with("authorization", &format!("Bearer {token}")), prefix.is_empty()));
     }
     cluster.enable_auth().await;
     for (observer, reads_all) in observers {
@@ -131,7 +131,7 @@ async fn only_a_user_who_may_read_every_value_sees_a_hash_of_values() {
 #[tokio::test]
 async fn any_user_may_discover_the_cluster_but_not_operate_it_or_lock_foreign_keys() {
     let cluster = Cluster::start(1, &[]).await;
-    let (anonymous, ann) = (&cluster.nodes[0], cluster.add_user("ann", "ann/").await);
+    let (anonymous, ann) = (&cluster.etcd(0), cluster.add_user("ann", "ann/").await);
     cluster.enable_auth().await;
     let (ann, root) = (anonymous.with("token", &ann), anonymous.with("token", &cluster.root_token));
     for method in ["Cluster/MemberList", "Maintenance/Status", "Maintenance/Alarm", "Lease/LeaseLeases"] {
@@ -167,7 +167,7 @@ async fn a_watch_without_a_valid_token_is_canceled_and_reveals_nothing() {
         ("", "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"),
     ] {
         let (requests, mut responses) =
-            cluster.nodes[0].with("token", token).stream("Watch/Watch").await.unwrap();
+            cluster.etcd(0).with("token", token).stream("Watch/Watch").await.unwrap();
         // The second range is empty, which is reported only to an authenticated client.
         for range_end in ["c", "a"] {
             let create =

@@ -1,13 +1,13 @@
 //! The invalid `:authority` of etcd's Go client 3.5.0. No HTTP/2 library sends it, so the frames are written by hand.
 
 use lograft::proto::etcd::etcdserverpb as pb;
+use lograft_harness::TIMEOUT;
+use lograft_harness::etcd::bytes;
+use lograft_harness::in_process::Cluster;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::etcd::client::bytes;
-use crate::etcd::cluster::{Cluster, TIMEOUT};
 
 // Frame types and flags (RFC 9113 §6).
 const DATA: u8 = 0;
@@ -55,10 +55,10 @@ async fn put(socket: &mut TcpStream, stream: u8, headers: &[u8]) -> i64 {
 #[tokio::test]
 async fn calls_with_the_authority_of_the_go_client_3_5_0_succeed() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     for authority in AUTHORITIES {
         let before = etcd.put("k", "", 0).await.unwrap();
-        let mut socket = TcpStream::connect(("127.0.0.1", etcd.port)).await.unwrap();
+        let mut socket = TcpStream::connect(("127.0.0.1", cluster.nodes[0].client_port)).await.unwrap();
         socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         socket.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
         // POST, http, and three literals that enter the dynamic table: the path, the authority and the content type.

@@ -1,6 +1,9 @@
 //! The Lock and Election services, and their coexistence with Lograft's own locks.
 
 use lograft::client::Client;
+use lograft_harness::etcd::{Etcd, assert_fails, bytes, next};
+use lograft_harness::in_process::Cluster;
+use lograft_harness::{TIMEOUT, until};
 use std::time::Duration;
 
 use lograft::proto::etcd::{v3electionpb as pb, v3lockpb};
@@ -9,9 +12,6 @@ use prost::Message;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
-
-use crate::etcd::client::{Etcd, assert_fails, bytes, next};
-use crate::etcd::cluster::{Cluster, TIMEOUT, until};
 
 type Pending = JoinHandle<Result<v3lockpb::LockResponse, Status>>;
 
@@ -36,11 +36,11 @@ async fn unlock(etcd: &Etcd, held: v3lockpb::LockResponse) -> i64 {
 
 /// Requests the lock `l` with a deadline that passes while the key is written, and returns whether the call failed. A
 /// gRPC client would hang up at the deadline; this one waits until the node has finished with the request.
-async fn lock_times_out(etcd: &Etcd, lease: i64) -> bool {
-    let socket = TcpStream::connect(("127.0.0.1", etcd.port)).await.unwrap();
+async fn lock_times_out(port: u16, lease: i64) -> bool {
+    let socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let (mut client, connection) = h2::client::handshake(socket).await.unwrap();
     tokio::spawn(connection);
-    let head = hyper::Request::post(format!("http://127.0.0.1:{}/v3lockpb.Lock/Lock", etcd.port))
+    let head = hyper::Request::post(format!("http://127.0.0.1:{port}/v3lockpb.Lock/Lock"))
         .header("content-type", "application/grpc")
         .header("grpc-timeout", "1u");
     let (response, mut body) = client.send_request(head.body(()).unwrap(), false).unwrap();
@@ -53,7 +53,7 @@ async fn lock_times_out(etcd: &Etcd, lease: i64) -> bool {
 async fn with_leases(size: usize, flags: &[(&str, &str)]) -> Cluster {
     let cluster = Cluster::start(size, flags).await;
     for id in [1, 2, 3, 0xab, -0xab] {
-        cluster.nodes[0].grant(id, 600).await.unwrap();
+        cluster.etcd(0).grant(id, 600).await.unwrap();
     }
     cluster
 }
@@ -61,7 +61,7 @@ async fn with_leases(size: usize, flags: &[(&str, &str)]) -> Cluster {
 #[tokio::test]
 async fn a_lock_with_the_key_of_etcd_and_a_lock_of_lograft_exclude_each_other() {
     let cluster = with_leases(1, &[]).await;
-    let (etcd, lograft) = (&cluster.nodes[0], cluster.lograft());
+    let (etcd, lograft) = (&cluster.etcd(0), cluster.lograft());
     for (lease, key) in [(0xab, "l/ab"), (-0xab, "l/-ab")] {
         let theirs = enqueue(etcd, lease, 1).await.await.unwrap().unwrap();
         assert_eq!(theirs.key, key);
@@ -83,7 +83,7 @@ async fn a_lock_with_the_key_of_etcd_and_a_lock_of_lograft_exclude_each_other() 
 #[tokio::test]
 async fn waiters_acquire_in_order_and_leave_when_they_hang_up_or_lose_their_lease() {
     let cluster = with_leases(3, &[]).await;
-    let [a, b, c] = &cluster.nodes[..] else { unreachable!() };
+    let [a, b, c] = &[0, 1, 2].map(|node| cluster.etcd(node));
     let holder = enqueue(a, 1, 1).await.await.unwrap().unwrap();
     let (impatient, revoked, last) =
         (enqueue(b, 2, 2).await, enqueue(c, 3, 3).await, enqueue(b, 0xab, 4).await);
@@ -103,7 +103,7 @@ async fn waiters_acquire_in_order_and_leave_when_they_hang_up_or_lose_their_leas
 #[tokio::test]
 async fn a_repeated_request_keeps_its_position_and_outlives_the_first() {
     let cluster = with_leases(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let holder = enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
     let (first, _later) = (enqueue(etcd, 2, 2).await, enqueue(etcd, 3, 3).await);
     let repeated = enqueue(etcd, 2, 3).await;
@@ -117,12 +117,12 @@ async fn a_repeated_request_keeps_its_position_and_outlives_the_first() {
 #[tokio::test]
 async fn a_holder_that_repeats_its_request_and_gives_up_keeps_the_lock() {
     let cluster = with_leases(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
     let _waiter = enqueue(etcd, 2, 2).await;
     until("a repeated request writes the key and times out", async || {
         let before = etcd.list("l/1").await.remove(0);
-        let timed_out = lock_times_out(etcd, 1).await;
+        let timed_out = lock_times_out(cluster.nodes[0].client_port, 1).await;
         let after = etcd.list("l/1").await.pop().expect("the holder's key exists");
         timed_out && after.version > before.version
     })
@@ -132,7 +132,7 @@ async fn a_holder_that_repeats_its_request_and_gives_up_keeps_the_lock() {
 #[tokio::test]
 async fn a_waiter_outlives_an_abandoned_request_that_wrote_its_key_later() {
     let cluster = with_leases(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let holder = enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
     let (live, abandoned) = (enqueue(etcd, 2, 2).await, enqueue(etcd, 2, 2).await);
     until("both have written the key", async || etcd.list("l/2").await[0].version == 2).await;
@@ -146,7 +146,7 @@ async fn a_waiter_outlives_an_abandoned_request_that_wrote_its_key_later() {
 #[tokio::test]
 async fn a_waiter_that_gives_up_all_its_requests_leaves_the_queue() {
     let cluster = with_leases(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let holder = enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
     let (first, repeated) = (enqueue(etcd, 2, 2).await, enqueue(etcd, 2, 2).await);
     until("the request is repeated", async || etcd.list("l/2").await[0].version == 2).await;
@@ -161,7 +161,7 @@ async fn a_waiter_that_gives_up_all_its_requests_leaves_the_queue() {
 #[tokio::test]
 async fn a_waiter_whose_key_is_deleted_by_a_client_fails() {
     let cluster = with_leases(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
     let waiter = enqueue(etcd, 2, 2).await;
     unlock(etcd, v3lockpb::LockResponse { header: None, key: bytes("l/2") }).await;
@@ -173,7 +173,7 @@ async fn a_node_that_stops_removes_the_keys_of_its_waiters_but_not_of_a_holder()
     // The leader, and a follower.
     for node in [0, 1] {
         let cluster = with_leases(3, &[]).await;
-        let (stopping, other) = (&cluster.nodes[node], &cluster.nodes[2]);
+        let (stopping, other) = (&cluster.etcd(node), &cluster.etcd(2));
         enqueue(stopping, 1, 1).await.await.unwrap().unwrap();
         let waiter = enqueue(stopping, 2, 2).await;
         cluster.stop(node).await;
@@ -187,8 +187,8 @@ async fn a_node_that_stops_removes_the_keys_of_its_waiters_but_not_of_a_holder()
 #[tokio::test]
 async fn the_key_of_a_waiter_whose_token_is_revoked_stays_until_its_lease_ends() {
     let cluster = Cluster::start(1, &[]).await;
-    let ann = cluster.nodes[0].with("token", &cluster.add_user("ann", "l/").await);
-    let root = cluster.nodes[0].with("token", &cluster.root_token);
+    let ann = cluster.etcd(0).with("token", &cluster.add_user("ann", "l/").await);
+    let root = cluster.etcd(0).with("token", &cluster.root_token);
     cluster.enable_auth().await;
     root.grant(1, 600).await.unwrap();
     ann.grant(2, 600).await.unwrap();
@@ -204,12 +204,12 @@ async fn the_key_of_a_waiter_whose_token_is_revoked_stays_until_its_lease_ends()
 #[tokio::test]
 async fn a_request_that_times_out_while_its_key_is_written_leaves_no_key() {
     let cluster = with_leases(3, &[]).await;
-    let etcd = &cluster.nodes[1];
+    let etcd = &cluster.etcd(1);
     enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
     // The deadline may also pass before the write is submitted.
     until("a request writes its key", async || {
         let before = etcd.put("k", "", 0).await.unwrap();
-        assert!(lock_times_out(etcd, 2).await);
+        assert!(lock_times_out(cluster.nodes[1].client_port, 2).await);
         let writes = etcd.put("k", "", 0).await.unwrap() - before - 1;
         assert!(matches!(writes, 0 | 2), "{writes} writes: expected none, or one put and one delete");
         assert_eq!(etcd.list("l/").await.len(), 1);
@@ -221,7 +221,7 @@ async fn a_request_that_times_out_while_its_key_is_written_leaves_no_key() {
 #[tokio::test]
 async fn a_waiter_keeps_its_position_when_the_leader_stops() {
     let cluster = with_leases(3, &[]).await;
-    let etcd = &cluster.nodes[1];
+    let etcd = &cluster.etcd(1);
     let holder = enqueue(etcd, 1, 1).await.await.unwrap().unwrap();
     let (waiter, _later) = (enqueue(etcd, 2, 2).await, enqueue(etcd, 3, 3).await);
     cluster.stop(0).await;
@@ -233,7 +233,7 @@ async fn a_waiter_keeps_its_position_when_the_leader_stops() {
 #[tokio::test]
 async fn a_wait_and_an_idle_stream_outlast_the_request_timeout() {
     let cluster = with_leases(1, &[("request-timeout", "2s")]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let (requests, mut responses) = etcd.stream("Lease/LeaseKeepAlive").await.unwrap();
     // The holder's lease is not renewed.
     etcd.grant(9, 5).await.unwrap();
@@ -248,7 +248,7 @@ async fn a_wait_and_an_idle_stream_outlast_the_request_timeout() {
 #[tokio::test]
 async fn an_observer_sees_each_leader_and_each_proclaimed_value() {
     let cluster = with_leases(1, &[]).await;
-    let (etcd, name) = (&cluster.nodes[0], pb::LeaderRequest { name: bytes("e") });
+    let (etcd, name) = (&cluster.etcd(0), pb::LeaderRequest { name: bytes("e") });
     let leader = || etcd.call::<pb::LeaderResponse>("v3electionpb.Election/Leader", name.clone());
     assert_fails(leader().await, Code::Unknown, "election: no leader");
     let mut observer = etcd.server_stream("v3electionpb.Election/Observe", name.clone()).await.unwrap();

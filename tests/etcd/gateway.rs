@@ -1,98 +1,32 @@
-//! The JSON gateway, over raw HTTP/1.1, because some of its clients depend on where chunks end.
+//! The JSON gateway, whose streams are read chunk by chunk, because some of its clients depend on where chunks end.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use lograft_harness::etcd::delete;
+use lograft_harness::http::{Chunked, Request, Response};
+use lograft_harness::in_process::{Cluster, Node};
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
-use crate::etcd::client::Etcd;
-use crate::etcd::cluster::{Cluster, TIMEOUT};
-
-/// One request and its response, on a connection of its own.
-struct Exchange {
-    stream: BufReader<TcpStream>,
-    /// The status line and the headers of the response.
-    head: String,
+/// Starts a streaming call, and sends its whole body.
+async fn start(node: &Node, path: &str, body: &str) -> Chunked {
+    let mut stream = Chunked::post(node.client_port, path).await;
+    stream.send(body).await;
+    stream.send("").await;
+    stream
 }
 
-impl Exchange {
-    /// Sends the head of a request with a chunked body. `headers` are whole lines.
-    async fn open(node: &Etcd, method: &str, path: &str, headers: &str) -> Self {
-        let mut stream = TcpStream::connect(("127.0.0.1", node.port)).await.unwrap();
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ntransfer-encoding: chunked\r\n{headers}\r\n"
-        );
-        stream.write_all(head.as_bytes()).await.unwrap();
-        Self { stream: BufReader::new(stream), head: String::new() }
-    }
-
-    /// Sends a chunk. An empty one ends the body.
-    async fn send(&mut self, text: &str) {
-        self.stream.write_all(format!("{:x}\r\n{text}\r\n", text.len()).as_bytes()).await.unwrap();
-    }
-
-    async fn line(&mut self) -> String {
-        let mut line = String::new();
-        let read =
-            timeout(TIMEOUT, self.stream.read_line(&mut line)).await.expect("a response arrives in time");
-        assert!(read.unwrap() > 0, "the response ended early");
-        line
-    }
-
-    async fn status(&mut self) -> u16 {
-        while !self.head.ends_with("\r\n\r\n") {
-            let line = self.line().await;
-            self.head += &line;
-        }
-        self.head.split(' ').nth(1).unwrap().parse().unwrap()
-    }
-
-    /// Returns the next chunk; an empty one at the end.
-    async fn chunk(&mut self) -> Vec<u8> {
-        let length = usize::from_str_radix(self.line().await.trim(), 16).unwrap();
-        let mut chunk = vec![0; length + 2];
-        self.stream.read_exact(&mut chunk).await.unwrap();
-        chunk.truncate(length);
-        chunk
-    }
-
-    /// Returns the next message of a stream, which must be one line in one chunk.
-    async fn message(&mut self) -> Value {
-        assert_eq!(self.status().await, 200);
-        let chunk = self.chunk().await;
-        assert_eq!(chunk.iter().position(|byte| *byte == b'\n'), Some(chunk.len() - 1));
-        serde_json::from_slice(&chunk).unwrap()
-    }
-
-    /// Returns the status and the whole body.
-    async fn document(&mut self) -> (u16, Value) {
-        let (status, mut body) = (self.status().await, Vec::new());
-        if self.head.contains("transfer-encoding: chunked") {
-            while let chunk = self.chunk().await
-                && !chunk.is_empty()
-            {
-                body.extend(chunk);
-            }
-        } else {
-            self.stream.read_to_end(&mut body).await.unwrap();
-        }
-        (status, serde_json::from_slice(&body).unwrap())
-    }
+/// Posts a body whose length the node does not know in advance.
+async fn send(node: &Node, path: &str, headers: &[&str], body: &str) -> Response {
+    let request = Request::new("POST", path).headers(["transfer-encoding: chunked"]).headers(headers);
+    request.body(body).send(node.client_port).await
 }
 
-async fn start(node: &Etcd, path: &str, headers: &str, body: &str) -> Exchange {
-    let mut exchange = Exchange::open(node, "POST", path, headers).await;
-    if !body.is_empty() {
-        exchange.send(body).await;
-    }
-    exchange.send("").await;
-    exchange
+async fn document(mut response: Response) -> (u16, Value) {
+    (response.status, response.json().await.unwrap())
 }
 
-async fn post(node: &Etcd, path: &str, body: &str) -> (u16, Value) {
-    start(node, path, "", body).await.document().await
+async fn post(node: &Node, path: &str, body: &str) -> (u16, Value) {
+    document(send(node, path, &[], body).await).await
 }
 
 fn error(code: u8, message: &str) -> Value {
@@ -127,8 +61,8 @@ async fn null_is_an_empty_request() {
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
     assert_eq!(post(node, "/v3/lease/leases", " null").await.0, 200);
-    node.grant(7, 600).await.unwrap();
-    let mut renewals = start(node, "/v3/lease/keepalive", "", r#"null {"ID":7}"#).await;
+    cluster.etcd(0).grant(7, 600).await.unwrap();
+    let mut renewals = start(node, "/v3/lease/keepalive", r#"null {"ID":7}"#).await;
     assert_eq!(renewals.message().await["result"].get("ID"), None);
     assert_eq!(renewals.message().await["result"]["TTL"], "600");
 }
@@ -147,7 +81,7 @@ async fn errors_have_etcds_status_code_and_text() {
     ] {
         assert_eq!(post(node, path, body).await, (status, error(code, message)), "{path} {body}");
     }
-    let get = Exchange::open(node, "GET", "/v3/kv/range", "").await.document().await;
+    let get = document(Request::new("GET", "/v3/kv/range").send(node.client_port).await).await;
     assert_eq!(get, (501, error(12, "Method Not Allowed")));
 
     let nested = |levels| r#"{"success":[{"request_txn":"#.repeat(levels) + "{}" + &"}]}".repeat(levels);
@@ -190,14 +124,13 @@ async fn a_misspelled_enum_is_refused_wherever_it_is() {
         ("/v3/maintenance/alarm", json!({ "alarm": 7 }), "unknown"),
         ("/v3/watch", watch.clone(), "nodelete"),
     ] {
-        let mut exchange = start(node, path, "", &body.to_string()).await;
-        assert_eq!(exchange.status().await, 400, "{body}");
-        let (_, error) = exchange.document().await;
+        let (status, error) = post(node, path, &body.to_string()).await;
+        assert_eq!(status, 400, "{body}");
         assert!(error["message"].as_str().unwrap().contains(part), "{body}: {error}");
     }
-    assert_eq!(node.list("a").await, []);
+    assert_eq!(cluster.etcd(0).list("a").await, []);
 
-    let mut stream = Exchange::open(node, "POST", "/v3/watch", "").await;
+    let mut stream = Chunked::post(node.client_port, "/v3/watch").await;
     stream.send(r#"{"create_request":{"key":"YQ=="}}"#).await;
     assert_eq!(stream.message().await["result"]["created"], true);
     stream.send(&watch.to_string()).await;
@@ -207,8 +140,8 @@ async fn a_misspelled_enum_is_refused_wherever_it_is() {
 #[tokio::test]
 async fn the_prefix_v3alpha_is_not_served() {
     let cluster = Cluster::start(1, &[]).await;
-    let mut range = start(&cluster.nodes[0], "/v3alpha/kv/range", "", r#"{"key":"YQ=="}"#).await;
-    assert_eq!(range.status().await, 404);
+    let range = send(&cluster.nodes[0], "/v3alpha/kv/range", &[], r#"{"key":"YQ=="}"#).await;
+    assert_eq!(range.status, 404);
 }
 
 #[tokio::test]
@@ -216,18 +149,18 @@ async fn duplicate_fields_quoted_exponents_and_options_differ_from_etcd_as_docum
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
     assert_eq!(post(node, "/v3/kv/put", r#"{"key":"YQ==","key":"Yg=="}"#).await.0, 200);
-    assert_eq!((node.list("a").await.len(), node.list("b").await.len()), (0, 1));
+    assert_eq!((cluster.etcd(0).list("a").await.len(), cluster.etcd(0).list("b").await.len()), (0, 1));
     let (status, refused) = post(node, "/v3/kv/range", r#"{"key":"Yg==","revision":"2e+0"}"#).await;
     assert_eq!((status, &refused["code"]), (400, &json!(3)));
-    assert_eq!(Exchange::open(node, "OPTIONS", "/v3/kv/range", "").await.status().await, 501);
+    assert_eq!(node.http("OPTIONS", "/v3/kv/range", "").await.0, 501);
 }
 
 #[tokio::test]
 async fn a_websocket_is_refused_by_name() {
     let cluster = Cluster::start(1, &[]).await;
-    for headers in ["upgrade: websocket\r\n", "upgrade: WebSocket\r\norigin: http://example.com\r\n"] {
-        let (status, error) =
-            Exchange::open(&cluster.nodes[0], "GET", "/v3/watch", headers).await.document().await;
+    for headers in [&["upgrade: websocket"][..], &["upgrade: WebSocket", "origin: http://example.com"]] {
+        let request = Request::new("GET", "/v3/watch").headers(headers);
+        let (status, error) = document(request.send(cluster.nodes[0].client_port).await).await;
         assert!(status == 501 && error["message"].as_str().unwrap().contains("WebSocket"), "{error}");
     }
 }
@@ -250,7 +183,7 @@ async fn large_ranges_are_complete_wherever_they_are_in_a_response() {
     let (node, mut pairs) = (&cluster.nodes[0], Vec::new());
     for key in ["a", "b", "c", "d", "e"] {
         let value = key.repeat(100_000);
-        let revision = node.put(key, &value, 0).await.unwrap().to_string();
+        let revision = cluster.etcd(0).put(key, &value, 0).await.unwrap().to_string();
         pairs.push(json!({
             "key": base64(key), "value": base64(value), "version": "1",
             "create_revision": revision, "mod_revision": revision,
@@ -276,7 +209,7 @@ async fn large_ranges_are_complete_wherever_they_are_in_a_response() {
 async fn a_watch_reads_requests_as_they_arrive_and_outlives_its_body() {
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
-    let mut watch = Exchange::open(node, "POST", "/v3/watch", "").await;
+    let mut watch = Chunked::post(node.client_port, "/v3/watch").await;
     watch.send(r#"{"create_request":{"key":"YQ=="}} {"create_"#).await;
     assert_eq!(watch.message().await["result"]["created"], true);
     assert!(watch.head.contains("x-accel-buffering: no"), "{}", watch.head);
@@ -285,7 +218,7 @@ async fn a_watch_reads_requests_as_they_arrive_and_outlives_its_body() {
     assert_eq!(watch.message().await["result"]["watch_id"], "1");
 
     let value = "x".repeat(300_000);
-    node.put("b", &value, 0).await.unwrap();
+    cluster.etcd(0).put("b", &value, 0).await.unwrap();
     assert!(watch.message().await["result"]["events"][0]["kv"]["value"] == base64(value));
 }
 
@@ -293,14 +226,14 @@ async fn a_watch_reads_requests_as_they_arrive_and_outlives_its_body() {
 async fn a_keep_alive_ends_with_its_body_or_with_an_error() {
     let cluster = Cluster::start(1, &[]).await;
     let node = &cluster.nodes[0];
-    node.grant(7, 600).await.unwrap();
-    let mut renewals = start(node, "/v3/lease/keepalive", "", r#"{"ID":7}{"ID":"8"}"#).await;
+    cluster.etcd(0).grant(7, 600).await.unwrap();
+    let mut renewals = start(node, "/v3/lease/keepalive", r#"{"ID":7}{"ID":"8"}"#).await;
     assert_eq!(renewals.message().await["result"]["TTL"], "600");
     let unknown = &renewals.message().await["result"];
     assert_eq!((&unknown["ID"], unknown.get("TTL")), (&json!("8"), None));
     assert_eq!(renewals.chunk().await, b"");
 
-    let mut renewals = Exchange::open(node, "POST", "/v3/lease/keepalive", "").await;
+    let mut renewals = Chunked::post(node.client_port, "/v3/lease/keepalive").await;
     renewals.send(r#"{"ID":7}"#).await;
     assert_eq!(renewals.message().await["result"]["TTL"], "600");
     renewals.send(&format!("{{{}", " ".repeat(12_000))).await;
@@ -314,12 +247,12 @@ async fn a_keep_alive_ends_with_its_body_or_with_an_error() {
 async fn other_origins_can_neither_read_nor_write() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, key) = (&cluster.nodes[0], r#"{"key":"YQ=="}"#);
-    let mut put = start(node, "/v3/kv/put", "origin: http://example.com\r\n", key).await;
-    assert_eq!(put.status().await, 403);
-    let mut range = start(node, "/v3/kv/range", "origin: http://localhost\r\n", key).await;
-    let (status, document) = range.document().await;
+    let put = send(node, "/v3/kv/put", &["origin: http://example.com"], key).await;
+    assert_eq!(put.status, 403);
+    let mut range = send(node, "/v3/kv/range", &["origin: http://localhost"], key).await;
+    let (status, document) = (range.status, range.json().await.unwrap());
     assert_eq!((status, document.get("kvs")), (200, None));
-    for head in [put.head, range.head] {
+    for head in [put, range].map(|response| format!("{:?}", response.headers)) {
         assert!(
             head.contains("no-store") && head.contains("nosniff") && !head.contains("access-control"),
             "{head}"
@@ -333,9 +266,8 @@ async fn a_bare_token_authenticates_and_permissions_apply() {
     let (node, ann) = (&cluster.nodes[0], cluster.add_user("ann", "a").await);
     cluster.enable_auth().await;
     let put = async |token: &str, key| {
-        let (headers, body) =
-            (format!("authorization: {token}\r\n"), json!({ "key": base64(key) }).to_string());
-        start(node, "/v3/kv/put", &headers, &body).await.document().await
+        let (header, body) = (format!("authorization: {token}"), json!({ "key": base64(key) }).to_string());
+        document(send(node, "/v3/kv/put", &[&header], &body).await).await
     };
     assert_eq!(put(&ann, "a").await.0, 200);
     assert_eq!(put(&ann, "b").await, (403, error(7, "etcdserver: permission denied")));
@@ -345,15 +277,16 @@ async fn a_bare_token_authenticates_and_permissions_apply() {
 #[tokio::test]
 async fn a_large_revision_is_one_line_of_a_watch() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, value) = (&cluster.nodes[0], "v".repeat(1 << 19));
+    let (etcd, value) = (cluster.etcd(0), "v".repeat(1 << 19));
     for key in 0..9 {
         etcd.put(&format!("k/{key}"), &value, 0).await.unwrap();
     }
-    let deleted = etcd.apply([crate::etcd::kv::delete("k/")]).await;
+    let deleted = etcd.apply([delete("k/")]).await;
     let later = etcd.put("k/later", "", 0).await.unwrap();
     let [key, range_end] = ["k/", "k0"].map(|bound| BASE64_STANDARD.encode(bound));
     let create = json!({ "key": key, "range_end": range_end, "start_revision": deleted, "prev_kv": true });
-    let mut watch = start(etcd, "/v3/watch", "", &json!({ "create_request": create }).to_string()).await;
+    let mut watch =
+        start(&cluster.nodes[0], "/v3/watch", &json!({ "create_request": create }).to_string()).await;
     assert_eq!(watch.message().await["result"]["created"], true);
     let mut line = Vec::new();
     while line.last() != Some(&b'\n') {

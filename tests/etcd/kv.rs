@@ -5,76 +5,12 @@ use lograft::proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, 
 use lograft::proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use lograft::proto::etcd::etcdserverpb::request_op::Request;
 use lograft::proto::etcd::etcdserverpb::response_op::Response;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tonic::{Code, Status};
-
-use crate::etcd::client::{Etcd, assert_fails, bytes, next};
-use crate::etcd::cluster::{Cluster, until};
+use lograft_harness::etcd::{Etcd, always, assert_fails, bytes, delete, next, operations, prefix, put};
+use lograft_harness::in_process::Cluster;
+use lograft_harness::until;
+use tonic::Code;
 
 pub(crate) const MIB: usize = 1 << 20;
-
-/// Returns a request for the keys that begin with an ASCII prefix.
-pub(crate) fn prefix(prefix: &str) -> pb::RangeRequest {
-    let range_end = [prefix.as_bytes(), &[0xff]].concat().into();
-    pb::RangeRequest { key: bytes(prefix), range_end, ..Default::default() }
-}
-
-pub(crate) fn put(key: &str, value: &str) -> Request {
-    Request::RequestPut(pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() })
-}
-
-pub(crate) fn delete(keys: &str) -> Request {
-    let pb::RangeRequest { key, range_end, .. } = prefix(keys);
-    Request::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false })
-}
-
-pub(crate) fn operations(requests: impl IntoIterator<Item = Request>) -> Vec<pb::RequestOp> {
-    requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect()
-}
-
-fn always(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
-    pb::TxnRequest { success: operations(requests), ..Default::default() }
-}
-
-impl Etcd {
-    pub(crate) async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        self.call("KV/Range", request).await
-    }
-
-    pub(crate) async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        self.call("KV/Txn", request).await
-    }
-
-    /// Applies operations in one transaction, and returns the revision.
-    pub(crate) async fn apply(&self, requests: impl IntoIterator<Item = Request>) -> i64 {
-        self.txn(always(requests))
-            .await
-            .expect("the transaction is applied")
-            .header
-            .expect("a header")
-            .revision
-    }
-
-    pub(crate) async fn compact(&self, revision: i64) -> Result<(), Status> {
-        self.call("KV/Compact", pb::CompactionRequest { revision, physical: false }).await
-    }
-
-    async fn http_get(&self, path: &str) -> String {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await.expect("the node listens");
-        let request = format!("GET {path} HTTP/1.0\r\nhost: localhost\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.expect("the request is sent");
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.expect("a response");
-        response.split_once("\r\n\r\n").expect("a body").1.to_owned()
-    }
-
-    async fn reserved_bytes(&self) -> usize {
-        let metrics = self.http_get("/metrics").await;
-        let value = metrics.lines().find_map(|line| line.strip_prefix("lograft_reserved_bytes "));
-        value.expect("the metric exists").parse::<f64>().expect("a number") as usize
-    }
-}
 
 /// Returns the results of all ranges of a transaction, in order and without their headers.
 fn ranges(txn: pb::TxnResponse) -> Vec<pb::RangeResponse> {
@@ -95,7 +31,7 @@ fn pairs(range: &pb::RangeResponse) -> String {
 #[tokio::test]
 async fn a_transaction_may_have_any_shape() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let first = etcd.apply([put("a/1", "y"), put("a/2", "z"), put("a/3", "x"), put("b", "old")]).await;
     let pb::RangeRequest { key, range_end, .. } = prefix("a/");
     let values_above = |value| pb::Compare {
@@ -137,7 +73,7 @@ async fn a_transaction_may_have_any_shape() {
 #[tokio::test]
 async fn the_count_is_that_of_the_range_and_not_of_the_page() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let first = etcd.apply((0..10).map(|key| put(&format!("k/{key}"), ""))).await;
     etcd.apply([delete("k/3"), delete("k/4"), put("k/new", ""), put("other", "")]).await;
     for (request, expected) in [
@@ -159,7 +95,7 @@ async fn the_count_is_that_of_the_range_and_not_of_the_page() {
 #[tokio::test]
 async fn errors_have_exactly_the_texts_of_etcd() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     etcd.put("k", "1", 0).await.unwrap();
     let revision = etcd.put("k", "2", 0).await.unwrap();
     etcd.compact(revision).await.unwrap();
@@ -196,11 +132,12 @@ async fn errors_have_exactly_the_texts_of_etcd() {
 #[tokio::test]
 async fn the_version_is_one_of_etcd_that_kubernetes_accepts() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let status: pb::StatusResponse = etcd.call("Maintenance/Status", ()).await.unwrap();
     let numbers: Vec<u32> = status.version.split('.').map(|number| number.parse().unwrap()).collect();
     assert!(matches!(numbers[..], [3, minor, patch] if (minor, patch) >= (5, 24)), "{}", status.version);
-    let document: serde_json::Value = serde_json::from_str(&etcd.http_get("/version").await).unwrap();
+    let document: serde_json::Value =
+        serde_json::from_str(&cluster.nodes[0].http("GET", "/version", "").await.1).unwrap();
     assert_eq!(document["etcdserver"], status.version);
 }
 
@@ -208,7 +145,7 @@ async fn the_version_is_one_of_etcd_that_kubernetes_accepts() {
 async fn a_range_larger_than_any_page_is_complete_in_every_form() {
     const KEYS: usize = 2500;
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let stored: Vec<_> =
         (0..KEYS).map(|key| (format!("k/{key:04}"), format!("{:2000}", KEYS - key))).collect();
     let mut revision = 0;
@@ -268,17 +205,19 @@ async fn a_range_larger_than_any_page_is_complete_in_every_form() {
 #[tokio::test]
 async fn an_unread_range_of_100_mb_reserves_little_memory() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, value) = (&cluster.nodes[0], "v".repeat(1_000_000));
+    let (etcd, value) = (&cluster.etcd(0), "v".repeat(1_000_000));
     for key in 0..100 {
         etcd.put(&format!("k/{key}"), &value, 0).await.unwrap();
     }
-    until("the writes have released their memory", async || etcd.reserved_bytes().await < MIB / 2).await;
+    let reserved_bytes = async || cluster.nodes[0].metric("lograft_reserved_bytes").await as usize;
+    until("the writes have released their memory", async || reserved_bytes().await < MIB / 2).await;
     // A connection of its own, because the unread response uses up its flow control window.
-    let mut unread = Etcd::new(etcd.port).server_stream("KV/Range", prefix("k/")).await.unwrap();
-    until("the response holds memory", async || etcd.reserved_bytes().await > MIB / 2).await;
+    let mut unread =
+        Etcd::new(cluster.nodes[0].client_port).server_stream("KV/Range", prefix("k/")).await.unwrap();
+    until("the response holds memory", async || reserved_bytes().await > MIB / 2).await;
     for key in 80..100 {
         etcd.put(&format!("k/{key}"), "changed", 0).await.unwrap();
-        let reserved_bytes = etcd.reserved_bytes().await;
+        let reserved_bytes = reserved_bytes().await;
         assert!(reserved_bytes < 8 * MIB, "{reserved_bytes} bytes are reserved");
     }
     let range: pb::RangeResponse = next(&mut unread).await.unwrap();
@@ -288,7 +227,7 @@ async fn an_unread_range_of_100_mb_reserves_little_memory() {
 #[tokio::test]
 async fn a_read_only_transaction_has_a_work_limit() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     for batch in 0..32 {
         etcd.apply((0..125).map(|key| put(&format!("k/{batch}/{key}"), ""))).await;
     }

@@ -2,10 +2,9 @@
 
 use futures_util::future::try_join_all;
 use lograft::proto::etcd::etcdserverpb as pb;
+use lograft_harness::etcd::{Etcd, assert_fails, bytes, next};
+use lograft_harness::in_process::Cluster;
 use tonic::Code;
-
-use crate::etcd::client::{Etcd, assert_fails, bytes, next};
-use crate::etcd::cluster::Cluster;
 
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
@@ -16,7 +15,7 @@ async fn time_to_live(etcd: &Etcd, id: i64) -> pb::LeaseTimeToLiveResponse {
 #[tokio::test]
 async fn ttls_and_ids_have_the_ranges_of_etcd() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     for (ttl, granted) in [(i64::MIN, 2), (0, 2), (1, 2), (3, 3)] {
         let lease = etcd.grant(0, ttl).await.unwrap();
         assert_eq!((lease.ttl, lease.id > 0), (granted, true));
@@ -43,16 +42,16 @@ async fn ttls_and_ids_have_the_ranges_of_etcd() {
 #[tokio::test]
 async fn the_longest_lease_survives_a_change_of_leader() {
     let cluster = Cluster::start(3, &[]).await;
-    cluster.nodes[1].grant(-1, 9_000_000_000).await.unwrap();
+    cluster.etcd(1).grant(-1, 9_000_000_000).await.unwrap();
     cluster.lograft().transfer_leadership(String::new()).await.unwrap();
-    let ttl = time_to_live(&cluster.nodes[2], -1).await.ttl;
+    let ttl = time_to_live(&cluster.etcd(2), -1).await.ttl;
     assert!((8_999_999_900..=9_000_000_000).contains(&ttl), "{ttl}");
 }
 
 #[tokio::test]
 async fn a_keep_alive_stream_continues_after_unknown_leases() {
     let cluster = Cluster::start(3, &[]).await;
-    let follower = cluster.nodes[1].with("hasleader", "true");
+    let follower = cluster.etcd(1).with("hasleader", "true");
     follower.grant(-7, 600).await.unwrap();
     let (requests, mut responses) = follower.stream("Lease/LeaseKeepAlive").await.unwrap();
     let expected = [(-7, 600), (0, 0), (8, 0), (-7, 600)];
@@ -68,7 +67,7 @@ async fn a_keep_alive_stream_continues_after_unknown_leases() {
 #[tokio::test]
 async fn lists_of_leases_and_of_their_keys_are_not_cut_at_a_page() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let keys: Vec<_> = (0..1100).map(|number| format!("{number:04}")).collect();
     for (batch, first) in keys.chunks(100).zip((1..).step_by(100)) {
         try_join_all((first..first + 100).map(|id| etcd.grant(id, 600))).await.unwrap();

@@ -2,10 +2,10 @@
 
 use lograft::proto::etcd::etcdserverpb as pb;
 use lograft::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
+use lograft_harness::etcd::{Etcd, assert_fails};
+use lograft_harness::in_process::Cluster;
+use lograft_harness::until;
 use tonic::{Code, Status};
-
-use crate::etcd::client::{Etcd, assert_fails};
-use crate::etcd::cluster::{Cluster, until};
 
 async fn status(etcd: &Etcd) -> pb::StatusResponse {
     etcd.call("Maintenance/Status", pb::StatusRequest {}).await.unwrap()
@@ -19,9 +19,9 @@ async fn hash(etcd: &Etcd, revision: i64) -> Result<pb::HashKvResponse, Status> 
 async fn every_node_lists_the_client_urls_of_all_members_and_the_leader_can_move() {
     let cluster = Cluster::start(3, &[("etcd-version", "3.6.1")]).await;
     let mut urls: Vec<_> =
-        cluster.nodes.iter().map(|node| format!("http://127.0.0.1:{}", node.port)).collect();
+        cluster.nodes.iter().map(|node| format!("http://127.0.0.1:{}", node.client_port)).collect();
     urls.sort();
-    for node in &cluster.nodes {
+    for node in &[0, 1, 2].map(|node| cluster.etcd(node)) {
         until("the node knows all client URLs", async || {
             let request = pb::MemberListRequest { linearizable: true };
             let listed: pb::MemberListResponse = node.call("Cluster/MemberList", request).await.unwrap();
@@ -32,23 +32,23 @@ async fn every_node_lists_the_client_urls_of_all_members_and_the_leader_can_move
         })
         .await;
     }
-    let follower = status(&cluster.nodes[1]).await;
+    let follower = status(&cluster.etcd(1)).await;
     assert_eq!((&*follower.version, &follower.errors[..], follower.db_size > 0), ("3.6.1", &[][..], true));
+    let leader = cluster.etcd(0);
     let move_leader = |target_id| {
-        cluster.nodes[0]
-            .call::<pb::MoveLeaderResponse>("Maintenance/MoveLeader", pb::MoveLeaderRequest { target_id })
+        leader.call::<pb::MoveLeaderResponse>("Maintenance/MoveLeader", pb::MoveLeaderRequest { target_id })
     };
     assert_fails(move_leader(0).await, Code::FailedPrecondition, "etcdserver: bad leader transferee");
     let target = follower.header.unwrap().member_id;
     assert_ne!(follower.leader, target);
     move_leader(target).await.unwrap();
-    assert_eq!(status(&cluster.nodes[1]).await.leader, target);
+    assert_eq!(status(&cluster.etcd(1)).await.leader, target);
 }
 
 #[tokio::test]
 async fn the_hash_of_a_revision_is_the_same_on_all_members_and_at_any_later_time() {
     let cluster = Cluster::start(3, &[]).await;
-    let leader = &cluster.nodes[0];
+    let leader = &cluster.etcd(0);
     assert_ne!(hash(leader, 0).await.unwrap().hash, 0, "JSON would omit the hash of an empty store");
     leader.grant(1, 600).await.unwrap();
     leader.put("changed", "1", 0).await.unwrap();
@@ -63,7 +63,7 @@ async fn the_hash_of_a_revision_is_the_same_on_all_members_and_at_any_later_time
     let last = leader.put("created", "1", 0).await.unwrap();
     let now = hash(leader, 0).await.unwrap().hash;
     assert_ne!(now, then.hash);
-    for node in &cluster.nodes {
+    for node in &[0, 1, 2].map(|node| cluster.etcd(node)) {
         // A linearizable read lets the node catch up.
         node.list("c").await;
         assert_eq!(
@@ -90,7 +90,7 @@ struct Reflection {
 #[tokio::test]
 async fn reflection_and_health_checks_know_the_services() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let pool = prost_reflect::DescriptorPool::decode(lograft::proto::etcd::DESCRIPTOR_SET).unwrap();
     for service in pool.services() {
         let request = Reflection { symbol_or_descriptors: service.full_name().into() };
@@ -107,7 +107,7 @@ async fn reflection_and_health_checks_know_the_services() {
 #[tokio::test]
 async fn routine_maintenance_succeeds_and_other_operations_name_the_lograft_command() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     assert_eq!(status(etcd).await.version, "3.5.30");
     etcd.call::<()>("Maintenance/Defragment", ()).await.unwrap();
     let alarm = |action: AlarmAction| {

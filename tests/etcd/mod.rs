@@ -2,8 +2,6 @@
 
 mod auth;
 mod authority;
-mod client;
-mod cluster;
 mod election;
 mod gateway;
 mod kv;

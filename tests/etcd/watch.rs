@@ -9,12 +9,12 @@ use lograft::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft::proto::etcd::mvccpb::event::EventType;
 use lograft::proto::v1;
 use lograft::proto::v1::change_auth_request::Change;
+use lograft_harness::etcd::{Etcd, assert_fails, bytes, delete, next, operations, prefix, put};
+use lograft_harness::in_process::Cluster;
 use tokio::sync::mpsc::UnboundedSender;
 use tonic::{Code, Streaming};
 
-use crate::etcd::client::{Etcd, assert_fails, bytes, next};
-use crate::etcd::cluster::Cluster;
-use crate::etcd::kv::{MIB, delete, operations, prefix, put};
+use crate::etcd::kv::MIB;
 
 /// The watch id of the response to a progress request.
 const ALL_WATCHES: i64 = -1;
@@ -92,7 +92,7 @@ fn revision(response: &pb::WatchResponse) -> i64 {
 #[tokio::test]
 async fn progress_waits_for_a_watch_that_is_replaying_history() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, value) = (&cluster.nodes[0], "v".repeat(MIB / 16));
+    let (etcd, value) = (&cluster.etcd(0), "v".repeat(MIB / 16));
     let mut expected = Vec::new();
     for _ in 0..40 {
         expected.push((EventType::Put, "k".to_owned(), etcd.put("k", &value, 0).await.unwrap()));
@@ -108,7 +108,7 @@ async fn progress_under_concurrent_writes_neither_overtakes_nor_trails_events() 
     const WRITERS: i64 = 4;
     const WRITES: i64 = 60;
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let mut watches = Watches::open(etcd).await;
     for writer in 0..WRITERS {
         watches.create(watch(&writer.to_string(), 0)).await;
@@ -144,7 +144,7 @@ async fn progress_under_concurrent_writes_neither_overtakes_nor_trails_events() 
 #[tokio::test]
 async fn a_watch_at_the_compacted_revision_receives_the_deletion_at_it() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     etcd.put("k", "v", 0).await.unwrap();
     let deleted = etcd.apply([delete("k")]).await;
     etcd.compact(deleted).await.unwrap();
@@ -161,7 +161,7 @@ async fn a_watch_at_the_compacted_revision_receives_the_deletion_at_it() {
 async fn no_event_is_lost_between_a_list_and_its_watch() {
     const WRITES: usize = 60;
     let cluster = Cluster::start(2, &[]).await;
-    let (leader, follower) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let (leader, follower) = (&cluster.etcd(0), &cluster.etcd(1));
     let is_written = Cell::new(false);
     let write = async {
         for key in 0..WRITES {
@@ -195,7 +195,7 @@ async fn no_event_is_lost_between_a_list_and_its_watch() {
 async fn the_compaction_key_of_kubernetes_is_an_ordinary_key() {
     const KEY: &str = "compact_rev_key";
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let mut watches = Watches::open(etcd).await;
     watches.create(pb::WatchCreateRequest { key: bytes(KEY), ..Default::default() }).await;
     for version in 0..3 {
@@ -214,7 +214,7 @@ async fn the_compaction_key_of_kubernetes_is_an_ordinary_key() {
 async fn each_of_many_watches_on_one_stream_receives_its_own_events_until_it_is_canceled() {
     const WATCHES: i64 = 1000;
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, key) = (&cluster.nodes[0], |id: i64| format!("{:02}/", id % 100));
+    let (etcd, key) = (&cluster.etcd(0), |id: i64| format!("{:02}/", id % 100));
     let mut watches = Watches::open(etcd).await;
     (0..WATCHES).for_each(|id| watches.send(RequestUnion::CreateRequest(watch(&key(id), 0))));
     for watch_id in (0..WATCHES).step_by(3) {
@@ -237,7 +237,7 @@ async fn each_of_many_watches_on_one_stream_receives_its_own_events_until_it_is_
 #[tokio::test]
 async fn a_large_revision_is_one_response_or_fragments_on_request() {
     let cluster = Cluster::start(1, &[]).await;
-    let (etcd, value) = (&cluster.nodes[0], "v".repeat(MIB / 2));
+    let (etcd, value) = (&cluster.etcd(0), "v".repeat(MIB / 2));
     for key in 0..9 {
         etcd.put(&format!("k/{key}"), &value, 0).await.unwrap();
     }
@@ -260,7 +260,7 @@ async fn a_large_revision_is_one_response_or_fragments_on_request() {
 #[tokio::test]
 async fn a_waiting_watch_survives_a_compaction_at_the_current_revision() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let mut watches = Watches::open(etcd).await;
     watches.create(watch("quiet", 0)).await;
     watches.create(watch("busy", 0)).await;
@@ -280,7 +280,7 @@ async fn a_waiting_watch_survives_a_compaction_at_the_current_revision() {
 #[tokio::test]
 async fn only_a_stream_with_hasleader_ends_when_the_leader_is_lost() {
     let cluster = Cluster::start(2, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let mut strict = Watches::open(&etcd.with("hasleader", "true")).await;
     let mut lenient = Watches::open(etcd).await;
     strict.create(watch("k", 0)).await;
@@ -295,8 +295,8 @@ async fn a_watch_whose_permission_is_revoked_ends_and_the_others_continue() {
     let cluster = Cluster::start(1, &[]).await;
     let token = cluster.add_user("ann", "ann/").await;
     cluster.enable_auth().await;
-    let root = cluster.nodes[0].with("token", &cluster.root_token);
-    let mut watches = Watches::open(&cluster.nodes[0].with("token", &token)).await;
+    let root = cluster.etcd(0).with("token", &cluster.root_token);
+    let mut watches = Watches::open(&cluster.etcd(0).with("token", &token)).await;
     let revoked = watches.create(watch("ann/secret", 0)).await;
     watches.create(watch("ann/kept", 0)).await;
 
@@ -316,7 +316,7 @@ async fn a_watch_whose_permission_is_revoked_ends_and_the_others_continue() {
 #[tokio::test]
 async fn a_caught_up_watch_receives_one_response_per_revision() {
     let cluster = Cluster::start(1, &[]).await;
-    let etcd = &cluster.nodes[0];
+    let etcd = &cluster.etcd(0);
     let mut watches = Watches::open(etcd).await;
     watches.create(watch("k", 0)).await;
     let mut revisions = join_all((0..50).map(|_| etcd.apply([put("k1", "v"), put("k2", "v")]))).await;

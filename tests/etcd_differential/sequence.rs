@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 use lograft::proto::etcd::etcdserverpb as pb;
+use lograft_harness::TIMEOUT;
 use prost::Message;
 use tokio::time::timeout;
 
 use crate::etcd_differential::client::{
-    COMPACT, Client, DELETE, GRANT, KEEP_ALIVE, LEASES, PUT, RANGE, REVOKE, TIME_TO_LIVE, TIMEOUT, TXN,
-    Transport,
+    COMPACT, Client, DELETE, GRANT, KEEP_ALIVE, LEASES, PUT, RANGE, REVOKE, TIME_TO_LIVE, TXN, Transport,
 };
 use crate::etcd_differential::differences::{ERROR_PRECEDENCE, IDS, LEASE_ORDER, REMAINING_TTL};
 use crate::etcd_differential::generate::Generator;

@@ -3,13 +3,16 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use lograft_harness::cluster::NodeLayout;
+use lograft_harness::process::{Cluster, Node};
+use lograft_harness::{Watchers, free_ports};
+
 use crate::faults::check::{Verdict, check};
 use crate::faults::history::{Clock, Operation};
 use crate::faults::links::Links;
 use crate::faults::snapshots::{Files, Snapshots};
 use crate::faults::sweep::sweep;
 use crate::faults::workload::LASTING;
-use crate::support::{Cluster, Node, NodeLayout, Watchers, free_ports};
 
 /// The maximum number of log lines printed for a node's panic.
 const MAX_PANIC_LINES: usize = 40;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use lograft::client::{Client, Error, Lock, Options, RawClient};
 use lograft::proto::v1;
+use lograft_harness::process::Cluster;
+use lograft_harness::{TIMEOUT, pause};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
-
-use crate::support::{Cluster, TIMEOUT, pause};
 
 /// The prefix of all keys that lock holders write.
 pub(crate) const HOLDERS: &str = "holders/";
@@ -32,8 +32,7 @@ type Last = Arc<Mutex<Option<Arc<Lock>>>>;
 
 impl Holders {
     pub(crate) fn start(cluster: &Cluster, round: &str) -> Self {
-        let endpoints: Vec<_> =
-            cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
+        let endpoints: Vec<_> = cluster.endpoints();
         let client = RawClient::new(&Options { endpoints, ..Options::default() }).expect("valid endpoints");
         let (stop, stopped) = watch::channel(false);
         let last = Last::default();

@@ -8,12 +8,12 @@ use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use lograft::proto::v1::member_change::Change;
 use lograft_fuzzing::chance::Chance;
+use lograft_harness::{TIMEOUT, pause};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use crate::faults::bench::Bench;
 use crate::faults::links::Gate;
-use crate::support::{TIMEOUT, pause};
 
 /// How long links stay cut and nodes frozen, in milliseconds. Nodes wait 1000 to 1500 ms for a leader before
 /// they elect another.
@@ -229,7 +229,7 @@ async fn replace(bench: &mut Bench, gone: usize, chance: &mut Chance) -> String 
     node.kill();
     std::fs::remove_dir_all(&node.data_dir).expect("the data directory exists");
     let others = bench.cluster.nodes.iter().filter(|node| node.name != name);
-    let endpoints = others.map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
+    let endpoints = others.map(|node| node.endpoint()).collect();
     let options = Options { endpoints, command_timeout: TIMEOUT, ..Options::default() };
     let client = RawClient::new(&options).expect("valid endpoints");
     let old = until_listed(&client, &name, |member| member.pinned).await;

@@ -16,14 +16,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use lograft::proto::v1::{HandshakeRequest, JoinRequest};
+use lograft_harness::free_ports;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-use crate::support::free_ports;
 
 /// The most bytes that one direction of a connection reads at a time.
 const BUFFER_BYTES: usize = 64 << 10;

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
+use lograft_harness::process::Cluster;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
-
-use crate::support::Cluster;
 
 /// The pause between snapshot requests, long enough for the log to grow by some entries.
 const PAUSE: Duration = Duration::from_millis(100);

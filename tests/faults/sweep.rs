@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
+use lograft_harness::process::Cluster;
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::Instant;
 
 use crate::faults::history::{Clock, KeyRequest, Operation, Reply};
 use crate::faults::holders::HOLDERS;
-use crate::support::{Cluster, TIMEOUT, pause};
 
 /// The deadline for one List request. The cluster is healthy during a sweep.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -26,7 +27,7 @@ pub(crate) async fn sweep(
     clock: Clock,
 ) -> Vec<Operation> {
     let client = RawClient::new(&Options {
-        endpoints: vec![format!("127.0.0.1:{}", cluster.nodes[node].client_port)],
+        endpoints: vec![cluster.nodes[node].endpoint()],
         dial_timeout: DEADLINE,
         command_timeout: DEADLINE,
         ..Options::default()

@@ -1,9 +1,11 @@
 //! The peer traffic that a write causes.
 
 use lograft::proto::v1;
+use lograft_harness::cluster::NodeLayout;
+use lograft_harness::process::Cluster;
+use lograft_harness::{free_ports, set_request};
 
 use crate::faults::links::Links;
-use crate::support::{Cluster, NodeLayout, free_ports, set_request};
 
 const VALUE_BYTES: u64 = 1 << 20;
 

@@ -1,14 +1,12 @@
 //! The ways in which test clients send a request: as a single gRPC call, as a gRPC transaction, or over plain HTTP.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
 use lograft::client::{Error, Options, RawClient};
 use lograft::proto::v1;
+use lograft_harness::http::{Connection, Request, Response};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::faults::history::{Found, KeyRequest, Reply};
@@ -157,17 +155,16 @@ fn revision(header: Option<v1::Header>) -> u64 {
     header.expect("each response has a header").revision
 }
 
-/// A hand-written HTTP/1.1 client with one connection.
+/// An HTTP/1.1 client with one connection.
 pub(crate) struct Http {
     client_port: u16,
     deadline: Duration,
-    connection: Option<TcpStream>,
+    connection: Option<Connection>,
 }
 
 /// An HTTP response.
 struct Answer {
-    status: u16,
-    headers: BTreeMap<String, String>,
+    head: Response,
     body: String,
 }
 
@@ -178,20 +175,16 @@ impl Http {
             KeyRequest::Set { value, only_if } => ("PUT", condition(*only_if), value.as_str()),
             KeyRequest::Delete { only_if } => ("DELETE", condition(*only_if), ""),
         };
-        let request = format!(
-            "{method} /v1/kv/{key}{query} HTTP/1.1\r\nhost: node\r\ncontent-length: {}\r\n\r\n{body}",
-            body.len()
-        );
+        let request = Request::new(method, &format!("/v1/kv/{key}{query}")).body(body);
         if self.connection.is_none() {
-            let connecting =
-                timeout(self.deadline, TcpStream::connect(("127.0.0.1", self.client_port))).await;
+            let connecting = timeout(self.deadline, Connection::open(self.client_port)).await;
             match connecting.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(connection) => self.connection = Some(connection),
                 Err(error) => return Reply::Refused { why: error.to_string() },
             }
         }
         let mut connection = self.connection.take().expect("the connection was made");
-        let exchanged = timeout(self.deadline, exchange(&mut connection, &request)).await;
+        let exchanged = timeout(self.deadline, exchange(&mut connection, request)).await;
         match exchanged.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(answer) => {
                 self.connection = Some(connection);
@@ -208,40 +201,15 @@ fn condition(only_if: Option<u64>) -> String {
     format!("?prev_kv=true{}", only_if.unwrap_or_default())
 }
 
-async fn exchange(connection: &mut TcpStream, request: &str) -> io::Result<Answer> {
-    connection.write_all(request.as_bytes()).await?;
-    let mut bytes = Vec::new();
-    let head_bytes = loop {
-        if let Some(at) = bytes.windows(4).position(|window| window == b"\r\n\r\n") {
-            break at + 4;
-        }
-        more(connection, &mut bytes).await?;
-    };
-    let head = String::from_utf8(bytes[..head_bytes].to_vec()).expect("our server speaks HTTP");
-    let mut lines = head.lines();
-    let status = lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok()).expect("a status line");
-    let headers = lines.filter_map(|line| line.split_once(": "));
-    let headers: BTreeMap<_, _> =
-        headers.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned())).collect();
-    let body_bytes: usize = headers["content-length"].parse().expect("a length");
-    while bytes.len() < head_bytes + body_bytes {
-        more(connection, &mut bytes).await?;
-    }
-    assert_eq!(bytes.len(), head_bytes + body_bytes, "more than one response came");
-    let body = String::from_utf8(bytes.split_off(head_bytes)).expect("values are text");
-    Ok(Answer { status, headers, body })
-}
-
-async fn more(connection: &mut TcpStream, bytes: &mut Vec<u8>) -> io::Result<()> {
-    match connection.read_buf(bytes).await? {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => Ok(()),
-    }
+async fn exchange(connection: &mut Connection, request: Request) -> io::Result<Answer> {
+    let mut head = connection.send(request).await?;
+    let body = String::from_utf8(head.bytes().await?).expect("values are text");
+    Ok(Answer { head, body })
 }
 
 impl Answer {
     fn reply(self, ask: &KeyRequest) -> Reply {
-        match (ask, self.status) {
+        match (ask, self.head.status) {
             (KeyRequest::Get { .. }, 200) => {
                 let mod_revision = self.number("lograft-mod-revision");
                 Reply::Got {
@@ -265,15 +233,13 @@ impl Answer {
             }
             (_, 400) => panic!("the test sent an invalid request: {}", self.body),
             (KeyRequest::Get { .. }, _) => Reply::Refused { why: self.body },
-            _ if self.headers.get("lograft-outcome").is_some_and(|outcome| outcome == "not-applied") => {
-                Reply::Refused { why: self.body }
-            }
-            _ => Reply::Unknown { why: format!("HTTP {}: {}", self.status, self.body.trim_end()) },
+            _ if self.head.is_not_applied() => Reply::Refused { why: self.body },
+            _ => Reply::Unknown { why: format!("HTTP {}: {}", self.head.status, self.body.trim_end()) },
         }
     }
 
     fn number(&self, header: &str) -> u64 {
-        let number = self.headers.get(header).and_then(|number| number.parse().ok());
-        number.unwrap_or_else(|| panic!("HTTP {} without {header}: {}", self.status, self.body))
+        let number = self.head.number(header);
+        number.unwrap_or_else(|| panic!("HTTP {} without {header}: {}", self.head.status, self.body))
     }
 }

@@ -10,12 +10,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use lograft_fuzzing::chance::Chance;
+use lograft_harness::process::Cluster;
+use lograft_harness::{TIMEOUT, pause};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::faults::history::{Clock, KeyRequest, Operation, Reply};
 use crate::faults::transports::Transport;
-use crate::support::{Cluster, TIMEOUT, pause};
 
 const SHARED_KEYS: u64 = 200;
 const HOT_KEYS: u64 = 5;
@@ -59,7 +60,7 @@ impl Workload {
     pub(crate) fn start(cluster: &Cluster, plan: &Plan) -> Self {
         let targets = cluster.nodes.iter().map(|node| Target {
             client_port: node.client_port,
-            start_count: Arc::clone(&node.start_count),
+            start_count: node.start_count(),
             taken: Arc::default(),
         });
         let targets: Vec<_> = targets.collect();

@@ -9,6 +9,8 @@ use std::time::Duration;
 use lograft::proto::v1;
 use lograft_client::tls::provider;
 use lograft_client::{Options, RawClient};
+use lograft_harness::process::Cluster;
+use lograft_harness::set_request;
 use lograft_os::process::raise_descriptor_limit;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -19,7 +21,6 @@ use tokio_rustls::rustls;
 
 use crate::processes::supervisor::{Supervisor, six_ports};
 use crate::processes::tls::files;
-use crate::support::{Cluster, set_request};
 
 /// The minimum duration of an attack.
 const ATTACK: Duration = Duration::from_millis(200);

@@ -3,10 +3,11 @@
 use std::fs;
 
 use lograft_client::{Client, Error, Options, RawClient, TlsFiles, v1};
+use lograft_harness::process::{Cluster, run};
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::Instant;
 
 use crate::processes::supervisor::{Supervisor, six_ports};
-use crate::support::{Cluster, TIMEOUT, pause, run};
 
 const VALUE: &str = "a-value-that-nobody-may-log";
 
@@ -139,7 +140,7 @@ async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
 async fn an_operator_who_can_start_a_member_gets_access_without_a_token() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    let endpoint = format!("127.0.0.1:{}", node.client_port);
+    let endpoint = node.endpoint();
     let ran = |arguments: &[&str]| run(&[arguments, &["--endpoints", &endpoint]].concat());
     assert_eq!(ran(&["role", "set", "all", "--read", "", "--write", "", "--operator"]).0, 0);
     assert_eq!(ran(&["user", "set", "admin", "all"]).0, 0);
@@ -170,7 +171,7 @@ async fn an_operator_who_can_start_a_member_gets_access_without_a_token() {
 async fn a_quota_holds_also_after_a_backup_and_a_restart() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
-    let endpoint = format!("127.0.0.1:{}", node.client_port);
+    let endpoint = node.endpoint();
     let ran = |arguments: &[&str]| run(&[arguments, &["--endpoints", &endpoint]].concat());
     let token = |name: &str| {
         let file = node.data_dir.with_extension(name);

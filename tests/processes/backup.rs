@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 
 use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
+use lograft_harness::process::{Cluster, Node, program, run};
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::Instant;
-
-use crate::support::{Cluster, Node, TIMEOUT, pause, program, run};
 
 const KEYS: usize = 300;
 
@@ -33,7 +33,7 @@ async fn load(cluster: &Cluster) {
 }
 
 fn backup(node: &Node, file: &Path) {
-    let endpoint = format!("127.0.0.1:{}", node.client_port);
+    let endpoint = node.endpoint();
     let (code, out, errors) = run(&["backup", &file.display().to_string(), "--endpoints", &endpoint]);
     assert_eq!((code, errors.as_str()), (0, ""));
     assert!(out.contains(&format!("keys {KEYS}")), "{out}");
@@ -285,7 +285,7 @@ async fn a_piped_backup_is_verified_and_restored_and_reports_when_it_was_taken()
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("b.db");
     let output = Command::new(program())
-        .args(["backup", "-", "--endpoints", &format!("127.0.0.1:{}", node.client_port)])
+        .args(["backup", "-", "--endpoints", &node.endpoint()])
         .stdout(fs::File::create(&file).expect("a file"))
         .output();
     assert!(output.expect("the program runs").status.success());
@@ -310,7 +310,7 @@ async fn a_stalled_client_loses_its_backup_slot_and_a_full_pipe_fails_the_backup
     for key in 0..40 {
         node.set(&format!("{key}"), &"v".repeat(1 << 20)).await.expect("the write is acknowledged");
     }
-    let endpoint = format!("127.0.0.1:{}", node.client_port);
+    let endpoint = node.endpoint();
     let mut cluster = ClusterClient::new(node.channel().await.expect("a connection"));
     let mut stalled = Vec::new();
     for _ in 0..2 {

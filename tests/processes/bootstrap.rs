@@ -3,8 +3,8 @@
 use std::fs;
 
 use lograft::client::{Error, Options, RawClient, v1};
-
-use crate::support::{Cluster, Node, free_ports, run};
+use lograft_harness::free_ports;
+use lograft_harness::process::{Cluster, Node, run};
 
 fn wipe(node: &mut Node) {
     if node.is_started() {
@@ -104,7 +104,7 @@ async fn a_disk_from_an_earlier_bootstrap_of_the_cluster_stops_no_node() {
     for number in 0..50 {
         cluster.heal("life", &format!("first, {number}")).await;
     }
-    let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+    let endpoint = cluster.nodes[0].endpoint();
     let (code, _, error) = run(&["member", "remove", "n3", "--endpoints", &endpoint]);
     assert_eq!(code, 0, "{error}");
     assert_eq!(cluster.nodes[2].wait().code(), Some(6), "{}", cluster.nodes[2].log_tail());
@@ -135,7 +135,7 @@ async fn a_disk_from_an_earlier_bootstrap_of_the_cluster_stops_no_node() {
     let fourth = &mut joining.nodes[0];
     (fourth.name, fourth.has_initial_cluster) = ("n4".to_owned(), false);
     let url = |node: &Node| format!("http://127.0.0.1:{}", node.peer_port);
-    let endpoint = format!("127.0.0.1:{}", others[0].client_port);
+    let endpoint = others[0].endpoint();
     let (code, _, error) = run(&["member", "add", "n4", &url(fourth), "--endpoints", &endpoint]);
     assert_eq!(code, 0, "{error}");
     let known =
@@ -157,7 +157,7 @@ async fn a_second_bootstrapped_cluster_stops_even_if_its_member_was_replaced_mea
     let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("the cluster has three nodes") };
     wipe(first);
     others[0].eventually_sets("kept", "yes").await;
-    let endpoint = format!("127.0.0.1:{}", others[0].client_port);
+    let endpoint = others[0].endpoint();
     let (code, _, error) = run(&["member", "replace", "n1", "--endpoints", &endpoint]);
     assert_eq!(code, 0, "{error}");
     others.iter_mut().for_each(Node::kill);
@@ -172,7 +172,7 @@ async fn a_second_bootstrapped_cluster_stops_even_if_its_member_was_replaced_mea
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_doctor_distinguishes_two_clusters() {
     let clusters = [Cluster::start(1).await, Cluster::start(1).await];
-    let endpoints = clusters.each_ref().map(|cluster| format!("127.0.0.1:{}", cluster.nodes[0].client_port));
+    let endpoints = clusters.each_ref().map(|cluster| cluster.nodes[0].endpoint());
     let (code, reported, _) = run(&["doctor", "--endpoints", &endpoints.join(",")]);
     assert!(code == 1 && reported.contains("clusters"), "{code}: {reported}");
 }
@@ -182,7 +182,7 @@ async fn a_watch_starts_over_in_another_cluster_that_has_passed_its_revision() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     node.eventually_sets("k", "old").await;
-    let endpoints = vec![format!("127.0.0.1:{}", node.client_port)];
+    let endpoints = vec![node.endpoint()];
     let client = RawClient::new(&Options { endpoints, ..Options::default() }).unwrap();
     let mut watch =
         client.watch(v1::WatchRequest { key: "k".to_owned(), initial: true, ..Default::default() });

@@ -2,10 +2,9 @@
 
 use lograft::proto::v1;
 use lograft::proto::v1::raft_client::RaftClient;
+use lograft_harness::process::{Cluster, Node};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
-
-use crate::support::{Cluster, Node};
 
 /// Sends these requests, ends the stream, and returns all responses.
 async fn send(

@@ -5,14 +5,15 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
 use lograft_client::{Change, Client, Mirror};
+use lograft_harness::TIMEOUT;
+use lograft_harness::balancer::Balancer;
+use lograft_harness::process::{Cluster, program, run};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 use crate::processes::backup::restore;
 use crate::processes::supervisor::{Supervisor, six_ports};
-use crate::support::balancer::Balancer;
-use crate::support::{Cluster, TIMEOUT, program, run};
 
 fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
     cluster.nodes.iter().map(|node| ([127, 0, 0, 1], node.client_port).into()).collect()

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::program;
+use lograft_harness::process::program;
 
 #[test]
 fn a_cluster_grows_is_repaired_replaced_restarted_and_shrinks_under_load_and_loses_nothing() {

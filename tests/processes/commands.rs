@@ -7,13 +7,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use lograft_client::Client;
+use lograft_harness::process::{Cluster, program, run};
+use lograft_harness::{TIMEOUT, pause};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
-
-use crate::support::{Cluster, TIMEOUT, program};
 
 const ERROR: i32 = 1;
 const NO_SUCH_KEY: i32 = 4;
@@ -32,7 +32,7 @@ struct Shell {
 impl Shell {
     async fn start() -> Self {
         let cluster = Cluster::start(1).await;
-        let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+        let endpoint = cluster.nodes[0].endpoint();
         let client = Client::builder().endpoints(&endpoint).timeout(TIMEOUT).build().expect("valid options");
         let dir = tempfile::tempdir().expect("a directory");
         let link = dir.path().join("lograft");
@@ -361,7 +361,7 @@ async fn bench_deletes_only_the_keys_that_it_created() {
         shell.client.set(key, "mine").await.expect("a write");
     }
     while shell.client.count("bench/").await.expect("a read") < 1503 {
-        crate::support::pause().await;
+        pause().await;
     }
     shell.ok(&format!("kill -INT {}", bench.id().expect("it runs"))).await;
     let ended = timeout(TIMEOUT, bench.wait_with_output()).await.expect("it exits").expect("a child");
@@ -376,20 +376,19 @@ async fn bench_deletes_only_the_keys_that_it_created() {
 #[tokio::test]
 async fn status_opens_with_a_verdict() {
     let mut cluster = Cluster::start(3).await;
-    let endpoints: Vec<_> =
-        cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
+    let endpoints: Vec<_> = cluster.endpoints();
     let all = endpoints.join(",");
     // An election may be in progress, so ask until the verdict appears.
     let expect = async |endpoints: &str, parts: [&str; 2]| {
         let begun = tokio::time::Instant::now();
         loop {
-            let (_, shown, _) = crate::support::run(&["status", "-w", "table", "--endpoints", endpoints]);
+            let (_, shown, _) = run(&["status", "-w", "table", "--endpoints", endpoints]);
             let verdict = shown.lines().next().unwrap_or_default();
             if verdict.starts_with(parts[0]) && verdict.contains(parts[1]) {
                 return;
             }
             assert!(begun.elapsed() < TIMEOUT, "{parts:?}: {shown}");
-            crate::support::pause().await;
+            pause().await;
         }
     };
     expect(&all, ["healthy: n", " leads, 3 of 3 endpoints responding"]).await;

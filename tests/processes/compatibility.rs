@@ -5,13 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use lograft_harness::process::{Cluster, Node, run};
+use lograft_harness::{TIMEOUT, pause};
 use lograft_kv::{Store, with_time};
 use lograft_storage::FORMAT_VERSION;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::processes::backup::restore;
-use crate::support::{Cluster, Node, TIMEOUT, pause, run};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 

@@ -4,11 +4,11 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::support::{Cluster, Node, run, segments};
+use lograft_harness::process::{Cluster, Node, run};
 
 /// Returns the log segment that contains this text, and the text's offset in it.
 fn find(node: &Node, text: &str) -> (PathBuf, u64) {
-    let mut locations = segments(&node.data_dir).into_iter().filter_map(|path| {
+    let mut locations = node.files("log").into_iter().filter_map(|path| {
         let bytes = fs::read(&path).expect("a segment");
         let found = bytes.windows(text.len()).position(|window| window == text.as_bytes())?;
         Some((path, found as u64))
@@ -120,7 +120,7 @@ async fn missing_log_files_are_reported() {
     let node = &mut cluster.nodes[0];
     node.set("greeting", "hello").await.expect("the write is acknowledged");
     node.kill();
-    for path in segments(&node.data_dir) {
+    for path in node.files("log") {
         fs::remove_file(path).expect("a segment");
     }
     let directory = node.data_dir.to_str().expect("text").to_owned();

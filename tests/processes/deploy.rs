@@ -4,10 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-
-use crate::support::{Cluster, run};
+use lograft_harness::process::{Cluster, run};
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new("deploy").join(path)).expect("the file exists")
@@ -24,11 +21,7 @@ async fn every_metric_of_the_alerts_and_of_the_dashboard_exists() {
     let cluster = Cluster::start(3).await;
     let leader = &cluster.nodes[cluster.leader().await];
     leader.set("k", "v").await.expect("the write succeeds");
-    let mut stream = TcpStream::connect(("127.0.0.1", leader.client_port)).await.expect("a connection");
-    let request = b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    stream.write_all(request).await.expect("the connection is open");
-    let mut metrics = String::new();
-    stream.read_to_string(&mut metrics).await.expect("text");
+    let (_, metrics) = leader.http("GET", "/metrics", "").await;
     for file in ["prometheus/alerts.yml", "grafana/lograft.json"] {
         let text = read(file);
         let names: BTreeSet<_> = words(&text, "lograft_").union(&words(&text, "process_")).copied().collect();

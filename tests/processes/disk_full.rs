@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use lograft::proto::v1;
+use lograft_harness::process::{Cluster, run};
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::{Instant, timeout};
 use tonic::Code;
-
-use crate::support::{Cluster, TIMEOUT, pause, run};
 
 /// A small file system in memory. Dropping it unmounts it.
 pub(crate) struct SmallDisk(PathBuf);
@@ -124,8 +124,7 @@ async fn deleting_keys_recovers_from_a_full_disk() {
         keys += 1;
     }
     let backup = disk.0.with_extension("db").display().to_string();
-    let (code, _, errors) =
-        run(&["backup", &backup, "--endpoints", &format!("127.0.0.1:{}", node.client_port)]);
+    let (code, _, errors) = run(&["backup", &backup, "--endpoints", &node.endpoint()]);
     assert_eq!(code, 0, "a backup needs no space on the node's disk: {errors}");
     assert_eq!(run(&["verify", &backup]).0, 0);
     for key in 0..keys {
@@ -205,7 +204,7 @@ async fn a_backup_or_a_restore_to_a_full_disk_fails_clearly_and_leaves_nothing()
     }
     let dir = tempfile::tempdir().expect("a directory");
     let disk = SmallDisk::mount(&dir.path().join("small"), "size=1m");
-    let endpoint = format!("127.0.0.1:{}", node.client_port);
+    let endpoint = node.endpoint();
     let small = disk.0.join("b.db").display().to_string();
     let (code, out, errors) = run(&["backup", &small, "--endpoints", &endpoint]);
     assert_eq!((code, out.as_str()), (1, ""), "{errors}");

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use lograft_harness::http::{Connection, Request};
+use lograft_harness::process::Cluster;
+use lograft_harness::{TIMEOUT, pause};
 use lograft_os::process::raise_descriptor_limit;
 use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-use crate::support::{Cluster, TIMEOUT, pause};
 
 const CLIENTS: usize = 1000;
 
@@ -37,12 +37,10 @@ fn crowd(port: u16, answered: &Arc<AtomicU64>) -> JoinSet<()> {
 }
 
 async fn visit(port: u16) -> std::io::Result<()> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    stream.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await?;
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).await?;
+    let mut connection = Connection::open(port).await?;
+    let response = connection.send(Request::new("GET", "/version")).await?;
     tokio::time::sleep(STAY).await;
-    if &answer == b"HTTP/1.1 200" { Ok(()) } else { Err(std::io::ErrorKind::ConnectionRefused.into()) }
+    if response.status == 200 { Ok(()) } else { Err(std::io::ErrorKind::ConnectionRefused.into()) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

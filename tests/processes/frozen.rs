@@ -1,6 +1,6 @@
 //! A node frozen by SIGSTOP: the command line fails over to the next endpoint, and a frozen leader is replaced.
 
-use crate::support::{Cluster, run};
+use lograft_harness::process::{Cluster, run};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_first_endpoint_holds_nothing_up_and_gets_no_write() {
@@ -9,7 +9,7 @@ async fn a_frozen_first_endpoint_holds_nothing_up_and_gets_no_write() {
     cluster.nodes[0].freeze();
     // n1 may have been the leader, so wait for a new one. After that, only the frozen endpoint can cause a delay.
     cluster.nodes[1].eventually_sets("k", "w").await;
-    let address = |index: usize| format!("127.0.0.1:{}", cluster.nodes[index].client_port);
+    let address = |index: usize| cluster.nodes[index].endpoint();
     let all = [address(0), address(1), address(2)].join(",");
     // The dial timeout equals the command timeout, so the client must try the next endpoint without waiting for it.
     let long_timeouts = ["--endpoints", &all, "--command-timeout", "30s", "--dial-timeout", "30s"];

@@ -7,17 +7,12 @@ use std::time::Duration;
 
 use lograft::client::{Options, RawClient};
 use lograft::proto::v1;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use lograft_harness::process::{Cluster, run};
+use lograft_harness::{TIMEOUT, pause};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::processes::disk_full::SmallDisk;
-use crate::support::{Cluster, TIMEOUT, pause, run};
-
-fn endpoints(cluster: &Cluster) -> Vec<String> {
-    cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect()
-}
 
 async fn term(cluster: &Cluster) -> u64 {
     let leader = cluster.leader().await;
@@ -27,7 +22,7 @@ async fn term(cluster: &Cluster) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_through_any_node_moves_the_leader() {
     let cluster = Cluster::start(3).await;
-    let endpoints = endpoints(&cluster);
+    let endpoints = cluster.endpoints();
     for (through, endpoint) in endpoints.iter().enumerate() {
         let (leader, term) = (cluster.leader().await, term(&cluster).await);
         let to = (leader + 1) % 3;
@@ -50,7 +45,7 @@ async fn a_command_through_any_node_moves_the_leader() {
 async fn a_refusal_to_move_the_leader_is_one_line_with_a_remedy() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let endpoint = endpoints(&cluster)[leader].clone();
+    let endpoint = cluster.endpoints()[leader].clone();
     let refused = |to: &str| {
         let (code, reported, errors) = run(&["--endpoints", &endpoint, "move-leader", to]);
         assert_eq!((code, reported.as_str()), (1, ""), "{errors}");
@@ -94,7 +89,7 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let mut clients = JoinSet::new();
         for client in 0..6 {
-            let mut endpoints = endpoints(cluster);
+            let mut endpoints = cluster.endpoints();
             endpoints.rotate_left(client % 3);
             clients.spawn(write_until(client, endpoints, Arc::clone(&stop)));
         }
@@ -128,15 +123,6 @@ async fn write_until(client: usize, endpoints: Vec<String>, stop: Arc<AtomicBool
         written.keys.insert(key, value);
     }
     written
-}
-
-async fn readyz(port: u16) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
-    let request = "GET /readyz HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\r\n";
-    stream.write_all(request.as_bytes()).await.expect("sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("text");
-    answer
 }
 
 async fn all_is_there(cluster: &Cluster, written: &Written) {
@@ -187,7 +173,7 @@ async fn a_stopping_leader_hands_over_and_clients_see_no_failure() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_moved_under_load_fails_no_request() {
     let cluster = Cluster::start(3).await;
-    let endpoint = endpoints(&cluster).join(",");
+    let endpoint = cluster.endpoints().join(",");
     let mut pauses = Vec::new();
     for round in 0..rounds() {
         let load = Load::start(&cluster);
@@ -237,8 +223,8 @@ async fn a_node_that_stops_is_not_ready_while_it_hands_over() {
     let node = &mut cluster.nodes[leader];
     node.signal(rustix::process::Signal::TERM);
     node.eventually_logs("handing over leadership").await;
-    let reported = readyz(node.client_port).await;
-    assert!(reported.starts_with("HTTP/1.1 503") && reported.contains("shutting down"), "{reported}");
+    let (status, reported) = node.http("GET", "/readyz", "").await;
+    assert!(status == 503 && reported.contains("shutting down"), "{reported}");
     assert!(node.try_wait().is_none(), "the leader must still be trying to hand over");
     others.iter().for_each(|&index| cluster.nodes[index].thaw());
     assert_eq!(cluster.nodes[leader].wait().code(), Some(0));
@@ -252,7 +238,7 @@ async fn a_leader_with_a_full_disk_hands_over_to_one_with_space() {
     cluster.nodes[0].data_dir = small.path().join("data");
     cluster.nodes.iter_mut().for_each(|node| node.start());
     cluster.ready().await;
-    let endpoint = endpoints(&cluster)[0].clone();
+    let endpoint = cluster.endpoints()[0].clone();
     if cluster.leader().await != 0 {
         let (code, _, errors) = run(&["--endpoints", &endpoint, "move-leader", &cluster.nodes[0].name]);
         assert_eq!(code, 0, "{errors}");

@@ -3,13 +3,13 @@
 use std::process::Command;
 use std::time::Duration;
 
+use lograft_harness::process::{Cluster, Node, program, run};
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::{Instant, sleep};
-
-use crate::support::{Cluster, Node, TIMEOUT, pause, program, run};
 
 /// The exit code and stdout of `lograft health`.
 pub(super) fn health(node: &Node) -> (i32, String) {
-    let (code, output, _) = run(&["health", "--endpoints", &format!("127.0.0.1:{}", node.client_port)]);
+    let (code, output, _) = run(&["health", "--endpoints", &node.endpoint()]);
     (code, output)
 }
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use lograft_client::{Options, RawClient, Reason, v1};
+use lograft_harness::TIMEOUT;
+use lograft_harness::process::{Cluster, Node, run};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, block_in_place};
-
-use crate::support::{Cluster, Node, TIMEOUT, run};
 
 const ERROR: i32 = 1;
 const INVALID_INPUT: i32 = 3;
@@ -16,12 +16,8 @@ const INVALID_INPUT: i32 = 3;
 /// Keys and their values.
 type Values = BTreeMap<String, Vec<u8>>;
 
-fn endpoint(node: &Node) -> String {
-    format!("127.0.0.1:{}", node.client_port)
-}
-
 fn client(nodes: &[Node]) -> RawClient {
-    let endpoints = nodes.iter().map(endpoint).collect();
+    let endpoints = nodes.iter().map(Node::endpoint).collect();
     RawClient::new(&Options { endpoints, command_timeout: TIMEOUT, ..Options::default() })
         .expect("valid options")
 }
@@ -35,7 +31,7 @@ fn run_line(line: &str) -> (i32, String, String) {
 
 /// Runs a subcommand with `node` as its only endpoint.
 fn cli(node: &Node, line: &str) -> (i32, String, String) {
-    run_line(&format!("--endpoints {} {line}", endpoint(node)))
+    run_line(&format!("--endpoints {} {line}", node.endpoint()))
 }
 
 /// Runs a subcommand that must succeed, and returns its stdout.

@@ -7,6 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use lograft_client::Client;
+use lograft_harness::TIMEOUT;
+use lograft_harness::process::{Cluster, program};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::{Strategy, any, prop_oneof};
 use proptest::test_runner::{Config, TestRunner};
@@ -17,8 +19,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::block_in_place;
-
-use crate::support::{Cluster, TIMEOUT, program};
 
 const ERROR: i32 = 1;
 const INVALID_INPUT: i32 = 3;
@@ -41,7 +41,7 @@ impl Store {
         cluster.nodes[0].flags.extend(flags.iter().map(ToString::to_string));
         cluster.nodes[0].start();
         cluster.ready().await;
-        let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+        let endpoint = cluster.nodes[0].endpoint();
         let client = Client::builder().endpoints(&endpoint).timeout(TIMEOUT).build().expect("a client");
         Self { cluster, client, dir: tempfile::tempdir().expect("a directory") }
     }
@@ -55,7 +55,7 @@ impl Store {
     fn spawn_exactly(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
         let mut child = Command::new(program())
             .args(shlex::split(line).expect("a command line"))
-            .env("LOGRAFT_ENDPOINTS", format!("127.0.0.1:{}", self.cluster.nodes[0].client_port))
+            .env("LOGRAFT_ENDPOINTS", self.cluster.nodes[0].endpoint())
             .current_dir(self.dir.path())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

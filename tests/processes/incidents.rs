@@ -4,10 +4,11 @@
 use std::fs;
 use std::process::Command;
 
+use lograft_harness::process::{Cluster, program, run};
+use lograft_harness::{TIMEOUT, pause};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType, date_time_ymd};
 
 use crate::processes::supervisor::{Supervisor, six_ports};
-use crate::support::{Cluster, TIMEOUT, pause, program, run};
 use tokio::time::Instant;
 
 /// Runs the program, asserts that it succeeds, and returns its stdout.
@@ -29,13 +30,7 @@ async fn a_backup_from_the_last_surviving_node_restores_a_new_cluster() {
     let survivor = &cluster.nodes[0];
     survivor.eventually_logs("no leader: writes").await;
     let file = survivor.data_dir.with_extension("db").display().to_string();
-    lograft(&[
-        "backup",
-        "--serializable",
-        &file,
-        "--endpoints",
-        &format!("127.0.0.1:{}", survivor.client_port),
-    ]);
+    lograft(&["backup", "--serializable", &file, "--endpoints", &survivor.endpoint()]);
     cluster.nodes[0].terminate();
     fs::rename(&cluster.nodes[0].data_dir, cluster.nodes[0].data_dir.with_extension("old"))
         .expect("moved away");
@@ -148,7 +143,7 @@ async fn a_slow_disk_is_found_by_the_log_the_status_and_the_doctor() {
         latencies.iter().find(|latency| latency.stage == "flush").expect("the flush latency is reported");
     assert!(flush.p99_us >= 100_000, "{latencies:?}");
     let directory = node.data_dir.display().to_string();
-    let endpoint = format!("127.0.0.1:{}", node.client_port);
+    let endpoint = node.endpoint();
     let mut doctor = slowly();
     doctor.args(["doctor", "--data-dir", &directory, "--endpoints", &endpoint]);
     let reported = doctor.output().expect("strace is installed");

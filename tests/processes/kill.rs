@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use lograft::proto::v1::kv_client::KvClient;
+use lograft_harness::process::Cluster;
+use lograft_harness::{TIMEOUT, Watchers, pause};
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::support::{Cluster, TIMEOUT, Watchers, pause};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_survives_the_loss_of_any_node_which_catches_up_after_a_restart() {

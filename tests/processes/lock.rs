@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use lograft::client::{Client, Options, RawClient};
 use lograft::proto::v1;
+use lograft_harness::TIMEOUT;
+use lograft_harness::process::{Cluster, program, run};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, Lines};
 use tokio::process::{Child, ChildStdout};
 use tokio::time::{Instant, timeout};
-
-use crate::support::{Cluster, TIMEOUT, program, run};
 
 /// The number of locks, each with its own holders.
 const LOCKS: usize = 4;
@@ -145,7 +145,7 @@ async fn a_holder_that_was_stopped_for_too_long_writes_nothing_more() {
     let begun = Instant::now();
     let cluster = Cluster::start(3).await;
     let holders = (0..LOCKS).map(|index| {
-        let endpoint = format!("127.0.0.1:{}", cluster.nodes[index % 3].client_port);
+        let endpoint = cluster.nodes[index % 3].endpoint();
         tokio::spawn(stop_holders(endpoint, format!("job{index}"), stopped.div_ceil(LOCKS)))
     });
     let mut changes = 0;
@@ -162,7 +162,7 @@ async fn a_holder_that_was_stopped_for_too_long_writes_nothing_more() {
 /// Builds a `lograft lock` command against the cluster's first node.
 fn lock(cluster: &Cluster, arguments: &[&str]) -> Command {
     let mut command = Command::new(program());
-    let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+    let endpoint = cluster.nodes[0].endpoint();
     command.env("LOGRAFT_ENDPOINTS", endpoint).arg("lock").args(arguments);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
@@ -171,7 +171,7 @@ fn lock(cluster: &Cluster, arguments: &[&str]) -> Command {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_that_times_out_runs_no_command() {
     let cluster = Cluster::start(1).await;
-    let endpoints = vec![format!("127.0.0.1:{}", cluster.nodes[0].client_port)];
+    let endpoints = vec![cluster.nodes[0].endpoint()];
     let client = RawClient::new(&Options { endpoints, ..Options::default() }).expect("a valid address");
     let held = Client::from(client.clone()).lock("job").ttl(TIMEOUT).await.expect("the lock is free");
     let given_up = lock(&cluster, &["job", "--command-timeout", "300ms", "--", "echo", "it ran"]).output();
@@ -239,7 +239,7 @@ async fn keep_alive_reports_lease_expiry_although_the_node_hangs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_keys_of_a_lease_are_shown() {
     let cluster = Cluster::start(1).await;
-    let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+    let endpoint = cluster.nodes[0].endpoint();
     let client = RawClient::new(&Options { endpoints: vec![endpoint.clone()], ..Options::default() })
         .expect("a valid address");
     let lease = Client::from(client.clone()).lease(TIMEOUT).await.expect("granted");

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::process::Command;
 
 use lograft::proto::v1;
+use lograft_harness::cluster::NodeLayout;
+use lograft_harness::process::{Cluster, Node, program, run};
+use lograft_harness::{TIMEOUT, free_ports, pause};
 use tokio::time::Instant;
-
-use crate::support::{Cluster, Node, NodeLayout, TIMEOUT, free_ports, pause, program, run};
 
 /// The exit code of a node that was removed.
 const REMOVED: i32 = 6;
@@ -46,14 +47,10 @@ fn peer_url(node: &Node) -> String {
     format!("http://127.0.0.1:{}", node.peer_port)
 }
 
-fn endpoint(node: &Node) -> String {
-    format!("127.0.0.1:{}", node.client_port)
-}
-
 /// Runs a `lograft member` subcommand against this node, and returns its stdout.
 #[track_caller]
 fn member(at: &Node, arguments: &[&str]) -> String {
-    let endpoint = endpoint(at);
+    let endpoint = at.endpoint();
     let timeout_args = ["--command-timeout", "30s", "--endpoints", &endpoint];
     let begun = Instant::now();
     loop {
@@ -147,7 +144,7 @@ async fn a_node_alone_grows_to_three_and_shrinks_to_one() {
     }
     let last = &cluster.nodes[0];
     last.eventually_gets("before", |value| value == Some("kept")).await;
-    let (code, _, errors) = run(&["member", "remove", &last.name, "--endpoints", &endpoint(last)]);
+    let (code, _, errors) = run(&["member", "remove", &last.name, "--endpoints", &last.endpoint()]);
     assert_eq!(code, 1, "{errors}");
     assert_eq!(
         errors,

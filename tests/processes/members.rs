@@ -3,9 +3,9 @@
 
 use std::fs;
 
+use lograft_harness::process::{Cluster, Node, copy_directory, run};
+use lograft_harness::{TIMEOUT, free_ports, pause};
 use tokio::time::Instant;
-
-use crate::support::{Cluster, Node, TIMEOUT, copy_directory, free_ports, pause, run};
 
 /// Starts three nodes, and waits until the committed configuration pins each member's data directory.
 async fn three() -> Cluster {
@@ -111,7 +111,7 @@ async fn a_new_cluster_waits_for_its_last_member_and_a_node_that_waits_can_be_st
 async fn a_removed_learner_exits_although_it_never_votes() {
     let (cluster, mut joining) = (Cluster::start(1).await, Cluster::new(1));
     let (first, learner) = (&cluster.nodes[0], &mut joining.nodes[0]);
-    let endpoint = format!("127.0.0.1:{}", first.client_port);
+    let endpoint = first.endpoint();
     let run = |args: &[&str]| run(&[args, &["--endpoints", &endpoint]].concat());
     let url = |node: &Node| format!("http://127.0.0.1:{}", node.peer_port);
     assert_eq!(run(&["member", "add", "n2", &url(learner), "--no-auto-promote"]).0, 0);
@@ -148,7 +148,7 @@ async fn a_member_that_starts_at_another_address_is_found_there() {
         assert_eq!(peer_url_of(node, &name).await.as_deref(), Some(&*url), "{}", node.name);
     }
     // A later `member update` takes precedence over the member's outdated flags.
-    let address = format!("127.0.0.1:{}", cluster.nodes[leader].client_port);
+    let address = cluster.nodes[leader].endpoint();
     cluster.nodes[moving].peer_port = free_ports(1)[0];
     let newer = format!("http://127.0.0.1:{}", cluster.nodes[moving].peer_port);
     assert_eq!(run(&["member", "update", &name, &newer, "--endpoints", &address]).0, 0);
@@ -180,7 +180,7 @@ async fn a_listen_url_is_a_fallback_and_does_not_replace_the_configured_url() {
     let [n1, others @ ..] = &mut cluster.nodes[..] else { unreachable!("the cluster has three nodes") };
     n1.kill();
     others[0].eventually_sets("k", "without n1").await;
-    let endpoint = format!("127.0.0.1:{}", others[0].client_port);
+    let endpoint = others[0].endpoint();
     let (code, _, errors) = run(&["member", "update", "n1", &configured, "--endpoints", &endpoint]);
     assert_eq!(code, 0, "{errors}");
 
@@ -213,7 +213,7 @@ async fn a_listen_url_is_a_fallback_and_does_not_replace_the_configured_url() {
 async fn a_leader_is_found_where_only_its_peers_knew_it(has_old_flag: bool) {
     let mut cluster = three().await;
     let command = |cluster: &Cluster, args: &[&str]| {
-        let through = format!("127.0.0.1:{}", cluster.nodes[1].client_port);
+        let through = cluster.nodes[1].endpoint();
         let (code, _, errors) = run(&[args, &["--endpoints", &through]].concat());
         assert_eq!(code, 0, "{args:?}: {errors}");
     };

@@ -6,6 +6,8 @@ use std::time::Duration;
 use axum::http;
 use bytes::Bytes;
 use lograft::proto::v1;
+use lograft_harness::process::{Cluster, Node};
+use lograft_harness::{TIMEOUT, pause};
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -13,8 +15,6 @@ use tokio_stream::StreamExt;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::transport::Channel;
-
-use crate::support::{Cluster, Node, TIMEOUT, pause};
 
 const MIB: usize = 1 << 20;
 

@@ -1,6 +1,7 @@
 //! A node that loses its quorum logs a clear warning, and logs again when there is a leader.
 
-use crate::support::{Cluster, Node, TIMEOUT, pause};
+use lograft_harness::process::{Cluster, Node};
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::Instant;
 
 /// Waits for a line with this text in the node's log, and returns the line.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use crate::support::{Cluster, run};
+use lograft_harness::process::{Cluster, run};
 
 /// Runs a command that must not start a node. Returns its one line on stderr.
 #[track_caller]

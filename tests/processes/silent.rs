@@ -1,10 +1,10 @@
 //! Idle connections that occupy a connection slot without sending a request.
 
+use lograft_harness::TIMEOUT;
+use lograft_harness::process::Cluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::support::{Cluster, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_without_a_complete_preface_is_closed_on_both_ports() {

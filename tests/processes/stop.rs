@@ -3,10 +3,10 @@
 use std::process::Command;
 
 use lograft::proto::v1;
+use lograft_harness::process::{Cluster, program, run};
+use lograft_harness::{TIMEOUT, free_ports, pause};
 use rustix::process::Signal;
 use tokio::time::Instant;
-
-use crate::support::{Cluster, TIMEOUT, free_ports, run};
 
 /// An `env` flag that resets SIGHUP to its default action, because tests run under `nohup` would ignore it.
 const DEFAULT_SIGHUP: &str = "--default-signal=HUP";
@@ -35,7 +35,7 @@ async fn a_renamed_audit_log_continues_in_a_new_file_and_sighup_stops_no_node() 
     let audit = node.data_dir.with_extension("audit");
     node.flags.push(format!("--audit-log={}", audit.display()));
     let mut command = Command::new("env");
-    command.arg(DEFAULT_SIGHUP).arg(crate::support::program()).args(node.arguments());
+    command.arg(DEFAULT_SIGHUP).arg(program()).args(node.arguments());
     node.start_as(command);
     node.eventually_sets("before", "v").await;
     std::fs::rename(&audit, audit.with_extension("1")).expect("the file exists");
@@ -46,7 +46,7 @@ async fn a_renamed_audit_log_continues_in_a_new_file_and_sighup_stops_no_node() 
         node.set("after", "v").await.expect("the node survives SIGHUP");
         match std::fs::read_to_string(&audit) {
             Ok(lines) if lines.contains("after") => break lines,
-            _ => crate::support::pause().await,
+            _ => pause().await,
         }
     };
     assert!(!lines.contains("before"), "{lines}");
@@ -57,7 +57,7 @@ async fn a_renamed_audit_log_continues_in_a_new_file_and_sighup_stops_no_node() 
 async fn a_terminal_hangup_stops_a_node_gracefully() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
-    let (program, arguments, log) = (crate::support::program(), node.arguments().join(" "), node.log_path());
+    let (program, arguments, log) = (program(), node.arguments().join(" "), node.log_path());
     let mut terminal = Command::new("env");
     let command = format!("{program} {arguments} >>{} 2>&1", log.display());
     terminal.args([DEFAULT_SIGHUP, "script", "-qc", &command, "/dev/null"]);
@@ -83,7 +83,7 @@ async fn a_second_signal_stops_a_node_at_once() {
             kv.set(v1::SetRequest { key: "k".to_owned(), ..Default::default() }).await
         });
         while node.status().await.expect("a status").pending_requests == 0 {
-            crate::support::pause().await;
+            pause().await;
         }
         node.signal(signal);
         node.eventually_logs("shutting down").await;

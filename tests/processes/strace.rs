@@ -9,10 +9,10 @@ use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft::proto::v1;
+use lograft_harness::process::{Cluster, program};
+use lograft_harness::{TIMEOUT, pause};
 use rustix::process::Signal;
 use tokio::time::Instant;
-
-use crate::support::{Cluster, TIMEOUT, pause, program};
 
 /// Microseconds since 1970; strace prints seconds.
 type Micros = u64;

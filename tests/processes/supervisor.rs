@@ -5,11 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use lograft_harness::process::{program, run};
+use lograft_harness::{TIMEOUT, free_row, pause};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
-
-use crate::support::ports::free_row;
-use crate::support::{TIMEOUT, pause, program, run};
 
 /// A running `lograft cluster`. Dropping it kills the supervisor, and its nodes exit with it.
 pub(super) struct Supervisor {

@@ -5,11 +5,8 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-
-use crate::support::ports::free_row;
-use crate::support::{Cluster, Node, TIMEOUT, program, run};
+use lograft_harness::process::{Cluster, Node, program, run};
+use lograft_harness::{TIMEOUT, free_row};
 
 /// A fake systemd: the socket that receives notifications.
 struct Systemd {
@@ -47,15 +44,6 @@ impl Systemd {
     }
 }
 
-async fn http(node: &Node, path: &str) -> String {
-    let mut stream = TcpStream::connect(("127.0.0.1", node.client_port)).await.expect("the node listens");
-    let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.expect("the connection is open");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await.expect("text");
-    response
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bootstrapping_node_notifies_readiness_before_its_peers_start() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -66,13 +54,10 @@ async fn a_bootstrapping_node_notifies_readiness_before_its_peers_start() {
     assert!(reported.contains("STATUS=") && reported.contains("n2 and n3"), "{reported}");
     // The waiting node passes its liveness probe, while /readyz and `lograft status` name the missing members.
     let node = &cluster.nodes[0];
-    assert!(http(node, "/livez").await.starts_with("HTTP/1.1 200"));
-    let not_yet = http(node, "/readyz").await;
-    assert!(
-        not_yet.starts_with("HTTP/1.1 503") && not_yet.contains("n2") && not_yet.contains("n3"),
-        "{not_yet}"
-    );
-    let (code, _, errors) = run(&["status", "--endpoints", &format!("127.0.0.1:{}", node.client_port)]);
+    assert_eq!(node.http("GET", "/livez", "").await.0, 200);
+    let (status, not_yet) = node.http("GET", "/readyz", "").await;
+    assert!(status == 503 && not_yet.contains("n2") && not_yet.contains("n3"), "{not_yet}");
+    let (code, _, errors) = run(&["status", "--endpoints", &node.endpoint()]);
     assert!(code != 0 && errors.contains("n2") && errors.contains("n3"), "{errors}");
     cluster.nodes[1].start();
     cluster.nodes[2].start();

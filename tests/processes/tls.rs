@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
+use lograft_harness::process::{Cluster, Node, program, run};
+use lograft_harness::{TIMEOUT, pause};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 use crate::processes::members::peer_url_of;
 use crate::processes::supervisor::{Supervisor, six_ports};
-use crate::support::{Cluster, Node, TIMEOUT, pause, program, run};
 
 /// A client's TLS files: the CA certificate in `trusted`, and the certificate and key for `name` in `own`.
 pub(super) fn files(trusted: &Path, own: &Path, name: &str) -> TlsFiles {
@@ -171,7 +172,7 @@ async fn the_doctor_reports_a_member_that_trusts_another_ca_until_it_is_withdraw
         }
         node.start();
     }
-    let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+    let endpoint = cluster.nodes[0].endpoint();
     let wait_for_doctor = async |should_warn| {
         let begun = Instant::now();
         loop {
@@ -290,7 +291,7 @@ async fn a_running_cluster_turns_on_tls_between_its_nodes_one_by_one() {
         }
     };
     let first = &mut cluster.nodes[0];
-    let endpoint = format!("127.0.0.1:{}", first.client_port);
+    let endpoint = first.endpoint();
     let (code, _, errors) = run(&["member", "update", "n1", &url(first), "--endpoints", &endpoint]);
     assert!(code == 1 && errors.contains("until it restarts"), "{errors}");
     first.terminate();

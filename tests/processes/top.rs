@@ -3,13 +3,13 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use crate::support::{Cluster, program, run};
+use lograft_harness::process::{Cluster, program, run};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn top_shows_the_cluster_until_q_is_pressed_and_only_in_a_terminal() {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;
-    let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+    let endpoint = cluster.nodes[0].endpoint();
     let (code, _, errors) = run(&["top", "--endpoints", &endpoint]);
     assert!(code == 3 && errors.contains("status --cluster -w table"), "{code}: {errors}");
 

@@ -1,85 +1,38 @@
-//! A minimal HTTP client with one connection per request. It uses HTTP/1.0, so a body ends when the connection closes.
+//! HTTP over the simulated network, with one connection per request.
 
-use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 use lograft_client::v1;
-use lograft_net::Stream;
+pub(crate) use lograft_harness::http::Response;
+use lograft_harness::http::{Connection, Request};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 /// Response timeout: longer than a node waits for a leader.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
-/// A response whose status line and headers have been read.
-pub(crate) struct Response {
-    pub(crate) status: u16,
-    /// The headers, by lowercase name.
-    pub(crate) headers: BTreeMap<String, String>,
-    body: BufReader<Stream>,
-}
-
 /// Sends a request such as `GET /v1/status`. Returns `None` if no response arrives.
 pub(crate) async fn send(endpoint: &str, request: &str, headers: &[String], body: &str) -> Option<Response> {
-    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
-    let text = format!(
-        "{request} HTTP/1.0\r\nhost: {endpoint}\r\ncontent-length: {}\r\n{headers}\r\n{body}",
-        body.len()
-    );
-    let mut stream = timeout(
-        Duration::from_secs(1),
-        lograft_net::connect(endpoint.parse().expect("the endpoint is a valid address")),
-    )
-    .await
-    .ok()?
-    .ok()?;
-    stream.write_all(text.as_bytes()).await.ok()?;
-    let mut response = Response { status: 0, headers: BTreeMap::new(), body: BufReader::new(stream) };
-    response.status = response.line().await?.split(' ').nth(1)?.parse().ok()?;
-    response.headers = response.fields().await?;
-    Some(response)
+    let (method, target) = request.split_once(' ').expect("a method and a target");
+    let request =
+        Request::new(method, target).headers([format!("host: {endpoint}")]).headers(headers).body(body);
+    let address = endpoint.parse().expect("the endpoint is a valid address");
+    let stream = timeout(Duration::from_secs(1), lograft_net::connect(address)).await.ok()?.ok()?;
+    receive(Connection::over(stream).await.send(request)).await
 }
 
-impl Response {
-    async fn line(&mut self) -> Option<String> {
-        let mut line = String::new();
-        timeout(TIMEOUT, self.body.read_line(&mut line)).await.ok()?.ok()?;
-        Some(line.strip_suffix('\n')?.trim_end().to_owned())
-    }
+/// Waits for a part of a response. Returns `None` if the connection breaks or stalls.
+pub(crate) async fn receive<T>(part: impl Future<Output = io::Result<T>>) -> Option<T> {
+    timeout(TIMEOUT, part).await.ok()?.ok()
+}
 
-    /// Reads `name: value` lines up to an empty line: either the headers or one Server-Sent Event.
-    pub(crate) async fn fields(&mut self) -> Option<BTreeMap<String, String>> {
-        let mut fields = BTreeMap::new();
-        while let Some((name, value)) = self.line().await?.split_once(':') {
-            fields.insert(name.to_lowercase(), value.trim().to_owned());
+/// Reads a body in Prometheus's text format up to the metric `name`, and returns its value.
+pub(crate) async fn sample(metrics: &mut Response, name: &str) -> Option<f64> {
+    loop {
+        if let Some(value) = receive(metrics.line()).await?.strip_prefix(name) {
+            return value.trim().parse().ok();
         }
-        Some(fields)
-    }
-
-    /// Parses a header as a number, which may be quoted.
-    pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        self.headers.get(name)?.trim_matches('"').parse().ok()
-    }
-
-    pub(crate) fn is_not_applied(&self) -> bool {
-        self.headers.get(lograft_client::OUTCOME).is_some_and(|outcome| outcome == "not-applied")
-    }
-
-    /// Reads a body in Prometheus's text format up to the metric `name`, and returns its value.
-    pub(crate) async fn sample(&mut self, name: &str) -> Option<f64> {
-        loop {
-            if let Some(value) = self.line().await?.strip_prefix(name) {
-                return value.trim().parse().ok();
-            }
-        }
-    }
-
-    /// Reads the body as JSON; `None` if it is truncated.
-    pub(crate) async fn json(&mut self) -> Option<Value> {
-        let mut body = Vec::new();
-        timeout(TIMEOUT, self.body.read_to_end(&mut body)).await.ok()?.ok()?;
-        serde_json::from_slice(&body).ok()
     }
 }
 

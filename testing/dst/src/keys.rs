@@ -236,7 +236,9 @@ impl Writer {
 async fn pipeline_is_used(endpoints: Vec<String>) {
     for endpoint in endpoints.iter().cycle() {
         if let Some(mut metrics) = crate::http::send(endpoint, "GET /metrics", &[], "").await
-            && metrics.sample("lograft_pipelined_operations_total").await.is_some_and(|count| count > 0.0)
+            && crate::http::sample(&mut metrics, "lograft_pipelined_operations_total")
+                .await
+                .is_some_and(|count| count > 0.0)
         {
             return;
         }

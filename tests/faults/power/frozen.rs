@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use lograft::proto::v1;
+use lograft_harness::process::Node;
+use lograft_harness::{TIMEOUT, pause};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
@@ -12,7 +14,6 @@ use super::disks::FileSystem;
 use super::machines::{
     FILLER, KEPT, LARGE_SEGMENTS, LARGEST_VALUE_BYTES, Machines, OUTCOME, PROBE_KEY, Tally,
 };
-use crate::support::{Node, TIMEOUT, pause};
 
 /// How long a disk stays frozen: several election timeouts of 1 s, but less than the request timeout of 5 s.
 const FREEZE: Duration = Duration::from_secs(4);

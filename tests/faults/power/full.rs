@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lograft::proto::v1;
+use lograft_harness::process::Node;
+use lograft_harness::{TIMEOUT, pause};
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
 use super::disks::FileSystem;
 use super::machines::{FILLER, LARGEST_VALUE_BYTES, Machines, OUTCOME, PROBE_KEY, SMALL_SEGMENTS, Tally};
-use crate::support::{Node, TIMEOUT, pause};
 
 /// The number of checks while disks are full. Each reads through one node, and writes if a quorum has space.
 const CHECKS: usize = 20;

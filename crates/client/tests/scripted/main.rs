@@ -17,8 +17,6 @@ use lograft_types::{ClusterId, Revision};
 
 use mute_port::{MutePort, holds_a_request};
 
-#[path = "../../../../tests/support/balancer.rs"]
-mod balancer;
 mod holders;
 mod keys;
 mod locks;

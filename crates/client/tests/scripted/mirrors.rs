@@ -1,8 +1,8 @@
 //! Tests that a mirror always equals the keys at one revision.
 
 use lograft_client::{Client, Error, Snapshot};
+use lograft_harness::balancer::Balancer;
 
-use super::balancer::Balancer;
 use super::setup::{Users, connect, node, soon};
 
 /// Sets keys under `m/` whose values fill many watch responses. Returns the last revision.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join, try_join_all};
 use lograft_client::{Client, Error, Options, Outcome, RawClient, v1};
+use lograft_harness::balancer::Balancer;
 use lograft_node::RequestError;
 use lograft_node::limits::{Limits, MIB};
 use lograft_proto::pipeline::MAX_OPERATIONS;
@@ -13,7 +14,6 @@ use lograft_server::scripted_node::Port;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::codegen::http::Response;
 
-use super::balancer::Balancer;
 use super::setup::{TIMEOUT, Users, connect, soon};
 
 /// A node on which no request times out.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_client::{Client, Outcome, v1};
+use lograft_harness::balancer::Balancer;
 use lograft_server::scripted_node::Port;
 use lograft_types::ClusterId;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tonic::codegen::http::Response;
 
-use super::balancer::Balancer;
 use super::setup::{connect, node, soon, text};
 
 /// How a proxy responds if its backend is down.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lograft_client::{Change, Client, Error, Watch};
+use lograft_harness::balancer::Balancer;
 
-use super::balancer::Balancer;
 use super::setup::{Users, node, soon};
 
 /// Reads changes, and formats them as `KEY=VALUE`, `-KEY` or `reset`.

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::OWN_PREFIX;
 use super::actions::{Caller, OPERATORS_LEASE};
+use crate::http;
 use crate::keys::model::Answer;
 use crate::keys::requests::{Generator, Operation};
 use crate::keys::transport::watch_line;
@@ -55,7 +56,7 @@ async fn first_response(caller: &Caller, watch: &v1::WatchRequest, over_http: bo
     }
     let last = (!watch.position.is_empty()).then(|| format!("last-event-id: {}", watch.position));
     let mut stream = caller.send(&watch_line(watch), last).await.filter(|response| response.status == 200)?;
-    let data: Value = serde_json::from_str(stream.fields().await?.get("data")?).ok()?;
+    let data: Value = serde_json::from_str(http::receive(stream.event()).await?.get("data")?).ok()?;
     data["header"]["revision"].as_u64()
 }
 

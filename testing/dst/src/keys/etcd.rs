@@ -10,6 +10,7 @@ use lograft_client::v1::list_request::Sort;
 use lograft_client::v1::op::Op;
 use lograft_client::v1::op_result::Result as OpResult;
 use lograft_client::{OUTCOME, v1};
+use lograft_harness::etcd::Etcd;
 use lograft_net::Duplex;
 use lograft_proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lograft_proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -17,12 +18,9 @@ use lograft_proto::etcd::etcdserverpb::request_op::Request;
 use lograft_proto::etcd::etcdserverpb::response_op::Response;
 use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
 use tokio::time::timeout;
-use tonic::client::Grpc;
 use tonic::codegen::Bytes;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, Status};
-use tonic_prost::ProstCodec;
 
 use super::model::Answer;
 use super::requests::Operation;
@@ -31,16 +29,14 @@ use super::transport::Failure;
 /// Response timeout: longer than a node waits for a leader.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
-async fn connect(endpoint: &str) -> Option<Grpc<Channel>> {
+async fn connect(endpoint: &str) -> Option<Etcd> {
     let address = endpoint.parse().expect("the endpoint is a valid address");
     let dial =
         move || async move { Ok(Box::new(lograft_net::connect(address).await?) as Box<dyn Duplex>) }.boxed();
     let endpoint = Endpoint::from_shared(format!("http://{endpoint}")).expect("the endpoint is valid");
     let channel =
         timeout(Duration::from_secs(1), lograft_net::channel(endpoint, Box::new(dial))).await.ok()?.ok()?;
-    let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
-    grpc.ready().await.ok()?;
-    Some(grpc)
+    Some(Etcd::over(channel))
 }
 
 /// Removes the options that etcd's API lacks: conditions, fences, and revision bounds on a count.
@@ -65,21 +61,18 @@ pub(super) fn restrict(op: &mut Op) {
 
 /// Sends an operation that has passed through [`restrict`].
 pub(super) async fn send(endpoint: &str, operation: &Operation) -> Result<Answer, Failure> {
-    let mut grpc = connect(endpoint).await.ok_or(Failure::NotApplied)?;
-    macro_rules! call {
-        ($method:literal, $request:ident, $variant:ident) => {{
-            let path = PathAndQuery::from_static(concat!("/etcdserverpb.KV/", $method));
-            let call = grpc.unary(tonic::Request::new($request), path, ProstCodec::default());
-            let response = timeout(TIMEOUT, call).await.map_err(|_| Failure::Unknown)?;
-            response.map(|response| Response::$variant(response.into_inner()))
-        }};
-    }
-    let response = match request(&operation.op) {
-        Request::RequestRange(range) => call!("Range", range, ResponseRange),
-        Request::RequestPut(put) => call!("Put", put, ResponsePut),
-        Request::RequestDeleteRange(delete) => call!("DeleteRange", delete, ResponseDeleteRange),
-        Request::RequestTxn(txn) => call!("Txn", txn, ResponseTxn),
+    let etcd = connect(endpoint).await.ok_or(Failure::NotApplied)?;
+    let call = async {
+        match request(&operation.op) {
+            Request::RequestRange(range) => etcd.range(range).await.map(Response::ResponseRange),
+            Request::RequestPut(put) => etcd.call("KV/Put", put).await.map(Response::ResponsePut),
+            Request::RequestDeleteRange(delete) => {
+                etcd.call("KV/DeleteRange", delete).await.map(Response::ResponseDeleteRange)
+            }
+            Request::RequestTxn(txn) => etcd.txn(txn).await.map(Response::ResponseTxn),
+        }
     };
+    let response = timeout(TIMEOUT, call).await.map_err(|_| Failure::Unknown)?;
     match response {
         Ok(response) => {
             let (Response::ResponseRange(pb::RangeResponse { header, .. })

@@ -213,7 +213,7 @@ pub(crate) async fn send_http(
 }
 
 async fn http_answer(operation: &Operation, mut response: http::Response) -> Result<Answer, Failure> {
-    let document = response.json().await.ok_or(Failure::Unknown)?;
+    let document = http::receive(response.json()).await.ok_or(Failure::Unknown)?;
     let revision = document["header"]["revision"].as_u64().or(response.number("lograft-revision"));
     match (response.status, revision) {
         (200 | 404, Some(revision)) => {

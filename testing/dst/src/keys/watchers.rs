@@ -223,10 +223,10 @@ impl Watcher {
         let mut stream = http::send(endpoint, &watch_line(&request), last.as_slice(), "").await?;
         let is_compacted = |error: Value| request.no_coalesce && error["code"] == "OUT_OF_RANGE";
         if stream.status != 200 {
-            return stream.json().await.map(is_compacted);
+            return http::receive(stream.json()).await.map(is_compacted);
         }
         for _ in 0..responses {
-            let fields = stream.fields().await?;
+            let fields = http::receive(stream.event()).await?;
             if fields.contains_key("event") {
                 return serde_json::from_str(&fields["data"]).ok().map(is_compacted);
             }

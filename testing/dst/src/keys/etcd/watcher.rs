@@ -11,8 +11,6 @@ use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft_proto::etcd::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic_prost::ProstCodec;
 
 use super::{TIMEOUT, bytes, connect, key_value, revision_of};
 use crate::keys::model::History;
@@ -71,9 +69,8 @@ async fn follow(endpoint: &str, watches: &mut [Watch], seen: &Shared, chance: &m
         let request = timeout(interval, receiver.recv()).await.unwrap_or(Some(progress))?;
         Some((pb::WatchRequest { request_union: Some(request) }, receiver))
     });
-    let (mut grpc, path) = (connect(endpoint).await?, PathAndQuery::from_static("/etcdserverpb.Watch/Watch"));
-    let call = grpc.streaming(tonic::Request::new(requests), path, ProstCodec::default());
-    let mut responses = timeout(TIMEOUT, call).await.ok()?.ok()?.into_inner();
+    let etcd = connect(endpoint).await?;
+    let mut responses = timeout(TIMEOUT, etcd.open("Watch/Watch", requests)).await.ok()?.ok()?;
     for _ in 0..chance.pick(&[10, 100, 1_000]) {
         let response: pb::WatchResponse = timeout(TIMEOUT, responses.message()).await.ok()?.ok()??;
         tracing::debug!("etcd's watch stream at {endpoint}: {:.2000}", format!("{response:?}"));

@@ -1,7 +1,5 @@
 //! A TCP load balancer without health checks.
 
-#![allow(dead_code, reason = "each test target uses only part of this module")]
-
 use std::net::SocketAddr;
 
 use tokio::io::copy_bidirectional;
@@ -10,13 +8,15 @@ use tokio::sync::watch;
 
 /// Forwards connections to its backends in turn. Like HAProxy, it accepts a connection for a dead backend, and then
 /// closes it. It stops with the test's runtime.
-pub(crate) struct Balancer {
-    pub(crate) address: String,
+pub struct Balancer {
+    /// The `HOST:PORT` on which the balancer listens.
+    pub address: String,
     is_up: Vec<watch::Sender<bool>>,
 }
 
 impl Balancer {
-    pub(crate) async fn start(backends: &[SocketAddr]) -> Self {
+    /// Starts a balancer with all backends connected.
+    pub async fn start(backends: &[SocketAddr]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address").to_string();
         let is_up: Vec<_> = backends.iter().map(|_| watch::Sender::new(true)).collect();
@@ -31,7 +31,7 @@ impl Balancer {
     }
 
     /// Connects or disconnects a backend. Disconnecting breaks its connections.
-    pub(crate) fn set_up(&self, backend: usize, is_up: bool) {
+    pub fn set_up(&self, backend: usize, is_up: bool) {
         self.is_up[backend].send_replace(is_up);
     }
 }

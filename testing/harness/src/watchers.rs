@@ -2,16 +2,16 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use lograft::client::{Options, RawClient};
-use lograft::proto::v1;
+use lograft_client::{Options, RawClient};
+use lograft_proto::v1;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
-use super::copy::{Contents, Copy};
-use super::{Cluster, Node, TIMEOUT, pause};
+use crate::Wait;
+use crate::copy::{Contents, Copy};
+use crate::process::{Cluster, Node};
 
 /// Watch clients that run until this value is dropped.
-pub(crate) struct Watchers(Vec<Watcher>);
+pub struct Watchers(Vec<Watcher>);
 
 struct Watcher {
     prefix: &'static str,
@@ -21,9 +21,8 @@ struct Watcher {
 
 impl Watchers {
     /// Starts one watcher for each prefix. Each has all endpoints, and tries a different node first.
-    pub(crate) fn start(cluster: &Cluster, prefixes: &[&'static str]) -> Self {
-        let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port));
-        let mut endpoints: Vec<_> = endpoints.collect();
+    pub fn start(cluster: &Cluster, prefixes: &[&'static str]) -> Self {
+        let mut endpoints = cluster.endpoints();
         let watchers = prefixes.iter().map(|prefix| {
             endpoints.rotate_left(1);
             let options = Options { endpoints: endpoints.clone(), ..Options::default() };
@@ -35,8 +34,8 @@ impl Watchers {
     }
 
     /// Waits until the copies equal what this node holds. No client may be writing.
-    pub(crate) async fn agree(&self, node: &Node) {
-        let begun = Instant::now();
+    pub async fn agree(&self, node: &Node) {
+        let wait = Wait::begin();
         for watcher in &self.0 {
             let contents = node.contents(watcher.prefix).await;
             while watcher.copy().keys != contents {
@@ -44,14 +43,13 @@ impl Watchers {
                     !watcher.task.is_finished(),
                     "a watcher received an invalid response: see the panic above"
                 );
-                assert!(begun.elapsed() < TIMEOUT, "{}", watcher.differs(&contents));
-                pause().await;
+                wait.pause(|| watcher.differs(&contents)).await;
             }
         }
     }
 
     /// Returns the total number of events received, and the number of coalesced responses.
-    pub(crate) fn event_counts(&self) -> (usize, usize) {
+    pub fn event_counts(&self) -> (usize, usize) {
         let copies = self.0.iter().map(Watcher::copy);
         copies.fold((0, 0), |sum, copy| (sum.0 + copy.changes, sum.1 + copy.diffs))
     }

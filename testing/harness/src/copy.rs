@@ -2,25 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use lograft::proto::v1;
-use lograft::proto::v1::event::Type;
+use lograft_proto::v1;
+use lograft_proto::v1::event::Type;
 
 /// Keys, each with its value and its mod_revision.
-pub(crate) type Contents = BTreeMap<String, (String, u64)>;
+pub type Contents = BTreeMap<String, (String, u64)>;
 
 /// The state that a client reconstructs by applying every response of a watch.
 #[derive(Debug, Default)]
-pub(crate) struct Copy {
-    pub(crate) keys: Contents,
+pub struct Copy {
+    /// The current keys.
+    pub keys: Contents,
     /// All events up to this revision have been received.
-    pub(crate) complete: u64,
-    pub(crate) changes: usize,
-    pub(crate) diffs: usize,
+    pub complete: u64,
+    /// The number of events received.
+    pub changes: usize,
+    /// The number of coalesced responses received.
+    pub diffs: usize,
 }
 
 impl Copy {
     /// Applies the next response. Unless it is coalesced, its events must be new and in revision order.
-    pub(crate) fn apply(&mut self, response: v1::WatchResponse) {
+    pub fn apply(&mut self, response: v1::WatchResponse) {
         if response.restart {
             self.keys.clear();
         } else {

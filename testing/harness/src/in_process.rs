@@ -1,0 +1,185 @@
+//! Nodes that run as [`Server`]s on the test's runtime. They shut down on drop.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use lograft_actor::ActorEnd;
+use lograft_config::ServerConfig;
+use lograft_os::process::raise_descriptor_limit;
+use lograft_proto::v1;
+use lograft_proto::v1::cluster_client::ClusterClient;
+use lograft_proto::v1::kv_client::KvClient;
+use lograft_proto::v1::raft_client::RaftClient;
+use lograft_server::server::{Server, bootstrap_directory};
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use tonic::transport::Channel;
+
+use crate::cluster::{self, Runner, kv_client};
+use crate::ports::{endpoint, is_free};
+use crate::{in_time, until};
+
+/// A cluster in this process.
+pub type Cluster = cluster::Cluster<Task>;
+
+/// A node in this process.
+pub type Node = cluster::Node<Task>;
+
+/// Changes the internal limits that have no flag.
+pub type Adjust = fn(&mut ServerConfig);
+
+/// Runs a node as a task.
+#[derive(Default)]
+pub struct Task {
+    adjust: Option<Adjust>,
+    client_threads: Option<usize>,
+    channel: Option<Channel>,
+    stop: Arc<Notify>,
+    server: Mutex<Option<JoinHandle<ActorEnd>>>,
+}
+
+impl Task {
+    fn server(&self) -> MutexGuard<'_, Option<JoinHandle<ActorEnd>>> {
+        self.server.lock().expect("the mutex is not poisoned")
+    }
+}
+
+impl Runner for Task {
+    fn is_started(&self) -> bool {
+        self.server().is_some()
+    }
+
+    fn shared_channel(&self) -> Option<Channel> {
+        self.channel.clone()
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.stop.notify_one();
+    }
+}
+
+impl Cluster {
+    /// Starts a cluster for tests that do not retry: its timeouts are so long that a busy machine causes no election.
+    /// Returns when it accepts every kind of request, with the leader first in `nodes`.
+    pub async fn start(size: usize, flags: &[(&str, &str)]) -> Self {
+        Self::start_adjusted(size, flags, |_| {}).await
+    }
+
+    /// Like [`Self::start`], with other internal limits.
+    pub async fn start_adjusted(size: usize, flags: &[(&str, &str)], adjust: Adjust) -> Self {
+        let mut cluster = Self::new(size);
+        for node in &mut cluster.nodes {
+            node.add_flags(&[("election-timeout", "2s"), ("request-timeout", "30s")]);
+            node.add_flags(flags);
+            node.runner.adjust = Some(adjust);
+            node.start().await;
+        }
+        let leader = cluster.find("is a ready leader", is_ready_leader).await;
+        cluster.nodes.rotate_left(leader);
+        cluster
+    }
+
+    /// Starts three nodes with the default timeouts, and waits until they serve requests.
+    pub async fn three() -> Self {
+        let cluster = Self::with(3, 3, &[]).await;
+        // Until all members are pinned, the membership cannot change and the cluster keeps no tombstones.
+        for node in &cluster.nodes {
+            until("all members are pinned", async || node.status().await.expect("a status").all_pinned).await;
+        }
+        cluster
+    }
+
+    /// Starts the first `running` of `members` nodes, with the default timeouts. If they form a quorum, waits until
+    /// they serve requests.
+    pub async fn with(running: usize, members: usize, flags: &[(&str, &str)]) -> Self {
+        Self::adjusted(running, members, flags, |_| {}).await
+    }
+
+    /// Like [`Self::with`], with other internal limits.
+    pub async fn adjusted(running: usize, members: usize, flags: &[(&str, &str)], adjust: Adjust) -> Self {
+        let mut cluster = Self::new(members);
+        for (index, node) in cluster.nodes.iter_mut().enumerate() {
+            node.add_flags(flags);
+            node.runner.adjust = Some(adjust);
+            // Cover both ways to serve clients: with and without dedicated client threads.
+            node.runner.client_threads = Some(2 * (index % 2));
+            if index < running {
+                node.start().await;
+            }
+        }
+        if 2 * running > members {
+            cluster.ready().await;
+        }
+        cluster
+    }
+
+    /// Shuts down one of `nodes` gracefully.
+    pub async fn stop(&self, node: usize) {
+        self.nodes[node].begin_stop();
+        self.nodes[node].ended().await;
+    }
+}
+
+/// Whether this is the status of a leader that accepts every kind of request.
+pub fn is_ready_leader(status: &v1::StatusResponse) -> bool {
+    // Until all members have agreed on a feature level, the cluster rejects some writes.
+    let level = status.feature_level;
+    let is_agreed = level > 0 && status.members.iter().all(|member| member.feature_level == level);
+    status.role == "leader" && status.all_pinned && is_agreed
+}
+
+impl Node {
+    /// Starts or restarts the node, and returns when it listens. A flag overrides earlier ones and the node's layout,
+    /// so `listen-client-urls` can turn on TLS. The node's own client methods use plaintext.
+    pub async fn start(&mut self) {
+        assert!(!self.is_started(), "the node already runs");
+        // A node derives its connection limit from this limit, which all tests share.
+        raise_descriptor_limit().expect("the limit can be raised");
+        let mut config = self.config();
+        config.client_threads = self.runner.client_threads.or(config.client_threads);
+        if let Some(adjust) = self.runner.adjust {
+            adjust(&mut config);
+        }
+        // A node without a data directory contacts the other initial members, which may not be running.
+        bootstrap_directory(&config).expect("the directory is new, or this node's");
+        // Between fork and exec, another test's child process holds the listeners of this node's previous run.
+        until("the ports are free", async || is_free(self.client_port) && is_free(self.peer_port)).await;
+        let server = Server::start(config).await.expect("the server starts");
+        self.runner.channel = Some(endpoint(self.client_port).connect_lazy());
+        self.runner.stop = Arc::default();
+        let stop = Arc::clone(&self.runner.stop);
+        *self.runner.server() = Some(tokio::spawn(server.run(stop.notified_owned())));
+    }
+
+    /// Signals the node to shut down, without waiting.
+    pub fn begin_stop(&self) {
+        self.runner.stop.notify_one();
+    }
+
+    /// Stops the node without a graceful shutdown.
+    pub fn kill(&self) {
+        self.runner.server().take().expect("the node runs").abort();
+    }
+
+    /// Waits until the node has shut down.
+    pub async fn ended(&self) -> ActorEnd {
+        let server = self.runner.server().take().expect("the node runs");
+        in_time("the node to shut down", server).await.expect("the node does not panic")
+    }
+
+    /// Returns a client of the Kv service, on the shared connection.
+    pub fn kv(&self) -> KvClient<Channel> {
+        kv_client(self.lazy_channel())
+    }
+
+    /// Returns a client of the Cluster service, on the shared connection.
+    pub fn cluster(&self) -> ClusterClient<Channel> {
+        ClusterClient::new(self.lazy_channel())
+    }
+
+    /// Returns a client of the peer port.
+    pub fn raft(&self) -> RaftClient<Channel> {
+        RaftClient::new(endpoint(self.peer_port).connect_lazy())
+    }
+}
