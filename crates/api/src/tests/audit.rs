@@ -8,7 +8,7 @@ use tempfile::NamedTempFile;
 
 use super::*;
 
-fn audited(path: &Path, is_required: bool) -> Client {
+pub(super) fn audited(path: &Path, is_required: bool) -> Client {
     let log = Arc::new(AuditLog::open(path, is_required).unwrap());
     Client::configured(Limits::default(), |config| config.audit_log = Some(log))
 }

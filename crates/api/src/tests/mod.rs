@@ -1,6 +1,7 @@
 //! The conversions in `v1` and the service below them, against a scripted node.
 
 mod audit;
+mod audit_completeness;
 mod auth;
 mod backup;
 mod floods;
@@ -10,6 +11,7 @@ mod lease;
 mod reasons;
 mod txn;
 mod watch;
+mod wire;
 
 use std::sync::Arc;
 use std::time::Duration;
