@@ -4,6 +4,7 @@ mod audit;
 mod audit_completeness;
 mod auth;
 mod backup;
+mod credentials;
 mod floods;
 mod history;
 mod keys;
