@@ -12,6 +12,7 @@ mod lease;
 mod reasons;
 mod txn;
 mod watch;
+mod watch_timers;
 mod wire;
 
 use std::sync::Arc;
