@@ -4,6 +4,7 @@ mod audit;
 mod audit_completeness;
 mod auth;
 mod backup;
+mod both_apis;
 mod credentials;
 mod floods;
 mod history;
