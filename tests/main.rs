@@ -4,6 +4,7 @@
 //! All tests share this process: none may change its environment, working directory or signal handlers.
 
 mod api;
+mod batches;
 mod cli;
 mod cluster;
 mod etcd;

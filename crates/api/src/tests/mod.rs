@@ -12,6 +12,7 @@ mod keys;
 mod lease;
 mod reasons;
 mod txn;
+mod undo_batches;
 mod watch;
 mod watch_timers;
 mod wire;
