@@ -10,6 +10,8 @@ use super::*;
 use crate::backup::restore::{EtcdAuth, RestoreError, restore_with};
 use crate::backup::verify::verify;
 
+mod live_copy;
+
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/etcd-3.5.30");
 const PAGE: usize = 512;
 
