@@ -10,6 +10,7 @@ mod floods;
 mod history;
 mod keys;
 mod lease;
+mod rare_paths;
 mod reasons;
 mod txn;
 mod undo_batches;

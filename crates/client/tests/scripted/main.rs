@@ -24,6 +24,7 @@ mod mirrors;
 mod mute_port;
 mod pipelining;
 mod proxies;
+mod resuming;
 mod setup;
 mod watches;
 

@@ -105,6 +105,7 @@ async fn a_pipelined_call_returns_what_a_unary_call_does() {
     let client =
         &RawClient::new(&Options { token: Some(users.anns_token), ..options(port.address) }).unwrap();
     client.set(super::set()).await.unwrap();
+    users.root.raw().compact(2).await.unwrap();
     open_pipeline(&port, client).await;
     let calls = async |number| match number {
         0 => format!("{:?}", client.get(super::get()).await),
@@ -115,12 +116,13 @@ async fn a_pipelined_call_returns_what_a_unary_call_does() {
         }
         4 => format!("{:?}", client.get(v1::GetRequest::default()).await),
         5 => format!("{:?}", client.get(v1::GetRequest { revision: 1000, ..super::get() }).await),
+        6 => format!("{:?}", client.get(v1::GetRequest { revision: 1, ..super::get() }).await),
         _ => format!("{:?}", client.txn(v1::TxnRequest::default()).await),
     };
     let before = port.pipelined_operations();
     // The first call finds no other in flight, so it is unary.
-    let pipelined = join_all([0, 0, 1, 2, 3, 4, 5, 6].map(calls)).await;
-    assert!(port.pipelined_operations() - before >= 7);
+    let pipelined = join_all([0, 0, 1, 2, 3, 4, 5, 6, 7].map(calls)).await;
+    assert!(port.pipelined_operations() - before >= 8);
     for (number, pipelined) in pipelined[1..].iter().enumerate() {
         assert_eq!(*pipelined, calls(number).await);
     }
