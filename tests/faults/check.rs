@@ -169,6 +169,16 @@ impl Register {
                 seen.entry(state).or_default().push((operation.asked_at, operation.replied_at));
             }
         }
+        // A serializable read may be stale, but the value that it returns has been committed.
+        for operation in operations {
+            if let (KeyRequest::Get { serializable: true }, Reply::Got { found: Some((value, _)), .. }) =
+                (&operation.ask, &operation.reply)
+            {
+                seen.entry(register.number(value))
+                    .or_default()
+                    .push((operation.asked_at, operation.replied_at));
+            }
+        }
         // If a create-only Set with an unknown outcome took effect, the key was absent before it. A Delete with an
         // unknown outcome may be the explanation.
         for operation in operations.iter().filter(|operation| operation.is_unknown()) {

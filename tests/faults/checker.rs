@@ -130,6 +130,16 @@ fn an_unknown_delete_may_satisfy_the_condition_of_an_unknown_write() {
 }
 
 #[test]
+fn an_unknown_write_has_happened_if_a_serializable_read_returns_it() {
+    let (begin, maybe) = (set((0, 10), "a", None, 2), unknown_set((20, 30), "b"));
+    let reply = Reply::Got { found: found("b", 3), revision: 3 };
+    let read = operation((40, 50), KeyRequest::Get { serializable: true }, reply);
+    let delete = unknown((60, 70), KeyRequest::Delete { only_if: Some(3) });
+    assert_eq!(kinds(&[begin.clone(), maybe.clone(), read.clone(), delete, get((80, 90), None, 4)]), []);
+    assert!(kinds(&[begin, maybe, read, get((60, 70), found("a", 2), 2)]).contains(&Kind::NotLinearizable));
+}
+
+#[test]
 fn an_unwritten_or_refused_value_cannot_be_read() {
     let ask = KeyRequest::Set { value: "a".to_owned(), only_if: None };
     let refused = operation((0, 10), ask, Reply::Refused { why: "no leader".to_owned() });
