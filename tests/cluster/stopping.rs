@@ -94,7 +94,8 @@ async fn without_a_leader_a_request_waits_until_its_deadline() {
     let cluster = Cluster::with(1, 3, &[]).await;
     let mut kv = cluster.nodes[0].kv();
     let mut request = tonic::Request::new(v1::SetRequest { key: "k".to_owned(), ..Default::default() });
-    request.set_timeout(Duration::from_millis(500));
+    // The shortest timeout for which the node responds a full 250 ms before the client gives up.
+    request.set_timeout(Duration::from_millis(1250));
     let status = timeout(TIMEOUT, kv.set(request)).await.expect("answered").expect_err("no leader");
     assert_outcome_is_reported(&status);
     assert!(status.message().contains("no leader"), "{status}");

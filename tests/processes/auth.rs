@@ -83,6 +83,10 @@ async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
                 match write(&client, "app/load").await {
                     Ok(revision) => last = revision,
                     Err(Error::Denied(_)) => return last,
+                    // An attempt timed out, and its retry was denied.
+                    Err(Error::UnknownOutcome(why)) if why.message.contains("lacks permission") => {
+                        return last;
+                    }
                     Err(error) => panic!("{error}"),
                 }
             }

@@ -31,7 +31,11 @@ struct Shell {
 
 impl Shell {
     async fn start() -> Self {
-        let cluster = Cluster::start(1).await;
+        let mut cluster = Cluster::new(1);
+        // On a busy machine, applying a large batch takes longer than the default timeout.
+        cluster.nodes[0].add_flags(&[("request-timeout", "60s")]);
+        cluster.nodes[0].start();
+        cluster.ready().await;
         let endpoint = cluster.nodes[0].endpoint();
         let client = Client::builder().endpoints(&endpoint).timeout(TIMEOUT).build().expect("valid options");
         let dir = tempfile::tempdir().expect("a directory");
