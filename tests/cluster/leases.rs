@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use lograft::client::{Client, Options, RawClient};
 use lograft::proto::v1;
 use lograft_harness::in_process::Cluster;
@@ -84,12 +85,12 @@ async fn a_lease_survives_beside_a_thousand_unread_watches() {
     let client = client(&cluster);
     let ttl = Duration::from_secs(2);
     let lease = Client::from(client.clone()).lease(ttl).await.expect("a lease");
-    let mut watches = Vec::new();
-    for _ in 0..1000 {
+    let watches = stream::iter(0..1000).map(async |_| {
         let mut watch = client.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });
         watch.next().await.expect("the watch begins");
-        watches.push(watch);
-    }
+        watch
+    });
+    let _unread: Vec<_> = watches.buffer_unordered(20).collect().await;
     let begun = Instant::now();
     while begun.elapsed() < 2 * ttl {
         let set = v1::SetRequest { key: "k".to_owned(), value: "v".repeat(20_000), ..Default::default() };

@@ -56,8 +56,9 @@ async fn what_was_forwarded_is_answered_when_the_leader_stops() {
         let (acknowledged, unknown) = writer.await.expect("no panic");
         assert!(unknown.is_empty(), "a graceful shutdown left unknown outcomes: {unknown:?}");
         assert!(acknowledged.len() > 50, "too few writes after the leader was lost: {}", acknowledged.len());
+        let contents = cluster.nodes[followers[0]].contents("").await;
         for key in acknowledged {
-            assert!(cluster.nodes[followers[0]].get(&key).await.expect("get").is_some(), "{key} is lost");
+            assert!(contents.contains_key(&key), "{key} is lost");
         }
     }
     for follower in followers {

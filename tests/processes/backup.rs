@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use futures_util::{StreamExt, stream};
 use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use lograft_harness::process::{Cluster, Node, program, run};
@@ -21,15 +22,14 @@ async fn contents(node: &Node) -> (u64, Vec<v1::KeyValue>) {
 }
 
 async fn load(cluster: &Cluster) {
-    for key in 0..KEYS {
+    let set = async |key: usize, value: String| {
         cluster.nodes[key % 3]
-            .set(&format!("key-{key:04}"), &"v".repeat(key))
+            .set(&format!("key-{key:04}"), &value)
             .await
             .expect("the write is acknowledged");
-    }
-    for key in (0..KEYS).step_by(7) {
-        cluster.nodes[0].set(&format!("key-{key:04}"), "again").await.expect("the write is acknowledged");
-    }
+    };
+    stream::iter(0..KEYS).for_each_concurrent(16, |key| set(key, "v".repeat(key))).await;
+    stream::iter((0..KEYS).step_by(7)).for_each_concurrent(16, |key| set(key, "again".to_owned())).await;
 }
 
 fn backup(node: &Node, file: &Path) {

@@ -70,13 +70,12 @@ async fn watch<T: 'static>(node: &Node, mut requests: JoinSet<T>) -> (u64, Vec<T
 async fn half_sent_requests_take_little_memory_and_end_in_time() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
+    let half = Bytes::from([prefix(MIB + MIB / 4), vec![b'x'; MIB]].concat());
     let mut requests = JoinSet::new();
     for _ in 0..CONNECTIONS {
         let channel = node.channel().await.expect("a connection");
         for _ in 0..REQUESTS_EACH {
-            let half = [prefix(MIB + MIB / 4), vec![b'x'; MIB]].concat();
-            let body =
-                tokio_stream::iter([Ok::<_, Infallible>(Bytes::from(half))]).chain(tokio_stream::pending());
+            let body = tokio_stream::iter([Ok::<_, Infallible>(half.clone())]).chain(tokio_stream::pending());
             let request = request(node, "Kv/Set", Body::new(axum::body::Body::from_stream(body)));
             let channel = channel.clone();
             requests.spawn(async move {
