@@ -17,8 +17,9 @@ use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::code_name;
+use crate::etcd;
 use crate::grpc::transport::Messages;
-use crate::{FrontEnd, Served, Session, etcd};
+use crate::session::{FrontEnd, Served, Session};
 
 /// The memory overhead of a header map entry, in addition to its name and value.
 const HEADER_OVERHEAD_BYTES: usize = 128;

@@ -40,7 +40,7 @@ use crate::decode_guard::{self, Nesting};
 use crate::error::shorten;
 use crate::grpc::transport::Messages;
 use crate::grpc::{SizeLimit, deadline};
-use crate::{Served, Session};
+use crate::session::{Served, Session};
 pub(crate) use auth::authorization;
 use error::Failure;
 use output::Output;

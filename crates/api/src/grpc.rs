@@ -27,7 +27,7 @@ use tonic::service::Routes;
 use crate::call::Audience::{self, Observers, Public, Users};
 use crate::call::{Admit, Call};
 use crate::decode_guard::{self, Nesting};
-use crate::{Served, Session};
+use crate::session::{Served, Session};
 use health::HealthService;
 use transport::Incoming;
 

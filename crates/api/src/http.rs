@@ -41,7 +41,8 @@ use tonic::codegen::Service as _;
 
 use crate::call::Audience::{self, Observers, Probes, Public, Users};
 use crate::call::{Admit, Call};
-use crate::{Served, Session, grpc};
+use crate::grpc;
+use crate::session::{Served, Session};
 use body::BodyLimit::{self, Document, Empty, Request as WholeRequest, Value};
 use operations::Operation;
 use query::Query;

@@ -29,7 +29,7 @@ use crate::call::{Admit, Audience, Call};
 use crate::grpc::transport::{Messages, PREFIX_BYTES, read_ahead};
 use crate::http::body::{self, BodyLimit};
 use crate::http::{foreign_origin, is_foreign, protect_from_browsers, respond};
-use crate::{Served, Session, WholeFrames};
+use crate::session::{Served, Session, WholeFrames};
 
 const JSON: &str = "application/json";
 

@@ -26,7 +26,7 @@ use super::output::{Encoded, Output, Piece, Skeleton, chunk};
 use super::{Kind, METHODS};
 use crate::call::{Admit, Audience, Call};
 use crate::grpc::transport::{prefix, read_message, read_messages, split_messages};
-use crate::{Served, Session};
+use crate::session::{Served, Session};
 
 /// The field numbers of `TxnResponse.responses`, `ResponseOp.response_range` and `ResponseOp.response_txn`.
 const RESPONSES: u32 = 3;

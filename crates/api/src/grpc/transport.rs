@@ -37,7 +37,7 @@ use super::{Kind, Method, SizeLimit, deadline, error_response, pipeline};
 use crate::call::{Admit, Call};
 use crate::decode_guard::Nesting;
 use crate::error::{from_status, status, unreadable};
-use crate::{Served, Session};
+use crate::session::{Served, Session};
 
 /// The size of the gRPC message prefix: a compression flag and a big-endian length.
 pub(crate) const PREFIX_BYTES: usize = 5;
