@@ -1,5 +1,6 @@
 //! Request handling shared by gRPC and HTTP: admission, reading the body, and metrics.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -7,8 +8,9 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use axum::http::{Request, Response};
+use axum::http::{HeaderMap, Request, Response};
 use bytes::{Bytes, BytesMut};
+use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use lograft_actor::traces::TRACEPARENT;
 use lograft_node::Limits;
@@ -17,8 +19,6 @@ use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout_at};
 
 use crate::error::code_name;
-use crate::etcd;
-use crate::grpc::transport::Messages;
 use crate::session::{FrontEnd, Served, Session};
 
 /// The memory overhead of a header map entry, in addition to its name and value.
@@ -26,6 +26,9 @@ const HEADER_OVERHEAD_BYTES: usize = 128;
 
 /// What a message of a stream counts towards the allowance of an unauthenticated client, in addition to its size.
 const MESSAGE_OVERHEAD_BYTES: usize = 32;
+
+/// The messages of a stream, in either direction.
+pub(crate) type Messages<T> = BoxStream<'static, Result<T, Error>>;
 
 /// Which clients may call a method, and on which listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +43,7 @@ pub(crate) enum Audience {
     Probes,
 }
 
-/// The properties of an API method that are needed to admit a request, before its body is read.
+/// What a front end declares about a request to have it admitted, before its body is read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Admit {
     /// The value of the `method` label in metrics, and the name of the trace span.
@@ -49,6 +52,17 @@ pub(crate) struct Admit {
     pub(crate) is_stream: bool,
     /// Memory to reserve for the method in addition to its request and response.
     pub(crate) extra_bytes: usize,
+    /// How long the node may work on the request, if the client limits that.
+    pub(crate) timeout: Option<Duration>,
+    /// See [`RequestHead::requires_leader`].
+    pub(crate) requires_leader: bool,
+    /// Returns the request's token, as the value of a standard `authorization` header.
+    pub(crate) authorization: fn(&HeaderMap) -> Option<Cow<'_, [u8]>>,
+}
+
+/// Returns the standard `authorization` header.
+pub(crate) fn authorization(headers: &HeaderMap) -> Option<Cow<'_, [u8]>> {
+    headers.get(AUTHORIZATION).map(|value| value.as_bytes().into())
 }
 
 /// A request that has passed admission control. The `v1` module implements the API's handlers as methods of this type.
@@ -64,14 +78,13 @@ impl Session {
         !self.is_observer || matches!(audience, Audience::Observers | Audience::Probes)
     }
 
-    /// Authenticates a request, reserves memory for it, and passes it to `handler`. `timeout` is the client's timeout,
-    /// and `render` turns an error into a response.
+    /// Authenticates a request, reserves memory for it, and passes it to `handler`. `render` turns an error into a
+    /// response.
     pub(crate) async fn exchange<F: Future<Output = Result<Response<Body>, Error>>>(
         self,
         admit: Admit,
-        timeout: Option<Duration>,
         request: Request<Body>,
-        render: fn(&Error) -> Response<Body>,
+        render: impl FnOnce(&Error) -> Response<Body>,
         handler: impl FnOnce(Call, Parts, Body) -> F,
     ) -> Served {
         let (started, service) = (Instant::now(), &self.front_end.service);
@@ -84,21 +97,17 @@ impl Session {
             .iter()
             .map(|(name, value)| HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len());
         let path_bytes = parts.uri.path_and_query().map_or(0, |path| path.as_str().len());
-        let is_etcd = etcd::is_etcd(parts.uri.path());
-        let etcd_authorization = is_etcd.then(|| etcd::authorization(&parts.headers));
+        let authorization = (admit.authorization)(&parts.headers);
         let head = RequestHead {
             policy: MethodPolicy {
                 is_public: matches!(admit.audience, Audience::Public | Audience::Probes),
                 is_stream: admit.is_stream,
             },
             line: (parts.method.as_str(), parts.uri.path()),
-            authorization: match &etcd_authorization {
-                Some(authorization) => authorization.as_deref(),
-                None => parts.headers.get(AUTHORIZATION).map(|value| value.as_bytes()),
-            },
+            authorization: authorization.as_deref(),
             size_bytes: admit.extra_bytes + path_bytes + header_bytes.sum::<usize>(),
-            timeout,
-            requires_leader: is_etcd && etcd::requires_leader(&parts.headers),
+            timeout: admit.timeout,
+            requires_leader: admit.requires_leader,
             trace: trace.clone(),
         };
         let (result, reservation) = match service.admit(&self.connection, head).await {

@@ -7,6 +7,17 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
+/// The error type of an API's handlers, which determines how the error appears to its clients.
+pub(crate) trait ToStatus: 'static {
+    fn status(&self) -> Status;
+}
+
+impl ToStatus for Error {
+    fn status(&self) -> Status {
+        status(self)
+    }
+}
+
 pub(crate) const fn code(error: &Error) -> Code {
     match error.reason {
         Reason::InvalidRequest

@@ -40,8 +40,8 @@ use lograft_service::{Error, Reason, quote};
 use tonic::codegen::Service as _;
 
 use crate::call::Audience::{self, Observers, Probes, Public, Users};
-use crate::call::{Admit, Call};
-use crate::grpc;
+use crate::call::{Admit, Call, authorization};
+use crate::methods;
 use crate::session::{Served, Session};
 use body::BodyLimit::{self, Document, Empty, Request as WholeRequest, Value};
 use operations::Operation;
@@ -195,6 +195,9 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
         audience: route.map_or(Public, |route| route.audience),
         is_stream: route.is_some_and(|route| route.kind == Kind::Stream),
         extra_bytes: 0,
+        timeout: None,
+        requires_leader: false,
+        authorization,
     };
     let handler = |mut call: Call, parts: Parts, body| async move {
         if (is_data || !parts.method.is_safe())
@@ -215,7 +218,7 @@ async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Respo
         }
     };
     let Served { mut response, reservation } =
-        session.exchange(admit, None, request, error_response, handler).await;
+        session.exchange(admit, request, error_response, handler).await;
     if let Some(reservation) = reservation {
         response.extensions_mut().insert(reservation);
     }
@@ -277,7 +280,7 @@ fn no_route(routes: &[Route], parts: &Parts, is_observer: bool) -> Response<Body
             .insert(ALLOW, HeaderValue::try_from(allowed).expect("HTTP method names must be ASCII"));
         return response;
     }
-    if grpc::is_method(path) && !is_observer {
+    if methods::find(path).is_some() && !is_observer {
         let message =
             "this path is a gRPC method: use content type application/grpc, or the HTTP API under /v1/";
         let mut response = error_response(&Error::invalid(message));

@@ -1,8 +1,8 @@
 //! The front ends of the client port: [`grpc`], [`http`] and [`etcd`].
 //!
-//! A front end declares a table of its methods and converts between its wire format and the domain types of
-//! [`lograft_service`], which provides authentication, authorization, auditing and memory limits. The first two use
-//! the messages of `lograft.v1`, so they share the conversions in the `v1` module.
+//! A front end converts between its wire format and the domain types of [`lograft_service`], which provides
+//! authentication, authorization, auditing and memory limits. The `methods` module lists the gRPC methods of both
+//! Lograft's API and etcd's, and [`http`] lists its routes. gRPC and HTTP share the conversions in the `v1` module.
 
 #![forbid(unsafe_code)]
 
@@ -15,6 +15,9 @@ pub mod etcd;
 pub mod fuzzing;
 pub mod grpc;
 pub mod http;
+mod method;
+mod methods;
+mod output;
 mod session;
 #[cfg(any(test, fuzzing, feature = "testing"))]
 pub mod testing;
@@ -27,8 +30,9 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{Request, Response};
 use futures_util::future::BoxFuture;
-use lograft_service::{Admission, Error, Service};
+use lograft_service::{Admission, Error, Reason, Service};
 
+use method::Api;
 pub use session::{FrontEnd, PeerStatus, Served, Session, WholeFrames};
 pub use v1::{node_samples, status_response};
 
@@ -49,28 +53,33 @@ impl FrontEnd {
 impl Session {
     /// Serves one request.
     pub fn serve(&self, request: Request<Body>) -> BoxFuture<'static, Served> {
-        if etcd::is_etcd(request.uri().path()) && !self.is_observer {
-            etcd::serve(self.clone(), request)
-        } else if grpc::is_grpc(&request) {
-            grpc::serve(self.clone(), request)
-        } else {
-            http::serve(self.clone(), request)
+        let api = if self.is_observer { Api::Lograft } else { api(&request) };
+        match api {
+            _ if grpc::is_grpc(&request) => grpc::serve(self.clone(), api, request),
+            Api::Lograft => http::serve(self.clone(), request),
+            Api::Etcd => etcd::gateway::serve(self.clone(), request),
         }
     }
 }
 
 /// The error as a response in the protocol of `request`.
 pub fn error_response<B>(request: &Request<B>, error: &Error) -> Response<Body> {
-    if etcd::is_etcd(request.uri().path()) {
-        etcd::error_response(request, error)
-    } else if grpc::is_grpc(request) {
-        grpc::error_response(error)
-    } else {
-        http::error_response(error)
+    let api = api(request);
+    let is_leaderless =
+        api == Api::Etcd && error.reason == Reason::Bootstrapping && etcd::requires_leader(request.headers());
+    let error = if is_leaderless { &Error::leader_required() } else { error };
+    match api {
+        _ if grpc::is_grpc(request) => grpc::rejection(api, request.uri().path(), error),
+        Api::Lograft => http::error_response(error),
+        Api::Etcd => etcd::gateway::error_response(error),
     }
+}
+
+fn api<B>(request: &Request<B>) -> Api {
+    if etcd::is_etcd(request.uri().path()) { Api::Etcd } else { Api::Lograft }
 }
 
 /// Every value of the label `method` in the request metrics.
 pub fn metric_labels() -> impl Iterator<Item = &'static str> {
-    grpc::metric_labels().chain(etcd::metric_labels()).chain([http::METRIC_LABEL])
+    methods::METHODS.iter().map(|method| method.label).chain([http::METRIC_LABEL])
 }

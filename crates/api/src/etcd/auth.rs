@@ -2,6 +2,8 @@
 //!
 //! A user's password is one of their Lograft tokens. Authenticate checks it and returns it, so there are no sessions.
 
+use std::borrow::Cow;
+
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use lograft_proto::etcd::etcdserverpb as pb;
@@ -14,13 +16,13 @@ use crate::call::Call;
 
 /// Returns the token of a request as the value of a standard `authorization` header. Clients send it as the metadata
 /// `token` or as `authorization`, usually without a scheme. Some send an empty one until they have authenticated.
-pub(crate) fn authorization(headers: &HeaderMap) -> Option<Vec<u8>> {
+pub(crate) fn authorization(headers: &HeaderMap) -> Option<Cow<'_, [u8]>> {
     let values = ["token", "grpc-metadata-token", AUTHORIZATION.as_str()].map(|name| headers.get(name));
     let value = values.into_iter().flatten().find(|value| !value.is_empty())?.as_bytes();
-    Some(if value.contains(&b' ') { value.to_vec() } else { [b"Bearer ", value].concat() })
+    Some(if value.contains(&b' ') { value.into() } else { [b"Bearer ", value].concat().into() })
 }
 
-pub(super) async fn authenticate(
+pub(crate) async fn authenticate(
     call: Call,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, Failure> {
@@ -44,7 +46,7 @@ pub(super) async fn authenticate(
 }
 
 /// The auth state has no revision of its own, so the response has that of a new etcd cluster.
-pub(super) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Failure> {
+pub(crate) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Failure> {
     let (at, enabled) = call.service().is_auth_enabled(&call.context).await?;
     // Clients expect a header, so a caller who may not see it gets an empty one.
     Ok(pb::AuthStatusResponse {

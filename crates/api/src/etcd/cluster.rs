@@ -13,7 +13,7 @@ use crate::call::Call;
 
 /// Lists the members in the order of their ids. Members announce their client URLs when they connect, so those of a
 /// member that has been down since this node started are missing. Clients then leave it out of their endpoints.
-pub(super) async fn member_list(
+pub(crate) async fn member_list(
     call: Call,
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, Failure> {
@@ -35,7 +35,7 @@ pub(super) async fn member_list(
     Ok(pb::MemberListResponse { header: header(Header { revision: Revision::new(0), ..at }), members })
 }
 
-pub(super) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
+pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
     let summary = call.service().summary(&call.context).await?;
     // etcdctl divides by the size.
     let size = summary.state_bytes.max(1).cast_signed();
@@ -59,7 +59,7 @@ pub(super) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
 }
 
 /// Reports NOSPACE while this node rejects writes for lack of disk space. The alarm clears itself.
-pub(super) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Failure> {
+pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Failure> {
     let summary = call.service().summary(&call.context).await?;
     let alarm_type = pb::AlarmType::try_from(request.alarm)
         .map_err(|_| Failure::invalid("the alarm request has an unknown alarm type"))?;
@@ -83,7 +83,7 @@ pub(super) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
 }
 
 /// Does nothing, because snapshots have no free space to reclaim. etcd's response has no header either.
-pub(super) async fn defragment(
+pub(crate) async fn defragment(
     call: Call,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Failure> {
@@ -94,12 +94,12 @@ pub(super) async fn defragment(
 /// The hash of a store without keys. Any value but 0 will do: JSON omits 0, and tools take it for a missing hash.
 const EMPTY_HASH: u32 = 1;
 
-pub(super) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse, Failure> {
+pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse, Failure> {
     let pb::HashKvResponse { header, hash, .. } = hash_kv(call, pb::HashKvRequest { revision: 0 }).await?;
     Ok(pb::HashResponse { header, hash })
 }
 
-pub(super) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Failure> {
+pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Failure> {
     let revision = (request.revision > 0).then(|| Revision::new(request.revision.cast_unsigned()));
     let Reply { header: at, value } = call.service().pairs_hash(&call.context, revision).await?;
     Ok(pb::HashKvResponse {
@@ -114,7 +114,7 @@ pub(super) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
 }
 
 /// Unlike in etcd, any member accepts the request.
-pub(super) async fn move_leader(
+pub(crate) async fn move_leader(
     call: Call,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, Failure> {

@@ -19,7 +19,7 @@ const DEFAULT_TTL_MS: u64 = 60_000;
 
 const NO_LEADER_KEY: Failure = Failure::Protocol(Code::Unknown, "\"leader\" field must be provided");
 
-pub(super) async fn lock(
+pub(crate) async fn lock(
     call: Call,
     request: v3lockpb::LockRequest,
 ) -> Result<v3lockpb::LockResponse, Failure> {
@@ -28,7 +28,7 @@ pub(super) async fn lock(
     Ok(v3lockpb::LockResponse { header, key: leader.unwrap_or_default().key })
 }
 
-pub(super) async fn unlock(
+pub(crate) async fn unlock(
     call: Call,
     request: v3lockpb::UnlockRequest,
 ) -> Result<v3lockpb::UnlockResponse, Failure> {
@@ -39,7 +39,7 @@ pub(super) async fn unlock(
     Ok(v3lockpb::UnlockResponse { header: header(deleted.map_err(Failure::for_write)?.header) })
 }
 
-pub(super) async fn campaign(
+pub(crate) async fn campaign(
     call: Call,
     request: pb::CampaignRequest,
 ) -> Result<pb::CampaignResponse, Failure> {
@@ -60,7 +60,7 @@ pub(super) async fn campaign(
     Ok(pb::CampaignResponse { header: header(at), leader })
 }
 
-pub(super) async fn proclaim(
+pub(crate) async fn proclaim(
     call: Call,
     request: pb::ProclaimRequest,
 ) -> Result<pb::ProclaimResponse, Failure> {
@@ -74,7 +74,7 @@ pub(super) async fn proclaim(
 }
 
 /// Succeeds also if the candidate has left already.
-pub(super) async fn resign(call: Call, request: pb::ResignRequest) -> Result<pb::ResignResponse, Failure> {
+pub(crate) async fn resign(call: Call, request: pb::ResignRequest) -> Result<pb::ResignResponse, Failure> {
     let leader = request.leader.ok_or(NO_LEADER_KEY)?;
     let delete = Op::Delete { key: leader.key.clone(), prev_kv: false };
     Ok(pb::ResignResponse { header: header(if_candidate(&call, leader, delete).await?.0) })
@@ -95,12 +95,12 @@ async fn if_candidate(call: &Call, leader: pb::LeaderKey, operation: Op) -> Resu
     reply.map(|reply| (reply.header, reply.value.succeeded)).map_err(Failure::for_write)
 }
 
-pub(super) async fn leader(call: Call, request: pb::LeaderRequest) -> Result<pb::LeaderResponse, Failure> {
+pub(crate) async fn leader(call: Call, request: pb::LeaderRequest) -> Result<pb::LeaderResponse, Failure> {
     let Reply { header: at, value } = call.service().leader(&call.context, &request.name).await?;
     Ok(leader_response(at, value.ok_or(Failure::Protocol(Code::Unknown, "election: no leader"))?))
 }
 
-pub(super) async fn observe(
+pub(crate) async fn observe(
     call: Call,
     request: pb::LeaderRequest,
 ) -> Result<Responses<pb::LeaderResponse>, Failure> {

@@ -4,7 +4,7 @@ use lograft_service::{Detail, Error, Reason, WriteOutcome};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::error::{code, metadata};
+use crate::error::{ToStatus, code, metadata};
 
 /// The metadata that holds Lograft's reason for an error, when the message is etcd's.
 pub(super) const REASON: &str = "lograft-reason";
@@ -14,7 +14,7 @@ const MESSAGE: &str = "lograft-message-bin";
 
 /// The error of a call.
 #[derive(Clone, Debug)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// An error of the service layer.
     Service(Error),
     /// An error that only etcd's protocol has, with its exact text. Nothing was changed.
@@ -41,7 +41,7 @@ impl Failure {
     ///
     /// If the node could not take the write, the text is the one for which etcd's Go client sends a write again. That
     /// is safe only because the write was certainly not applied.
-    pub(super) fn for_write(error: Error) -> Self {
+    pub(crate) fn for_write(error: Error) -> Self {
         let is_unavailable = matches!(
             error.reason,
             Reason::ShuttingDown
@@ -57,15 +57,17 @@ impl Failure {
     }
 
     /// Converts the error that ends a stream. Clients resume a stream elsewhere only after UNAVAILABLE.
-    pub(super) fn for_stream(error: Error) -> Self {
+    pub(crate) fn for_stream(error: Error) -> Self {
         if error.reason == Reason::Overloaded {
             Self::Protocol(Code::Unavailable, TIMED_OUT)
         } else {
             error.into()
         }
     }
+}
 
-    pub(super) fn status(&self) -> Status {
+impl ToStatus for Failure {
+    fn status(&self) -> Status {
         match self {
             Self::Protocol(code, text) => Status::new(*code, *text),
             Self::Service(error) => status(error),
@@ -80,7 +82,7 @@ const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
 /// Returns etcd's status for an error. An error that etcd does not have keeps Lograft's code and message.
-pub(super) fn status(error: &Error) -> Status {
+pub(crate) fn status(error: &Error) -> Status {
     let mut metadata = metadata(error);
     metadata.insert(REASON, MetadataValue::from_static(error.reason.as_str()));
     let Some((code, text)) = equivalent(error) else {

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::error::REASON;
-use super::{gateway, is_etcd};
+use super::{gateway_path, is_etcd};
 use crate::Session;
 use crate::fuzzing::{keeps_to, run};
 use crate::grpc::transport::prefix;
@@ -54,7 +54,7 @@ pub fn etcd(bytes: &[u8]) -> &'static str {
 fn parse(line: &[u8]) -> Option<Request<Body>> {
     let mut parts = line.splitn(2, |byte| *byte == b' ');
     let (path, body) = (str::from_utf8(parts.next()?).ok()?, parts.next()?);
-    let request = if gateway::strip_prefix(path).is_some() {
+    let request = if gateway_path(path).is_some() {
         Request::post(path).body(body.to_vec().into())
     } else {
         let framed = [&prefix(u32::try_from(body.len()).ok()?), body].concat();

@@ -1,4 +1,4 @@
-//! etcd's JSON gateway: every method of [`METHODS`] as `POST /v3/…`, in protobuf's JSON mapping.
+//! etcd's JSON gateway: etcd's methods as `POST /v3/…`, in protobuf's JSON mapping.
 //!
 //! The body of a stream is a sequence of documents in both directions. Statuses and errors have the form that
 //! grpc-gateway gives them in etcd.
@@ -7,28 +7,27 @@ mod documents;
 mod json;
 mod known_fields;
 
-use std::future::ready;
-
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{self, Request, Response, StatusCode};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_service::{Error, Reason};
 use prost_reflect::MessageDescriptor;
 use serde_json::json;
 use tonic::{Code, Status};
 
-use super::error::{Failure, status};
-use super::grpc::not_offered;
-use super::output::{Encoded, Output, Piece};
-use super::{Kind, METHODS, Method, Responses};
-use crate::call::{Admit, Audience, Call};
-use crate::grpc::transport::{Messages, PREFIX_BYTES, read_ahead};
+use super::error::status;
+use super::{gateway_path, not_offered};
+use crate::call::Call;
+use crate::grpc::transport::{PREFIX_BYTES, read_ahead};
 use crate::http::body::{self, BodyLimit};
 use crate::http::{foreign_origin, is_foreign, protect_from_browsers, respond};
+use crate::method::{Api, Handler, Method};
+use crate::methods::METHODS;
+use crate::output::{Encoded, Output, Piece};
 use crate::session::{Served, Session, WholeFrames};
 
 const JSON: &str = "application/json";
@@ -62,29 +61,11 @@ const NOT_OFFERED: &[(&str, &str)] = &[
     ("/auth/role/revoke", "Auth/RoleRevokePermission"),
 ];
 
-/// Returns a path of the gateway without its version prefix; `None` for any other path.
-pub(super) fn strip_prefix(path: &str) -> Option<&str> {
-    ["/v3", "/v3beta"]
-        .iter()
-        .find_map(|prefix| path.strip_prefix(prefix).filter(|rest| rest.starts_with('/')))
-}
-
-pub(super) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'static, Served> {
-    let served = match route(&request) {
-        Ok(method) => {
-            let timeout = method.timeout(request.headers());
-            let handler = move |call, parts, body| async move {
-                let response = exchange(method, call, parts, body).await;
-                Ok(response.unwrap_or_else(|failure| status_response(&failure.status())))
-            };
-            session.exchange(method.admit(), timeout, request, error_response, handler).boxed()
-        }
-        Err(error) => {
-            let admit =
-                Admit { label: "other", audience: Audience::Public, is_stream: false, extra_bytes: 0 };
-            session.exchange(admit, None, request, error_response, |_, _, _| ready(Err(error))).boxed()
-        }
-    };
+pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'static, Served> {
+    let method = route(&request);
+    let admit = Api::Etcd.admit(method.as_ref().ok().copied(), request.headers());
+    let served =
+        session.exchange(admit, request, error_response, |call, parts, body| run(method, call, parts, body));
     Box::pin(served.map(|mut served| {
         protect_from_browsers(served.response.headers_mut());
         served
@@ -101,7 +82,7 @@ fn route(request: &Request<Body>) -> Result<&'static Method, Error> {
     if is_foreign(request.method(), request.headers(), request.uri()) {
         return Err(foreign_origin());
     }
-    let path = strip_prefix(request.uri().path()).unwrap_or_default();
+    let path = gateway_path(request.uri().path()).unwrap_or_default();
     match METHODS.iter().find(|method| method.gateway.contains(&path)) {
         Some(method) if request.method() == http::Method::POST => Ok(method),
         Some(_) => Err(Error::new(Reason::UnknownMethod, "Method Not Allowed")),
@@ -112,50 +93,58 @@ fn route(request: &Request<Body>) -> Result<&'static Method, Error> {
     }
 }
 
-async fn exchange(
-    method: &'static Method,
+async fn run(
+    method: Result<&'static Method, Error>,
     mut call: Call,
     parts: Parts,
     body: Body,
-) -> Result<Response<Body>, Failure> {
-    let descriptor = json::descriptor(method);
-    let requests = read_requests(method, descriptor.input(), &mut call, &parts, body).await?;
-    let body = match method.call(call.clone(), requests).await? {
-        Output::Message(Encoded(message)) => {
-            let message = message.slice(PREFIX_BYTES..);
-            Body::from(json::offload_write(&call, descriptor.output(), message, ["", ""]).await)
-        }
-        Output::Large { skeleton, scans } => {
-            // The status is sent first, so a later error aborts the response.
-            Body::from_stream(json::write_large(call, descriptor.output(), skeleton, scans).await)
-        }
-        Output::Stream(messages) => return stream_response(call, descriptor.output(), messages).await,
-    };
-    Ok(respond::with_type(StatusCode::OK, JSON, body))
-}
-
-/// Returns the requests of a call as encoded messages, which have the same size limit as over gRPC.
-async fn read_requests(
-    method: &Method,
-    descriptor: MessageDescriptor,
-    call: &mut Call,
-    parts: &Parts,
-    body: Body,
-) -> Result<Messages<Bytes>, Error> {
-    let max_bytes = method.limit.bytes(call.limits());
-    let parse = move |text: &[u8]| match json::parse(descriptor.clone(), text)? {
-        message if message.len() <= max_bytes => Ok(message),
+) -> Result<Response<Body>, Error> {
+    let method = method?;
+    let (descriptor, max_bytes) = (json::descriptor(method), method.limit.bytes(call.limits()));
+    let input = descriptor.input();
+    // The encoded message has the same size limit as over gRPC.
+    let parse = move |text: &[u8]| match json::parse(input.clone(), text)? {
+        message if message.len() <= max_bytes => method.check(message),
         message => Err(Error::rejected(
             Reason::RequestTooLarge,
             format!("request is {} bytes, the limit is {max_bytes}", message.len()),
         )),
     };
-    if method.kind == Kind::Bidirectional {
-        return Ok(call.metered(documents::split(read_ahead(call, body), JSON_FACTOR * max_bytes, parse)));
-    }
-    let text = body::read(call, BodyLimit::Bytes(JSON_FACTOR * max_bytes), parts, body).await?;
-    let message = call.offload(text.len(), move || parse(&text)).await?;
-    Ok(stream::iter([Ok(message)]).boxed())
+    let running = match method.handler {
+        Handler::Single(handler) => {
+            let text = body::read(&mut call, BodyLimit::Bytes(JSON_FACTOR * max_bytes), &parts, body).await?;
+            let message = call.offload(text.len(), move || parse(&text)).await?;
+            handler(call.clone(), &message)?
+        }
+        Handler::Stream(handler) => {
+            let messages = documents::split(read_ahead(&call, body), JSON_FACTOR * max_bytes, parse);
+            handler(call.clone(), call.metered(messages))
+        }
+        Handler::Pipeline | Handler::Health | Handler::Reflection => {
+            unreachable!("only etcd's methods have a path in the gateway")
+        }
+    };
+    let response = async { json_response(call, descriptor.output(), running.await?).await };
+    Ok(response.await.unwrap_or_else(|status| status_response(&status)))
+}
+
+async fn json_response(
+    call: Call,
+    descriptor: MessageDescriptor,
+    output: Output,
+) -> Result<Response<Body>, Status> {
+    let body = match output {
+        Output::Message(Encoded(message)) => {
+            let message = message.slice(PREFIX_BYTES..);
+            Body::from(json::offload_write(&call, descriptor, message, ["", ""]).await)
+        }
+        Output::Large { skeleton, scans } => {
+            // The status is sent first, so a later error aborts the response.
+            Body::from_stream(json::write_large(call, descriptor, skeleton, scans).await)
+        }
+        Output::Stream(messages) => return stream_response(call, descriptor, messages).await,
+    };
+    Ok(respond::with_type(StatusCode::OK, JSON, body))
 }
 
 /// Returns a response with one line for each message, and a last line for an error.
@@ -164,8 +153,8 @@ async fn read_requests(
 async fn stream_response(
     call: Call,
     descriptor: MessageDescriptor,
-    mut messages: Responses<Piece>,
-) -> Result<Response<Body>, Failure> {
+    mut messages: BoxStream<'static, Result<Piece, Status>>,
+) -> Result<Response<Body>, Status> {
     let messages = match messages.next().await.transpose()? {
         Some(first) => stream::iter([Ok(first)]).chain(messages).boxed(),
         None => stream::empty().boxed(),
@@ -179,8 +168,8 @@ async fn stream_response(
                 (Ok(text), Some((call, descriptor, messages, is_within_line)))
             }
             // The line cannot be completed, so abort the response.
-            Err(failure) if is_within_line => (Err(failure.status()), None),
-            Err(failure) => (Ok(error_line(&failure.status())), None),
+            Err(status) if is_within_line => (Err(status), None),
+            Err(status) => (Ok(error_line(&status)), None),
         })
     });
     let mut response = respond::stream(JSON, Body::from_stream(lines));
@@ -189,7 +178,7 @@ async fn stream_response(
     Ok(response)
 }
 
-pub(super) fn error_response(error: &Error) -> Response<Body> {
+pub(crate) fn error_response(error: &Error) -> Response<Body> {
     status_response(&status(error))
 }
 

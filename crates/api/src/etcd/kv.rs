@@ -17,11 +17,12 @@ use lograft_types::{LeaseId, Revision};
 use tonic::Code;
 
 use super::error::Failure;
-use super::output::{Output, Skeleton, chunk, measure};
+use super::large::{chunk, measure};
 use super::{Responses, header, key_range, key_value};
 use crate::call::Call;
+use crate::output::{Output, Skeleton};
 
-pub(super) async fn range(call: Call, request: pb::RangeRequest) -> Result<Output, Failure> {
+pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Output, Failure> {
     let consistency = consistency(request.serializable);
     let operation = read_operation(request)?;
     if let Op::Get { key } = operation {
@@ -33,7 +34,7 @@ pub(super) async fn range(call: Call, request: pb::RangeRequest) -> Result<Outpu
 }
 
 /// Sends a range in chunks. Only the last one has the header, `more` and `count`.
-pub(super) async fn range_stream(
+pub(crate) async fn range_stream(
     call: Call,
     request: pb::RangeRequest,
 ) -> Result<Responses<pb::RangeStreamResponse>, Failure> {
@@ -59,7 +60,7 @@ async fn read_one(
     Ok((pb::RangeResponse { header: header(at), ..listed(&page) }, read))
 }
 
-pub(super) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse, Failure> {
+pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse, Failure> {
     let Op::Set { key, value, lease, prev_kv } = put_operation(request)? else {
         unreachable!("a Put is a Set")
     };
@@ -69,7 +70,7 @@ pub(super) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutRe
     Ok(pb::PutResponse { header: header(reply.header), prev_kv: reply.value.as_ref().map(pair) })
 }
 
-pub(super) async fn delete_range(
+pub(crate) async fn delete_range(
     call: Call,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, Failure> {
@@ -87,7 +88,7 @@ pub(super) async fn delete_range(
     Ok(pb::DeleteRangeResponse { header: header(at), ..deleted(value.deleted, &value.prev) })
 }
 
-pub(super) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Output, Failure> {
+pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Output, Failure> {
     let is_serializable = |operation: &pb::RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
     let operations = || request.success.iter().chain(&request.failure);
     // Unlike etcd, a transaction that has only comparisons is linearizable.
@@ -101,7 +102,7 @@ pub(super) async fn txn(call: Call, request: pb::TxnRequest) -> Result<Output, F
     Ok(Output::with_scans(Skeleton::Txn(txn_response(at, &value.effect)), value.scans))
 }
 
-pub(super) async fn compact(
+pub(crate) async fn compact(
     call: Call,
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, Failure> {

@@ -8,9 +8,8 @@ use tonic::Code;
 
 use super::error::Failure;
 use super::header;
-use super::output::Output;
-use crate::call::Call;
-use crate::grpc::transport::Messages;
+use crate::call::{Call, Messages};
+use crate::output::Output;
 
 /// Shorter TTLs are raised to this one, as in etcd with its default election timeout.
 const MIN_TTL_S: i64 = 2;
@@ -20,7 +19,7 @@ pub(super) fn lease_id(id: i64) -> Option<LeaseId> {
     (id != 0).then(|| LeaseId::new(id.cast_unsigned()))
 }
 
-pub(super) async fn grant(
+pub(crate) async fn grant(
     call: Call,
     request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, Failure> {
@@ -34,7 +33,7 @@ pub(super) async fn grant(
     Ok(pb::LeaseGrantResponse { header: header(at), id: id.get().cast_signed(), ttl, error: String::new() })
 }
 
-pub(super) async fn revoke(
+pub(crate) async fn revoke(
     call: Call,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, Failure> {
@@ -43,7 +42,7 @@ pub(super) async fn revoke(
     Ok(pb::LeaseRevokeResponse { header: header(reply.header) })
 }
 
-pub(super) async fn keep_alive(
+pub(crate) async fn keep_alive(
     call: Call,
     requests: Messages<pb::LeaseKeepAliveRequest>,
 ) -> Result<Output, Failure> {
@@ -67,7 +66,7 @@ fn ttl_s(ttl_ms: u64) -> i64 {
     (ttl_ms / 1000).max(ttl_ms.min(1)).cast_signed()
 }
 
-pub(super) async fn time_to_live(
+pub(crate) async fn time_to_live(
     call: Call,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Failure> {
@@ -80,7 +79,7 @@ pub(super) async fn time_to_live(
     Ok(pb::LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..unknown })
 }
 
-pub(super) async fn leases(
+pub(crate) async fn leases(
     call: Call,
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, Failure> {

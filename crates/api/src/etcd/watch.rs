@@ -14,12 +14,13 @@ use lograft_service::{Error, Fragment, Reason, WatchCommand, WatchRefusal, Watch
 use lograft_types::Revision;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
+use tonic::Status;
 
 use super::error::{Failure, status};
-use super::output::{Output, Piece};
 use super::{Responses, header, key_range, key_value};
-use crate::call::Call;
-use crate::grpc::transport::Messages;
+use crate::call::{Call, Messages};
+use crate::error::ToStatus;
+use crate::output::{Output, Piece};
 
 /// The watch id of a response that belongs to no watch, or to all.
 const NO_WATCH: i64 = -1;
@@ -28,13 +29,13 @@ const NO_WATCH: i64 = -1;
 #[derive(Clone, Copy, Debug)]
 struct AcceptsFragments(bool);
 
-pub(super) async fn watch(call: Call, requests: Messages<pb::WatchRequest>) -> Result<Output, Failure> {
+pub(crate) async fn watch(call: Call, requests: Messages<pb::WatchRequest>) -> Result<Output, Failure> {
     let commands = requests.try_filter_map(|request| ready(Ok(request.request_union.map(command))));
     if let Err(error) = call.service().require_authentication(&call.context) {
         return refuse_all(&call, commands.boxed(), error).map(Output::stream);
     }
-    let updates =
-        call.service().watch_set(&call.context, commands.boxed(), measure).map_err(Failure::for_stream);
+    let updates = call.service().watch_set(&call.context, commands.boxed(), measure);
+    let updates = updates.map_err(|error| Failure::for_stream(error).status());
     Ok(Output::Stream(updates.try_filter_map(|(at, update)| ready(piece(at, update))).boxed()))
 }
 
@@ -102,7 +103,7 @@ fn command(request: RequestUnion) -> WatchCommand<AcceptsFragments> {
     }
 }
 
-fn piece(at: Header, update: WatchUpdate<AcceptsFragments>) -> Result<Option<Piece>, Failure> {
+fn piece(at: Header, update: WatchUpdate<AcceptsFragments>) -> Result<Option<Piece>, Status> {
     let of = |watch_id| pb::WatchResponse { header: header(at), watch_id, ..Default::default() };
     let events = |changes: Vec<Change>| changes.iter().map(event).collect();
     Ok(Some(Piece::message(&match update {

@@ -81,7 +81,7 @@ impl HealthService {
 
     pub(super) fn into_server(self) -> HealthServer<Self> {
         HealthServer::new(self)
-            .max_decoding_message_size(super::MAX_NAME_REQUEST_BYTES)
+            .max_decoding_message_size(super::transport::MAX_NAME_REQUEST_BYTES)
             .accept_compressed(Gzip)
     }
 

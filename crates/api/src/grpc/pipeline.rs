@@ -33,9 +33,9 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::transport::{Messages, PREFIX_BYTES};
-use super::{SizeLimit, deadline};
-use crate::call::Call;
+use super::deadline;
+use super::transport::{PREFIX_BYTES, SizeLimit};
+use crate::call::{Call, Messages};
 use crate::decode_guard::{self, Nesting};
 use crate::error::{code, code_name, pipeline_error, unreadable};
 
@@ -400,13 +400,6 @@ fn decode<Req: Message + Default>(
     nesting: Option<&'static Nesting>,
 ) -> Result<Req, Error> {
     SizeLimit::Request.check(encoded.len(), SizeLimit::Request.bytes(call.limits()))?;
-    decode_guarded(encoded, nesting)
-}
-
-pub(super) fn decode_guarded<Req: Message + Default>(
-    encoded: &[u8],
-    nesting: Option<&'static Nesting>,
-) -> Result<Req, Error> {
     nesting.map_or(Ok(()), |nesting| nesting.check(encoded))?;
     Req::decode(encoded).map_err(|error| unreadable(&error))
 }

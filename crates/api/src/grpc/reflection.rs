@@ -6,10 +6,12 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 use tonic_reflection::server::Builder;
 
-use super::MAX_NAME_REQUEST_BYTES;
+use super::transport::MAX_NAME_REQUEST_BYTES;
+use crate::methods;
 
-pub(super) const DESCRIPTOR_SETS: [&[u8]; 5] = [
+pub(crate) const DESCRIPTOR_SETS: [&[u8]; 6] = [
     lograft_proto::DESCRIPTOR_SET,
+    lograft_proto::etcd::DESCRIPTOR_SET,
     // Lets a tool decode the `google.rpc.ErrorInfo` of an error.
     tonic_types::pb::FILE_DESCRIPTOR_SET,
     tonic_health::pb::FILE_DESCRIPTOR_SET,
@@ -17,8 +19,9 @@ pub(super) const DESCRIPTOR_SETS: [&[u8]; 5] = [
     tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
 ];
 
-/// The gRPC services that both the client port and the peer port offer.
-const COMMON: [&str; 3] = [
+/// The gRPC services of the peer port.
+const PEER_SERVICES: [&str; 4] = [
+    "lograft.v1.Raft",
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",
@@ -26,21 +29,12 @@ const COMMON: [&str; 3] = [
 
 pub(super) fn for_clients() -> Routes {
     // Build the routes only once, because parsing the descriptors is slow.
-    static ROUTES: LazyLock<Routes> = LazyLock::new(|| {
-        let own = [
-            "lograft.v1.Kv",
-            "lograft.v1.History",
-            "lograft.v1.Lease",
-            "lograft.v1.Cluster",
-            "lograft.v1.Auth",
-        ];
-        routes(&[&own[..], &crate::etcd::SERVICES].concat())
-    });
+    static ROUTES: LazyLock<Routes> = LazyLock::new(|| routes(&methods::services()));
     ROUTES.clone()
 }
 
 pub(super) fn for_peers() -> Routes {
-    static ROUTES: LazyLock<Routes> = LazyLock::new(|| routes(&["lograft.v1.Raft"]));
+    static ROUTES: LazyLock<Routes> = LazyLock::new(|| routes(&PEER_SERVICES));
     ROUTES.clone()
 }
 
@@ -49,8 +43,7 @@ fn routes(services: &[&str]) -> Routes {
         let builder = Builder::configure().include_reflection_service(false);
         let builder =
             DESCRIPTOR_SETS.into_iter().fold(builder, Builder::register_encoded_file_descriptor_set);
-        let builder = builder.register_encoded_file_descriptor_set(lograft_proto::etcd::DESCRIPTOR_SET);
-        services.iter().chain(&COMMON).fold(builder, |builder, name| builder.with_service_name(*name))
+        services.iter().fold(builder, |builder, name| builder.with_service_name(*name))
     };
     let compiled = "the embedded descriptors should be valid";
     let (v1, v1alpha) = (builder().build_v1().expect(compiled), builder().build_v1alpha().expect(compiled));

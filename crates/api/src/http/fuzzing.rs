@@ -118,7 +118,7 @@ async fn exchange(session: &Session, request: Request<Vec<u8>>) -> &'static str 
         405 => "405",
         412 => "412",
         413 => "413",
-        415 if grpc::is_method(uri.path()) => "415",
+        415 if crate::methods::find(uri.path()).is_some() => "415",
         // The scripted node has no snapshot.
         503 if ["/v1/snapshot", "/v1/backup"].contains(&uri.path()) => "503",
         other => panic!("unexpected status {other} for {method} {uri}"),

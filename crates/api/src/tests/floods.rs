@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::*;
 use crate::grpc::transport::prefix;
-use crate::{etcd, grpc};
+use crate::methods::METHODS;
 
 const ALLOWANCE_BYTES: usize = 16 * KIB;
 const FRAME_BYTES: usize = KIB;
@@ -51,12 +51,14 @@ async fn flood(client: &Client, head: http::request::Builder, start: &[u8], unit
 async fn no_method_reads_more_than_the_allowance_of_an_unauthenticated_client() {
     let client = Client::new().with_auth().await;
     let mut floods = Vec::new();
-    for path in grpc::paths().chain(etcd::paths().map(|(path, _)| path)) {
+    for path in METHODS.iter().map(|method| method.path) {
         floods.push((grpc_call(path), Vec::new(), prefix(0).to_vec()));
         floods.push((grpc_call(path), prefix(MIB as u32).to_vec(), vec![0]));
     }
-    let gateway =
-        etcd::paths().flat_map(|(_, paths)| paths).map(|path| (http::Method::POST, format!("/v3{path}")));
+    let gateway = METHODS
+        .iter()
+        .flat_map(|method| method.gateway)
+        .map(|path| (http::Method::POST, format!("/v3{path}")));
     let routes = crate::http::paths().map(|(method, path)| (method, path.replace(['{', '*', '}'], "")));
     for (method, path) in gateway.chain(routes) {
         for (start, unit) in [("", "{}"), ("", " "), (r#"{"key":""#, "A"), ("{} not JSON", "x")] {

@@ -6,8 +6,8 @@ use futures_util::stream::{self, StreamExt};
 use lograft_service::{Error, Reason};
 use tonic::Status;
 
+use crate::call::Messages;
 use crate::error::from_status;
-use crate::grpc::transport::Messages;
 
 /// Returns the documents in `body`, converted by `parse`. None may be longer than `max_bytes`.
 ///

@@ -17,9 +17,10 @@ use super::known_fields::KnownFields;
 use crate::call::Call;
 use crate::decode_guard;
 use crate::error::shorten;
-use crate::etcd::Method;
-use crate::etcd::output::{Encoded, Piece, Skeleton, chunk};
+use crate::etcd::large::chunk;
 use crate::grpc::transport::PREFIX_BYTES;
+use crate::method::Method;
+use crate::output::{Encoded, Piece, Skeleton};
 
 static DESCRIPTORS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(DESCRIPTOR_SET).expect("the compiled protos should be valid"));
@@ -29,9 +30,10 @@ static DESCRIPTORS: LazyLock<DescriptorPool> =
 const MARKER: &str = r#"{"version":"-1"}"#;
 
 pub(super) fn descriptor(method: &Method) -> MethodDescriptor {
-    let descriptor = method.path[1..].split_once('/').and_then(|(service, name)| {
-        DESCRIPTORS.get_service_by_name(service)?.methods().find(|method| method.name() == name)
-    });
+    let (service, name) = method.service_and_name();
+    let descriptor = DESCRIPTORS
+        .get_service_by_name(service)
+        .and_then(|service| service.methods().find(|method| method.name() == name));
     descriptor.expect("every method should be in the protos")
 }
 

@@ -1,6 +1,13 @@
+use axum::http::Request;
+use lograft_service::Reason;
 use protox::prost_reflect::{DescriptorPool, Kind as FieldKind, MessageDescriptor};
 
 use super::*;
+use crate::error::ToStatus;
+use crate::error_response;
+use crate::etcd::error::Failure;
+use crate::etcd::is_etcd;
+use crate::grpc::reflection::DESCRIPTOR_SETS;
 
 /// Whether a message has a list whose elements take much more memory than their encoding. Numbers do not.
 fn has_costly_lists(message: &MessageDescriptor, depth: usize) -> bool {
@@ -13,29 +20,33 @@ fn has_costly_lists(message: &MessageDescriptor, depth: usize) -> bool {
 
 #[test]
 fn every_method_in_the_descriptors_has_a_row_that_matches_it() {
-    let pool = DescriptorPool::decode(lograft_proto::etcd::DESCRIPTOR_SET).unwrap();
-    let described: Vec<_> =
-        pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
+    let mut pool = DescriptorPool::new();
+    DESCRIPTOR_SETS.iter().for_each(|set| pool.decode_file_descriptor_set(*set).unwrap());
+    let served = || pool.services().filter(|service| service.full_name() != "lograft.v1.Raft");
+    let described: Vec<_> = served().flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
     for method in &described {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let row = METHODS.iter().find(|row| row.path == path).unwrap_or_else(|| panic!("{path} has no row"));
+        let row = find(&path).unwrap_or_else(|| panic!("{path} has no row"));
         let kinds: &[Kind] = match (method.is_client_streaming(), method.is_server_streaming()) {
             (false, false) => &[Kind::Unary, Kind::Waiting],
             (false, true) => &[Kind::ServerStream],
             (true, _) => &[Kind::Bidirectional],
         };
-        assert!(kinds.contains(&row.kind) && is_etcd(&path), "{path}");
+        assert!(kinds.contains(&row.kind), "{path}");
+        assert_eq!(row.api == Api::Etcd, is_etcd(&path), "{path}");
+        assert!(row.api == Api::Etcd || row.gateway.is_empty() && row.kind != Kind::Waiting, "{path}");
+        let takes_one_message = matches!(row.handler, Handler::Single(_) | Handler::Health);
+        assert_eq!(takes_one_message, !method.is_client_streaming(), "{path}");
         assert_eq!(row.nesting.is_some(), has_costly_lists(&method.input(), 8), "the decode guard of {path}");
     }
     assert_eq!(METHODS.len(), described.len());
-    let mut services: Vec<_> = pool.services().map(|service| service.full_name().to_owned()).collect();
-    services.sort();
-    assert_eq!(services, SERVICES);
+    assert_eq!(services().len(), served().count());
+    assert!(pool.get_message_by_name("google.rpc.ErrorInfo").is_some());
 }
 
 #[test]
 fn a_rejection_by_the_port_lets_clients_retry_elsewhere() {
-    let error = Error::rejected(lograft_service::Reason::Bootstrapping, "bootstrapping");
+    let error = Error::rejected(Reason::Bootstrapping, "bootstrapping");
     let rejection = |path: &str, hasleader| {
         let request =
             Request::post(path).header("content-type", "application/grpc").header("hasleader", hasleader);
@@ -47,7 +58,10 @@ fn a_rejection_by_the_port_lets_clients_retry_elsewhere() {
     assert_eq!(rejection("/etcdserverpb.KV/Range", ""), "etcdserver: request timed out");
     assert_eq!(rejection("/etcdserverpb.KV/Put", ""), "there is no connection available");
     assert_eq!(rejection("/etcdserverpb.Watch/Watch", ""), "etcdserver: request timed out");
-    METHODS.iter().for_each(|method| assert_eq!(rejection(method.path, "true"), "etcdserver: no leader"));
+    METHODS
+        .iter()
+        .filter(|method| method.api == Api::Etcd)
+        .for_each(|method| assert_eq!(rejection(method.path, "true"), "etcdserver: no leader"));
 }
 
 #[test]
