@@ -2,7 +2,10 @@
 //!
 //! Tasks are boxed so that they share one type, because tokio's task code is compiled four times for each task type.
 
+use std::any::Any;
+
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use lograft_os::host::is_simulated;
 use lograft_os::threads;
 use tokio::sync::oneshot;
@@ -14,24 +17,39 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> 
 }
 
 /// Runs `work` on a thread that may block. If it panics, so does the caller.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let (work, result) = boxed(work);
-    if is_simulated() {
-        threads::spawn("lograft-blocking", work);
-    } else {
-        done(tokio::task::spawn_blocking(work)).await;
-    }
-    result.await.expect("the blocking task should have sent a result")
+pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = T> {
+    run_blocking(job(work)).map(JobOutput::downcast)
 }
 
-/// Erases the type of `work`, and returns it with a receiver for its result. Thread and task code is then compiled only
-/// once.
-pub fn boxed<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> (Box<dyn FnOnce() + Send>, oneshot::Receiver<T>) {
-    let (done, result) = oneshot::channel();
-    // Ignore a send error: the caller may have been cancelled.
-    (Box::new(move || drop(done.send(work()))), result)
+fn run_blocking(job: Job) -> BoxFuture<'static, JobOutput> {
+    Box::pin(async {
+        if !is_simulated() {
+            return done(tokio::task::spawn_blocking(job)).await;
+        }
+        let (sender, output) = oneshot::channel();
+        // Ignore a send error: the caller may have been cancelled.
+        threads::spawn("lograft-blocking", move || drop(sender.send(job())));
+        output.await.expect("the blocking task should have sent a result")
+    })
+}
+
+/// Work for another thread. Its type is erased, so that the code that schedules it is compiled only once.
+pub type Job = Box<dyn FnOnce() -> JobOutput + Send>;
+
+/// What a [`Job`] has returned.
+#[derive(Debug)]
+pub struct JobOutput(Box<dyn Any + Send>);
+
+/// Turns `work` into a job.
+pub fn job<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Job {
+    Box::new(|| JobOutput(Box::new(work())))
+}
+
+impl JobOutput {
+    /// Returns the value. Panics unless `T` is the type that was given to [`job`].
+    pub fn downcast<T: 'static>(self) -> T {
+        *self.0.downcast().expect("the output should have the type of its job")
+    }
 }
 
 /// Waits for a task and returns its result. If the task panicked, so does the caller.

@@ -7,8 +7,9 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use lograft_actor::tasks::{boxed, done};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
+use lograft_actor::tasks::{Job, JobOutput, done, job};
 use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::{KeyRange, Store, Usage};
 use lograft_os::host::is_simulated;
@@ -47,29 +48,45 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
 
 /// Runs `work`, which processes `cost_bytes` bytes. Small jobs run inline. Large jobs run on a thread pool that is
 /// shared fairly among users.
-pub async fn offload<T: Send + 'static>(
+pub fn offload<T: Send + 'static>(
     context: &RequestContext,
     cost_bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
-) -> T {
-    if !is_large(cost_bytes) {
-        return work();
-    }
-    Box::pin(async { Slot::acquire(context.reservation.tenant()).await.run(work).await }).await
+) -> impl Future<Output = T> {
+    offload_job(context, cost_bytes, job(work)).map(JobOutput::downcast)
+}
+
+fn offload_job(context: &RequestContext, cost_bytes: usize, job: Job) -> BoxFuture<'_, JobOutput> {
+    Box::pin(async move {
+        if !is_large(cost_bytes) {
+            return job();
+        }
+        Slot::acquire(context.reservation.tenant()).await.run_job(job).await
+    })
 }
 
 /// Like [`offload`], but fails if the work cannot start before the request's deadline.
-pub(crate) async fn search<T: Send + 'static>(
+pub(crate) fn search<T: Send + 'static>(
     context: &RequestContext,
     cost_bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Error> {
-    if !is_large(cost_bytes) {
-        return Ok(work());
-    }
-    let slot = SLOTS.wait(context.reservation.tenant(), 1, context.deadline).await;
-    let overloaded = || Error::overloaded("the quota of concurrent scans per user", JOBS_PER_TENANT);
-    Ok(Slot(slot.ok_or_else(overloaded)?).run(work).await)
+) -> impl Future<Output = Result<T, Error>> {
+    search_job(context, cost_bytes, job(work)).map_ok(JobOutput::downcast)
+}
+
+fn search_job(
+    context: &RequestContext,
+    cost_bytes: usize,
+    job: Job,
+) -> BoxFuture<'_, Result<JobOutput, Error>> {
+    Box::pin(async move {
+        if !is_large(cost_bytes) {
+            return Ok(job());
+        }
+        let slot = SLOTS.wait(context.reservation.tenant(), 1, context.deadline).await;
+        let overloaded = || Error::overloaded("the quota of concurrent scans per user", JOBS_PER_TENANT);
+        Ok(Slot(slot.ok_or_else(overloaded)?).run_job(job).await)
+    })
 }
 
 /// Whether work of this cost runs on another thread. Always false in simulation, which has no extra threads.
@@ -102,13 +119,15 @@ impl Slot {
     }
 
     pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let (work, result) = boxed(work);
-        let job = async move {
+        self.run_job(job(work)).await.downcast()
+    }
+
+    fn run_job(self, job: Job) -> BoxFuture<'static, JobOutput> {
+        let task = async move {
             let _permit = self.0;
-            work();
+            job()
         };
-        done(THREADS.spawn(job.boxed())).await;
-        result.await.expect("a finished job should have sent its result")
+        done(THREADS.spawn(task)).boxed()
     }
 }
 
