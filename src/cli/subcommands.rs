@@ -7,6 +7,7 @@ use std::path::Path;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use lograft_types::LARGEST_VALUE_BYTES;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -181,7 +182,17 @@ pub fn run<T>(
     work: impl Future<Output = Result<T, Failure>>,
     interrupted: &'static str,
 ) -> Result<T, Failure> {
-    run_to_completion(async { CtrlC::listen()?.interruptible(work, interrupted).await })
+    let mut result = None;
+    block_on_interruptible(pin!(work.map(|done| result = Some(done))), interrupted)?;
+    result.expect("the future should have run to completion")
+}
+
+/// The part of [`run`] that is compiled once, instead of for each subcommand.
+fn block_on_interruptible(
+    work: Pin<&mut dyn Future<Output = ()>>,
+    interrupted: &'static str,
+) -> Result<(), Failure> {
+    run_to_completion(async { CtrlC::listen()?.interruptible(work.map(Ok), interrupted).await })
 }
 
 /// Listens for Ctrl-C. A subcommand keeps one listener for all its steps, because a signal is lost if it arrives while
