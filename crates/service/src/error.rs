@@ -66,6 +66,7 @@ pub struct Error {
 
 impl Error {
     /// Creates an error without a write outcome. Client input in `message` must be escaped with [`quote`].
+    #[cold]
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         let mut message = message.into();
         if message.len() > MAX_MESSAGE_BYTES {
@@ -75,11 +76,13 @@ impl Error {
     }
 
     /// Creates an error for a request that was rejected before it had any effect.
+    #[cold]
     pub fn rejected(reason: Reason, message: impl Into<String>) -> Self {
         Self::new(reason, message).with_outcome(WriteOutcome::NotApplied)
     }
 
     /// Creates an error for a malformed request, which cannot succeed if retried.
+    #[cold]
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::rejected(Reason::InvalidRequest, message)
     }
@@ -127,6 +130,7 @@ impl Error {
 
     /// Creates an "overloaded" error for a limit that was reached. `what` is the name of the limit, and `limit` is its
     /// value.
+    #[cold]
     pub(crate) fn overloaded(what: &'static str, limit: usize) -> Self {
         RequestError::Overloaded { what, limit }.into()
     }
@@ -161,6 +165,7 @@ impl Error {
     }
 
     /// The internal error for a node response of the wrong type, which indicates a bug. A write may have been applied.
+    #[cold]
     pub(crate) fn unexpected_response() -> Self {
         Self::new(Reason::Internal, "outcome unknown: the node's response does not match the request")
             .with_outcome(WriteOutcome::Unknown)

@@ -37,6 +37,8 @@ fn text(field: &'static str, raw: &str) -> Result<String, Error> {
 const REPEATABLE: &str = "exclude";
 
 /// A request's query parameters. Unknown and duplicate parameters are rejected.
+///
+/// The accessors are not inlined, because a hundred copies of them take long to compile.
 #[derive(Debug, Default)]
 pub(super) struct Query {
     parameters: Vec<(String, Bytes)>,
@@ -75,12 +77,14 @@ impl Query {
     }
 
     /// Returns a parameter as raw bytes; empty if it is absent.
+    #[inline(never)]
     pub(super) fn bytes(&self, name: &str) -> Bytes {
         self.get(name).cloned().unwrap_or_default()
     }
 
     /// Returns a key or range bound; empty if it is absent. An explicitly empty value is rejected, because it probably
     /// comes from an unset variable and would select all keys.
+    #[inline(never)]
     pub(super) fn key(&self, name: &'static str) -> Result<Bytes, Error> {
         let wanted = "a key of at least one byte";
         match self.get(name) {
@@ -90,11 +94,13 @@ impl Query {
     }
 
     /// Returns a parameter as text, if present.
+    #[inline(never)]
     pub(super) fn text(&self, name: &str) -> Result<Option<&str>, Error> {
         self.get(name).map(|value| str::from_utf8(value).map_err(|error| not_utf8(name, &error))).transpose()
     }
 
     /// Parses a parameter as an unsigned integer, if present.
+    #[inline(never)]
     pub(super) fn number(&self, name: &'static str) -> Result<Option<u64>, Error> {
         let wanted = "a number from 0 to 18446744073709551615";
         self.text(name)?
@@ -107,6 +113,7 @@ impl Query {
     }
 
     /// Parses a boolean parameter. A name without a value means true.
+    #[inline(never)]
     pub(super) fn flag(&self, name: &'static str) -> Result<bool, Error> {
         match self.text(name)? {
             Some("" | "true" | "1") => Ok(true),
