@@ -49,7 +49,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -238,6 +239,12 @@ impl Actor {
             election_timeout,
         };
         (actor, handle, peer_handle, begins)
+    }
+
+    /// Spawns [`Self::run`], which stops when the returned sender is used or dropped.
+    pub fn spawn(self) -> (JoinHandle<ActorEnd>, oneshot::Sender<()>) {
+        let (sender, stop) = oneshot::channel();
+        (tokio::spawn(self.run(async { drop(stop.await) })), sender)
     }
 
     /// Runs until `stop` completes, the node is removed, or a fatal error halts it.

@@ -151,12 +151,21 @@ impl Effect {
         }
     }
 
+    /// Encodes the effect as JSON.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("an effect should serialize to JSON")
+    }
+
+    /// Decodes the result of [`Self::encode`]; `None` if this version does not know the effect.
+    pub fn decode(json: &[u8]) -> Option<Self> {
+        serde_json::from_slice(json).ok()
+    }
+
     /// Whether the effect is too large to store for request deduplication.
     pub fn is_too_long(&self) -> bool {
         let Self::Txn(_) = self else { return false };
-        let json_bytes = || serde_json::to_vec(self).expect("an effect should serialize to JSON").len();
         // The raw size is a cheap lower bound on the JSON size.
-        self.size_bytes() > MAX_REMEMBERED_BYTES || json_bytes() > MAX_REMEMBERED_BYTES
+        self.size_bytes() > MAX_REMEMBERED_BYTES || self.encode().len() > MAX_REMEMBERED_BYTES
     }
 
     /// Whether a transaction returns a value, not empty, whose pair satisfies `matches`.

@@ -86,10 +86,16 @@ use authorizer::Authorizer;
 use node_client::NodeClient;
 
 /// The client-facing operations of one node. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Service(Arc<Parts>);
 
-#[derive(Debug)]
+/// Omits the parts, through which the whole store is reachable.
+impl std::fmt::Debug for Service {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Service").finish_non_exhaustive()
+    }
+}
+
 struct Parts {
     node: Arc<NodeClient>,
     authorizer: Authorizer,

@@ -185,7 +185,7 @@ struct Remote {
 
 async fn serve_stream(
     port: Port,
-    stream: impl Duplex + 'static,
+    stream: Box<dyn Duplex>,
     remote: Remote,
     mut certificate_invalidated: BoxFuture<'static, ()>,
     mut stopping: watch::Receiver<()>,

@@ -166,9 +166,7 @@ impl Server {
         }
         let mut moving = JoinSet::new();
         moving.spawn(own_address.announce(handle.clone(), dialer));
-        let (stop_actor, stop) = oneshot::channel();
-        // Dropping the sender also stops the actor.
-        let actor = tokio::spawn(actor.run(stop.map(drop)));
+        let (actor, stop_actor) = actor.spawn();
         info!(node = %config.name, clients = %joined(&client_addresses), peers = %joined(&peer_addresses), "listening");
         Ok(Self {
             handle,

@@ -1,6 +1,6 @@
 //! The wire format of client requests forwarded to the leader, and of their responses.
 
-use lograft_kv::Outcome;
+use lograft_kv::{Effect, Outcome};
 use lograft_node::{
     Envelope, Forward, ForwardFailure, ForwardRequest, ForwardResponse, LeaseTime, RequestError,
 };
@@ -72,8 +72,7 @@ fn not_changed(message: String) -> v1::ForwardError {
 }
 
 fn applied_to_wire(id: EntryId, Outcome { revision, effect }: Outcome) -> v1::Applied {
-    let json = serde_json::to_vec(&effect.without_prev_value())
-        .expect("the result of a write should serialize to JSON");
+    let json = effect.without_prev_value().encode();
     v1::Applied { term: id.term.get(), index: id.index.get(), revision: revision.get(), outcome: json.into() }
 }
 
@@ -134,8 +133,9 @@ pub(in crate::peer) fn forward_response_from_wire(
 
 fn applied_from_wire(applied: v1::Applied) -> Result<ForwardResponse, ForwardFailure> {
     let (id, revision) = (entry_id(applied.term, applied.index), Revision::new(applied.revision));
-    let effect = serde_json::from_slice(&applied.outcome)
-        .map_err(|_| lost("the leader's response has a result unknown to this version: upgrade this node"))?;
+    let effect = Effect::decode(&applied.outcome).ok_or_else(|| {
+        lost("the leader's response has a result unknown to this version: upgrade this node")
+    })?;
     Ok(ForwardResponse::Applied { id, outcome: Outcome { revision, effect } })
 }
 
@@ -181,7 +181,7 @@ pub(in crate::peer) fn is_shutdown_status(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use lograft_kv::{Effect, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, OpEffect, TxnEffect, VersionedValue};
+    use lograft_kv::{MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, OpEffect, TxnEffect, VersionedValue};
     use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
     use lograft_types::LeaseId;
     use prost::Message;
