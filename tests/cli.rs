@@ -58,7 +58,7 @@ fn dead_endpoint() -> String {
 }
 
 #[test]
-fn help_and_version_go_to_stdout_and_are_no_failure() {
+fn help_and_version_go_to_stdout_and_exit_with_0() {
     for arguments in [
         &["--help"][..],
         &["serve", "--help"],
@@ -254,7 +254,7 @@ fn the_program_and_each_subcommand_have_a_manual_page() {
 }
 
 #[test]
-fn colors_are_used_when_asked_for_and_never_in_what_programs_read() {
+fn colors_are_used_on_request_but_never_in_machine_readable_output() {
     let escapes = |command: &mut Command| command.output().unwrap().stdout.contains(&0x1b);
     for always in [&["--color", "always", "--help"][..], &["serve", "--help", "--color=always"]] {
         assert!(escapes(&mut lograft(always)), "{always:?}");
@@ -289,7 +289,7 @@ fn the_log_of_serve_is_colored_when_asked_for() {
 }
 
 #[test]
-fn no_endpoint_is_a_bad_connection_that_names_each() {
+fn unreachable_endpoints_are_each_listed_in_the_connection_error() {
     let (one, two) = (dead_endpoint(), dead_endpoint());
     let endpoints = format!("{one},{two}");
     for subcommand in [&["get", "k"][..], &["set", "k", "v"], &["del", "k"], &["list"], &["bench"]] {
@@ -433,7 +433,7 @@ async fn every_client_flag_has_an_environment_variable() {
 }
 
 #[tokio::test]
-async fn any_bytes_come_back_from_stdin_a_file_and_an_argument() {
+async fn binary_values_round_trip_from_stdin_a_file_and_an_argument() {
     let node = Solo::start().await;
     let value = b"\0\r\n\xff\xfe";
     let mut set = node.command(&["set", "from/stdin"]);
@@ -462,7 +462,7 @@ async fn any_bytes_come_back_from_stdin_a_file_and_an_argument() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_its_reader_and_never_takes_an_empty_key_for_all() {
+async fn a_watch_exits_with_its_reader_and_does_not_treat_an_empty_key_as_all_keys() {
     let node = Solo::start().await;
     assert!(node.run(&["set", "k", "v"]).status.success());
     let mut watch = node.command(&["watch", "--initial"]).stdout(Stdio::piped()).spawn().unwrap();
@@ -540,7 +540,7 @@ async fn a_bench_that_is_interrupted_prints_the_figures_until_then() {
 }
 
 #[test]
-fn log_of_what_is_no_data_directory_is_invalid_input() {
+fn log_rejects_a_path_that_is_not_a_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     for path in [path, "/nowhere"] {

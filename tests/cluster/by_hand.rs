@@ -64,7 +64,7 @@ impl<'a> FakeLeader<'a> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_typed_by_hand_works_like_any_peers() {
+async fn a_handwritten_peer_stream_is_served_like_that_of_a_node() {
     let cluster = Cluster::with(1, 3, &[]).await;
     let hand = FakeLeader::new(&cluster.nodes[0]).await;
     let answer =

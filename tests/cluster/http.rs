@@ -10,7 +10,7 @@ async fn json(node: &Node, path: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_http_method_through_every_node() {
+async fn every_http_method_works_through_every_node() {
     let cluster = Cluster::three().await;
     for (index, node) in cluster.nodes.iter().enumerate() {
         let other = &cluster.nodes[(index + 1) % 3];

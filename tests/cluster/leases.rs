@@ -47,7 +47,7 @@ async fn a_renewed_lease_survives_leader_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_is_recognized_after_failovers_restarts_and_snapshots() {
+async fn a_request_is_deduplicated_after_failovers_restarts_and_snapshots() {
     let mut cluster = Cluster::adjusted(3, 3, &[], small_files).await;
     let request = v1::SetRequest {
         key: "once".to_owned(),

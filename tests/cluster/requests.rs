@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_through_every_node() {
+async fn every_call_works_through_every_node() {
     let cluster = Cluster::three().await;
     let mut node_ids = Vec::new();
     for (index, node) in cluster.nodes.iter().enumerate() {
@@ -110,7 +110,7 @@ async fn pages_through_different_nodes_make_one_list() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_permit_is_refused_at_once_and_all_come_back() {
+async fn requests_over_the_pending_limit_are_rejected_at_once_and_all_permits_are_released() {
     let cluster = Cluster::with(3, 3, &[("max-pending-requests", "8")]).await;
     let mut refused = 0;
     for round in 0..5 {

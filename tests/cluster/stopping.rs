@@ -21,7 +21,7 @@ fn assert_outcome_is_reported(status: &Status) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_forwarded_is_answered_when_the_leader_stops() {
+async fn forwarded_requests_are_answered_when_the_leader_stops() {
     let cluster = Cluster::three().await;
     let leader = cluster.leader().await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];

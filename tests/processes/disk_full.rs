@@ -45,7 +45,7 @@ fn mount(at: &Path, options: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "mounts file systems, needs root: cargo test --test integration -- --ignored full_disk"]
-async fn a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals() {
+async fn a_full_disk_rejects_writes_serves_reads_and_recovers() {
     let mut cluster = Cluster::new(3);
     let disks: Vec<_> = cluster
         .nodes

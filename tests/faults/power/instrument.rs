@@ -19,7 +19,7 @@ fn sync_directory(path: &Path) {
 
 #[test]
 #[ignore = "loop devices and mounts, needs root: cargo test --test integration power::instrument -- --ignored"]
-fn instrument_a_cut_loses_what_was_not_flushed_and_keeps_what_was() {
+fn a_power_cut_loses_only_unflushed_data() {
     let directory = Directory::make();
     for kind in KINDS {
         let at = directory.path().join(format!("{kind:?}"));
@@ -52,7 +52,7 @@ fn instrument_a_cut_loses_what_was_not_flushed_and_keeps_what_was() {
 
 #[test]
 #[ignore = "loop devices and mounts, needs root: cargo test --test integration power::instrument -- --ignored"]
-fn instrument_a_full_disk_has_no_space_until_it_is_freed() {
+fn a_filled_disk_has_no_space_until_it_is_freed() {
     let directory = Directory::make();
     for kind in KINDS {
         let at = directory.path().join(format!("{kind:?}"));
@@ -69,7 +69,7 @@ fn instrument_a_full_disk_has_no_space_until_it_is_freed() {
 
 #[test]
 #[ignore = "loop devices and mounts, needs root: cargo test --test integration power::instrument -- --ignored"]
-fn instrument_a_frozen_disk_lets_writers_wait_until_it_thaws() {
+fn a_frozen_disk_blocks_writers_until_it_thaws() {
     let directory = Directory::make();
     for kind in KINDS {
         let at = directory.path().join(format!("{kind:?}"));
