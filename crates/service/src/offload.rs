@@ -7,8 +7,8 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, TryFutureExt};
 use lograft_actor::tasks::{Job, JobOutput, done, job};
 use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::{KeyRange, Store, Usage};
@@ -48,41 +48,35 @@ static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
 
 /// Runs `work`, which processes `cost_bytes` bytes. Small jobs run inline. Large jobs run on a thread pool that is
 /// shared fairly among users.
-pub fn offload<T: Send + 'static>(
+pub async fn offload<T: Send + 'static>(
     context: &RequestContext,
     cost_bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
-) -> impl Future<Output = T> {
-    offload_job(context, cost_bytes, job(work)).map(JobOutput::downcast)
+) -> T {
+    if !is_large(cost_bytes) {
+        return work();
+    }
+    offload_job(context, job(work)).await.downcast()
 }
 
-fn offload_job(context: &RequestContext, cost_bytes: usize, job: Job) -> BoxFuture<'_, JobOutput> {
-    Box::pin(async move {
-        if !is_large(cost_bytes) {
-            return job();
-        }
-        Slot::acquire(context.reservation.tenant()).await.run_job(job).await
-    })
+fn offload_job(context: &RequestContext, job: Job) -> BoxFuture<'_, JobOutput> {
+    Box::pin(async { Slot::acquire(context.reservation.tenant()).await.run_job(job).await })
 }
 
 /// Like [`offload`], but fails if the work cannot start before the request's deadline.
-pub(crate) fn search<T: Send + 'static>(
+pub(crate) async fn search<T: Send + 'static>(
     context: &RequestContext,
     cost_bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
-) -> impl Future<Output = Result<T, Error>> {
-    search_job(context, cost_bytes, job(work)).map_ok(JobOutput::downcast)
+) -> Result<T, Error> {
+    if !is_large(cost_bytes) {
+        return Ok(work());
+    }
+    search_job(context, job(work)).await.map(JobOutput::downcast)
 }
 
-fn search_job(
-    context: &RequestContext,
-    cost_bytes: usize,
-    job: Job,
-) -> BoxFuture<'_, Result<JobOutput, Error>> {
-    Box::pin(async move {
-        if !is_large(cost_bytes) {
-            return Ok(job());
-        }
+fn search_job(context: &RequestContext, job: Job) -> BoxFuture<'_, Result<JobOutput, Error>> {
+    Box::pin(async {
         let slot = SLOTS.wait(context.reservation.tenant(), 1, context.deadline).await;
         let overloaded = || Error::overloaded("the quota of concurrent scans per user", JOBS_PER_TENANT);
         Ok(Slot(slot.ok_or_else(overloaded)?).run_job(job).await)
