@@ -24,7 +24,10 @@ pub fn etcd_suffix(lease: LeaseId) -> String {
 pub fn lock_name(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
     let slash = key.iter().rposition(|byte| *byte == b'/').filter(|_| lease != LeaseId::NONE)?;
     let id = &key[slash + 1..];
-    (id == suffix(lease).as_bytes() || id == etcd_suffix(lease).as_bytes()).then_some(&key[..slash])
+    // A listing of locks visits every leased key, so rule out most keys before formatting the id.
+    let is_number = id.len() <= "-8000000000000000".len() && id.iter().skip(1).all(u8::is_ascii_hexdigit);
+    (is_number && (id == suffix(lease).as_bytes() || id == etcd_suffix(lease).as_bytes()))
+        .then_some(&key[..slash])
 }
 
 #[cfg(test)]

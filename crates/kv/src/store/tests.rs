@@ -8,8 +8,7 @@ use super::model::Model;
 use super::*;
 use crate::Page;
 use crate::command::{Command, CommandError};
-use crate::effect::VersionedValue;
-use crate::effect::{Effect, Outcome};
+use crate::effect::{Effect, Outcome, VersionedValue};
 use crate::store::apply::ApplyError;
 use crate::testing::history;
 
