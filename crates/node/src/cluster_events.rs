@@ -64,7 +64,7 @@ impl EventTracker {
                 events.push(ClusterEvent::problem(format!("{name}: {begun}")));
             }
             for ended in before.iter().filter(|blocker| !now.contains(blocker)) {
-                events.push(ClusterEvent::notice(format!("{name} has recovered: {ended}")));
+                events.push(ClusterEvent::notice(format!("{name} no longer reports: {ended}")));
             }
             self.write_blockers.insert(name.clone(), now.clone());
         }
@@ -138,7 +138,7 @@ mod tests {
         let full = [Observation { write_blockers: vec!["disk full".to_owned()], ..node("n1", 1, None) }];
         assert_eq!(tracker.observe(&full), problem("n1: disk full"));
         assert_eq!(tracker.observe(&full), []);
-        assert_eq!(tracker.observe(&[node("n1", 1, None)]), notice("n1 has recovered: disk full"));
+        assert_eq!(tracker.observe(&[node("n1", 1, None)]), notice("n1 no longer reports: disk full"));
         tracker.observe(&full);
         assert_eq!(tracker.observe(&[]), [], "a node that stops responding has not recovered");
     }
