@@ -162,7 +162,7 @@ where
 }
 
 /// Decodes a request. Keys and values are copied, because a slice would keep the transport's buffer in memory.
-fn decode<Req: Message + Default>(message: &[u8]) -> Result<Req, Error> {
+pub(crate) fn decode<Req: Message + Default>(message: &[u8]) -> Result<Req, Error> {
     Req::decode(message).map_err(|error| unreadable(&error))
 }
 

@@ -29,7 +29,7 @@ macro_rules! methods {
             gateway: &[$($($gateway),+)?],
             label: match Api::$api {
                 Api::Lograft => [$($label,)? $name][0],
-                Api::Etcd => concat!("etcd.", $name),
+                Api::Etcd => [$($label,)? concat!("etcd.", $name)][0],
             },
             kind: Kind::$kind,
             audience: Audience::$audience,

@@ -38,6 +38,7 @@ use super::transport::{PREFIX_BYTES, SizeLimit};
 use crate::call::{Call, Messages};
 use crate::decode_guard::{self, Nesting};
 use crate::error::{code, code_name, pipeline_error, unreadable};
+use crate::method;
 
 /// The memory reserved for reading a stream: the message whose operations are being started, its decompressed copy, the
 /// list of those operations, and the next message.
@@ -392,8 +393,7 @@ where
     })
 }
 
-/// Decodes a request, unless it exceeds a limit. Keys and values are copied, because a slice would keep the whole
-/// message in memory.
+/// Decodes a request, unless it exceeds a limit.
 fn decode<Req: Message + Default>(
     call: &Call,
     encoded: &[u8],
@@ -401,7 +401,7 @@ fn decode<Req: Message + Default>(
 ) -> Result<Req, Error> {
     SizeLimit::Request.check(encoded.len(), SizeLimit::Request.bytes(call.limits()))?;
     nesting.map_or(Ok(()), |nesting| nesting.check(encoded))?;
-    Req::decode(encoded).map_err(|error| unreadable(&error))
+    method::decode(encoded)
 }
 
 /// An encoded `PipelineResponse`, and the memory that covers its results.

@@ -1,8 +1,8 @@
 //! gRPC's framing, on encoded messages. Nothing here depends on a method's types, so it is compiled once.
 //!
-//! tonic splits streams and decompresses messages. It allocates as much memory as a length prefix declares, so the only
-//! message of a request is read here, while its reservation grows. For a stream, a small size limit per message bounds
-//! the allocation instead.
+//! tonic splits streams and decompresses messages. It allocates as much memory as a length prefix declares, so a request
+//! with a single message is read here instead, and its reservation grows with the bytes that arrive. For a stream, a
+//! small size limit per message bounds the allocation.
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -226,6 +226,7 @@ pub(super) async fn read_message(
         max_bytes = max_bytes.max(size);
         call.service().receive(&call.context, max_bytes)?;
     }
+    // Boxed, so that the decoder does not enlarge the future of every request.
     let message = Box::new(split(headers, received.into(), max_bytes)?).try_next().await;
     message.map_err(|status| from_status(&status))?.ok_or_else(incomplete)
 }

@@ -9,10 +9,11 @@ use crate::etcd::error::Failure;
 use crate::etcd::is_etcd;
 use crate::grpc::reflection::DESCRIPTOR_SETS;
 
-/// Whether a message has a list whose elements take much more memory than their encoding. Numbers do not.
+/// Whether a message has a list whose elements take much more memory than their encoding. The only exception is
+/// the filters of etcd's watch, whose request is small.
 fn has_costly_lists(message: &MessageDescriptor, depth: usize) -> bool {
     message.fields().any(|field| match field.kind() {
-        FieldKind::Message(_) | FieldKind::Bytes | FieldKind::String if field.is_list() => true,
+        _ if field.is_list() => field.full_name() != "etcdserverpb.WatchCreateRequest.filters",
         FieldKind::Message(inner) => depth > 0 && has_costly_lists(&inner, depth - 1),
         _ => false,
     })
