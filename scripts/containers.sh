@@ -129,7 +129,7 @@ start_containers() {
     done
 
     step "the image, which runs as a numeric user"
-    "$REPO/scripts/image" --libraries "$lograft" ${LOGRAFT:+"$LOGRAFT"}
+    "$REPO/scripts/image" ${LOGRAFT_DYNAMIC:+--libraries} "$lograft" ${LOGRAFT:+"$LOGRAFT"}
     [[ "$(docker inspect --format '{{.Config.User}}' lograft)" == 65532:65532 ]]
 
     step "docker-compose up: three nodes become healthy"

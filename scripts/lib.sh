@@ -86,8 +86,7 @@ workspace_version() { sed -n '/^\[workspace.package\]$/,/^$/s/^version = "\(.*\)
 # Prints cargo's target directory.
 target_dir() { echo "${CARGO_TARGET_DIR:-$REPO/target}"; }
 
-# Builds the release binaries of the program and of the server simulation. Built separately, they would select
-# different features, and compile their dependencies twice.
+# Builds the release binaries of the program and of the server simulation.
 build_release() { (cd "$REPO" && cargo build --quiet --locked --release -p lograft -p lograft-dst); }
 
 # Prints the path of the binary: LOGRAFT if set, otherwise the release build, rebuilt if necessary.
