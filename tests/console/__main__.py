@@ -56,8 +56,9 @@ def main():
     parser.add_argument("--base-port", type=int, default=23790, metavar="P", help="use the ports P to P+9")
     given = parser.parse_args()
     tests = list(find_tests(given.only))
-    if not tests:
-        parser.error("no test matches --only")
+    for word in given.only or [""]:
+        if not list(find_tests([word])):
+            parser.error(f"no test matches --only {word}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         cluster = stack.enter_context(Cluster(given.program, Path(directory), given.base_port))
