@@ -88,6 +88,18 @@ fn dependencies_point_one_way() {
 }
 
 #[test]
+fn shipped_binaries_inherit_no_override_that_changes_how_a_crate_is_built() {
+    let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("the manifest is valid");
+    let dist = &manifest["profile"]["dist"];
+    let parent = &manifest["profile"][dist["inherits"].as_str().expect("the name of a profile")];
+    for (package, settings) in parent["package"].as_table().expect("a table of overrides") {
+        for (name, value) in settings.as_table().expect("a table of settings") {
+            assert_eq!(Some(value), dist.get(name), "{name} of {package}");
+        }
+    }
+}
+
+#[test]
 fn no_file_contains_a_machine_specific_path() {
     assert_eq!(violations(&texts(), names_a_machine), Vec::<String>::new());
 }
