@@ -35,6 +35,8 @@ async fn a_refused_request_names_its_cause_and_changes_nothing() {
         ("Kv/Txn compare{key:'a' result:9 version:1}", "unknown result 9"),
         (r"Kv/Set key:'a' request_id:'a request id with \0'", "NUL byte"),
         ("KV/Txn compare{key:'a' target:9}", "unknown result or target"),
+        ("KV/Txn success{}", "etcdserver: key not found"),
+        (r#"POST /v3/kv/txn {"success":{}}"#, "a list"),
         ("Lock/Unlock", "key is not provided"),
         ("Election/Resign leader{}", "key is not provided"),
         ("Election/Proclaim", "field must be provided"),
@@ -163,4 +165,26 @@ async fn the_failures_of_a_node_have_the_codes_and_texts_on_which_etcd_clients_r
         // A client resumes a stream only after UNAVAILABLE.
         api.expect_error("Lease/LeaseKeepAlive ID:7", "Unavailable").await;
     }
+}
+
+#[tokio::test]
+async fn a_refused_etcd_watch_leaves_the_others_on_its_stream_alone() {
+    let api = Client::new();
+    let mut stream = api.open("Watch/Watch create_request{key:'k' watch_id:1}").await;
+    stream.expect("created:true watch_id:1").await;
+    for (options, reason) in [
+        ("start_revision:-1", "etcdserver: mvcc: required revision has been compacted"),
+        ("range_end:'a'", "mvcc: watcher range is empty"),
+        ("watch_id:1", "mvcc: duplicate watch ID provided on the WatchStream"),
+    ] {
+        stream.send(&format!("create_request{{key:'other' {options}}}"));
+        stream.expect(&format!("watch_id:-1 created:true canceled:true cancel_reason:'{reason}'")).await;
+    }
+    // The server skips the id that the client has chosen.
+    for id in [0, 2] {
+        stream.send("create_request{key:'other'}");
+        stream.expect(&format!("created:true watch_id:{id}")).await;
+    }
+    api.run("KV/Put key:'k'").await;
+    stream.expect("watch_id:1 events{kv{key:'k' create_revision:2 mod_revision:2 version:1}}").await;
 }
