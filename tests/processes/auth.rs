@@ -106,6 +106,10 @@ async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
         let last = last.await.expect("the writer stops when it is denied");
         assert!(last > 0 && last <= revoked, "last write at {last}, permission revoked at {revoked}");
     }
+    let stored: serde_json::Value =
+        serde_json::from_str(&bench.admin(&["get", "app/load", "-w", "json"])).expect("a document");
+    let applied = stored["kv"]["mod_revision"].as_u64().expect("a revision");
+    assert!(applied <= revoked, "a write was applied at {applied}, permission revoked at {revoked}");
     bench.admin(&["del", lock.key()]);
     tokio::time::timeout(TIMEOUT, lock.lost())
         .await
