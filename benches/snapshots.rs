@@ -9,7 +9,8 @@
 //! - `away`: a follower is killed, misses as many Sets as there are keys, and restarts under load.
 //! - `backup`: a backup of a loaded cluster; everything is deleted and restored, and every key is compared.
 //!
-//! It uses the program of the same build, `lograft bench` included. Machines are noisy: compare figures of one run.
+//! It uses the binary named by LOGRAFT, or by default this build, also for `lograft bench`. Machines are noisy:
+//! compare figures of one run.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -156,7 +156,7 @@ pub(crate) async fn txns(endpoint: &str, clients: usize, duration: Duration) -> 
             for index in (0..own.len()).cycle().take_while(|_| started.elapsed() < duration) {
                 let object = &mut own[index];
                 let (txn, sent) = (update(&object.key, object.mod_revision), Instant::now());
-                match etcd.0.txn(txn).await {
+                match etcd.txn(txn).await {
                     Ok(response) if response.succeeded => {
                         tally.record(1, sent.elapsed());
                         object.mod_revision = response.header.expect("a header").revision;

@@ -5,6 +5,7 @@ use lograft::client::Error;
 use lograft::proto::etcd::etcdserverpb as pb;
 use lograft_harness::etcd;
 use tonic::Status;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Endpoint;
 
 use super::Node;
@@ -15,11 +16,15 @@ pub(crate) struct Etcd(pub(crate) etcd::Etcd);
 
 impl Etcd {
     pub(crate) async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, Error> {
-        self.0.call("KV/Put", request).await.map_err(failed)
+        self.0.call_path(PathAndQuery::from_static("/etcdserverpb.KV/Put"), request).await.map_err(failed)
     }
 
     pub(crate) async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
-        self.0.range(request).await.map_err(failed)
+        self.0.call_path(PathAndQuery::from_static("/etcdserverpb.KV/Range"), request).await.map_err(failed)
+    }
+
+    pub(crate) async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+        self.0.call_path(PathAndQuery::from_static("/etcdserverpb.KV/Txn"), request).await
     }
 }
 

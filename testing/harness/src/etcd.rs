@@ -11,6 +11,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::client::Grpc;
 use tonic::codec::Codec;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -54,11 +55,16 @@ impl Etcd {
         method: &str,
         request: impl Message + 'static,
     ) -> Result<Resp, Status> {
-        let mut responses = self.server_stream(method, request).await?;
-        let response = in_time(method, responses.message()).await?;
-        // Read to the end: dropping an unfinished call would reset it, and servers limit the rate of resets.
-        assert!(in_time(method, responses.message()).await?.is_none(), "{method}: more than one response");
-        response.ok_or_else(|| Status::internal("the call ended without a response"))
+        in_time(method, self.call_path(path(method), request)).await
+    }
+
+    /// Makes a unary call without a timeout and without parsing a path, so that a benchmark measures the server.
+    pub async fn call_path<Resp: Message + Default + 'static>(
+        &self,
+        path: PathAndQuery,
+        request: impl Message + 'static,
+    ) -> Result<Resp, Status> {
+        Ok(self.ready().await?.unary(self.request(request), path, ProstCodec::default()).await?.into_inner())
     }
 
     /// Sends one request, and returns the responses.
@@ -95,15 +101,22 @@ impl Etcd {
         requests: impl Stream<Item = C::Encode> + Send + 'static,
         codec: C,
     ) -> Result<Streaming<C::Decode>, Status> {
-        let mut request = Request::new(requests);
+        let mut grpc = self.ready().await?;
+        Ok(in_time(method, grpc.streaming(self.request(requests), path(method), codec)).await?.into_inner())
+    }
+
+    async fn ready(&self) -> Result<Grpc<Channel>, Status> {
+        let mut grpc = self.grpc.clone();
+        grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(grpc)
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
         for (name, value) in &self.metadata {
             request.metadata_mut().insert(*name, value.parse().expect("ASCII"));
         }
-        let package = if method.contains('.') { "" } else { "etcdserverpb." };
-        let path = format!("/{package}{method}").parse().expect("a path");
-        let mut grpc = self.grpc.clone();
-        grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(in_time(method, grpc.streaming(request, path, codec)).await?.into_inner())
+        request
     }
 
     /// Puts a key, and returns the revision. The lease 0 means none.
@@ -195,4 +208,9 @@ pub fn bytes(text: &str) -> Bytes {
 pub fn assert_fails<T: Debug>(result: Result<T, Status>, code: Code, message: &str) {
     let status = result.expect_err("the call fails");
     assert_eq!((status.code(), status.message()), (code, message));
+}
+
+fn path(method: &str) -> PathAndQuery {
+    let package = if method.contains('.') { "" } else { "etcdserverpb." };
+    format!("/{package}{method}").parse().expect("a path")
 }
