@@ -99,6 +99,20 @@ fn shipped_binaries_inherit_no_override_that_changes_how_a_crate_is_built() {
     }
 }
 
+/// Cargo does not discover the suites, so one that is not declared would never run.
+#[test]
+fn every_suite_is_a_module_of_the_integration_tests() {
+    let paths =
+        fs::read_dir("tests").expect("the tests can be listed").map(|item| item.expect("an entry").path());
+    let suites = paths.filter(|path| {
+        path.extension().is_some_and(|extension| extension == "rs")
+            || ["mod.rs", "main.rs"].iter().any(|root| path.join(root).exists())
+    });
+    let names = suites.map(|path| path.file_stem().expect("a name").display().to_string());
+    let undeclared = names.filter(|name| !include_str!("main.rs").contains(&format!("\nmod {name};")));
+    assert_eq!(undeclared.collect::<Vec<_>>(), ["main"]);
+}
+
 #[test]
 fn no_file_contains_a_machine_specific_path() {
     assert_eq!(violations(&texts(), names_a_machine), Vec::<String>::new());
