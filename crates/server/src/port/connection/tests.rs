@@ -30,8 +30,8 @@ use lograft_proto::v1::kv_client::KvClient;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeouts that no test reaches.
-const LONG: Timeouts =
-    Timeouts { first_bytes: TIMEOUT, unread: TIMEOUT, idle: TIMEOUT, age: TIMEOUT, close_grace: TIMEOUT };
+const LONG: Timeouts = Timeouts { first_bytes: HOUR, unread: HOUR, idle: HOUR, age: HOUR, close_grace: HOUR };
+const HOUR: Duration = Duration::from_secs(3600);
 
 const SHORT: Duration = Duration::from_millis(100);
 
