@@ -6,7 +6,7 @@ use lograft_kv::{Command, Effect, Outcome, Refusal, RequestId, Store};
 use lograft_node::limits::Limits;
 use lograft_node::{
     ClientRequest, ClientResponse, Header, LeaseTime, RequestError, ResponseBody, RoleName, SnapshotInfo,
-    Status,
+    Status, WriteBlocker,
 };
 use lograft_storage::snapshot::{SnapshotHeader, SnapshotId};
 use lograft_types::{ClusterId, LogIndex, Member, Membership, NodeId, Revision, Term, level};
@@ -41,6 +41,7 @@ struct State {
     mutes_watches: bool,
     held: Vec<PendingRequest>,
     leaderless: bool,
+    write_blockers: Vec<WriteBlocker>,
     file: Option<SnapshotInfo>,
     next_file: Option<SnapshotInfo>,
     unwritten: Option<Box<(SnapshotHeader, Store)>>,
@@ -84,6 +85,11 @@ impl Script {
     /// Stops publishing changes to watches, as if the node hung.
     pub fn mute_watches(&self) {
         self.state.lock().unwrap().mutes_watches = true;
+    }
+
+    /// Sets the write blockers that the status reports.
+    pub fn report_write_blockers(&self, blockers: Vec<WriteBlocker>) {
+        self.state.lock().unwrap().write_blockers = blockers;
     }
 
     /// Sets whether the status reports that there is no leader.
@@ -238,7 +244,7 @@ impl State {
             pending_requests: self.held.len() as u64,
             refused_messages: 0,
             disk_full: false,
-            write_blockers: Vec::new(),
+            write_blockers: self.write_blockers.clone(),
             all_pinned: true,
             feature_level: level::CURRENT,
             configuration_index: LogIndex::new(2),
@@ -286,6 +292,7 @@ pub fn node(limits: Limits) -> (NodeHandle, Script) {
         mutes_watches: false,
         held: Vec::new(),
         leaderless: false,
+        write_blockers: Vec::new(),
         file: None,
         next_file: None,
         unwritten: None,

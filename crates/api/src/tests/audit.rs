@@ -150,3 +150,17 @@ async fn a_required_log_that_cannot_be_written_blocks_changes() {
         assert_eq!(api.seen().into_iter().any(is_change), !is_required);
     }
 }
+
+#[tokio::test]
+async fn a_backup_is_audited_and_is_refused_if_a_required_log_is_unwritable() {
+    let (dir, log) = (tempfile::tempdir().unwrap(), NamedTempFile::new().unwrap());
+    let file = lograft_actor::testing::snapshot_file(dir.path(), 1, 1);
+    let client = |path: &Path, is_required| {
+        let log = Arc::new(AuditLog::open(path, is_required).unwrap());
+        Client::with_file(&file, |config| config.audit_log = Some(log))
+    };
+    client(log.path(), false).run("Cluster/Backup").await;
+    let line: serde_json::Value = serde_json::from_str(read(&log).lines().last().unwrap()).unwrap();
+    assert_eq!(line["change"], "backup");
+    client("/dev/full".as_ref(), true).expect_error("Cluster/Backup", "AUDIT_UNAVAILABLE").await;
+}

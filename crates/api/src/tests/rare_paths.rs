@@ -1,5 +1,6 @@
 //! Refusals, and requests that meet an unusual state: a restore, a lack of memory, or a change while they wait.
 
+use lograft_node::{RequestError, WriteBlocker};
 use lograft_types::Revision;
 use tokio::time::timeout;
 
@@ -187,4 +188,34 @@ async fn a_refused_etcd_watch_leaves_the_others_on_its_stream_alone() {
     }
     api.run("KV/Put key:'k'").await;
     stream.expect("watch_id:1 events{kv{key:'k' create_revision:2 mod_revision:2 version:1}}").await;
+}
+
+#[tokio::test]
+async fn the_nospace_alarm_is_listed_only_while_a_full_disk_blocks_writes() {
+    let api = Client::new();
+    let nospace = "alarms{memberID:0xab alarm:NOSPACE}";
+    for (blocker, alarms) in [
+        (WriteBlocker::DiskFull, nospace),
+        (WriteBlocker::QuorumDiskFull { nodes: "n2".to_owned() }, nospace),
+        (WriteBlocker::DiskStuck, ""),
+    ] {
+        api.script.report_write_blockers(vec![blocker]);
+        for (request, expected) in [
+            ("alarm:NONE", alarms),
+            ("alarm:NOSPACE", alarms),
+            ("alarm:CORRUPT", ""),
+            ("action:DEACTIVATE", ""),
+        ] {
+            api.expect(&format!("Maintenance/Alarm {request}"), expected).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_overloaded_node_responds_with_429_over_http_and_the_gateway() {
+    let api = Client::new();
+    api.script.fail_with(RequestError::Overloaded { what: "max-pending-requests", limit: 1 });
+    for request in ["PUT /v1/kv/a value", r#"POST /v3/kv/put {"key":"YQ=="}"#] {
+        assert_eq!(api.open(request).await.http_status(), 429, "{request}");
+    }
 }

@@ -90,6 +90,10 @@ impl Client {
 }
 
 impl Exchange {
+    pub(super) fn http_status(&self) -> u16 {
+        self.served.response.status().as_u16()
+    }
+
     /// Sends another message on a client stream.
     pub(super) fn send(&self, text: &str) {
         self.requests.as_ref().unwrap().send(Ok(frame(self.method.as_ref().unwrap(), text))).unwrap();
