@@ -18,6 +18,7 @@ use lograft::proto::etcd::etcdserverpb::{self as pb, compare, request_op, respon
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Streaming;
+use tonic::codegen::http::uri::PathAndQuery;
 
 use crate::support::Node;
 use crate::support::etcd::Etcd;
@@ -156,7 +157,8 @@ pub(crate) async fn txns(endpoint: &str, clients: usize, duration: Duration) -> 
             for index in (0..own.len()).cycle().take_while(|_| started.elapsed() < duration) {
                 let object = &mut own[index];
                 let (txn, sent) = (update(&object.key, object.mod_revision), Instant::now());
-                match etcd.txn(txn).await {
+                let path = PathAndQuery::from_static("/etcdserverpb.KV/Txn");
+                match etcd.0.call_path::<pb::TxnResponse>(path, txn).await {
                     Ok(response) if response.succeeded => {
                         tally.record(1, sent.elapsed());
                         object.mod_revision = response.header.expect("a header").revision;

@@ -22,10 +22,6 @@ impl Etcd {
     pub(crate) async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
         self.0.call_path(PathAndQuery::from_static("/etcdserverpb.KV/Range"), request).await.map_err(failed)
     }
-
-    pub(crate) async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        self.0.call_path(PathAndQuery::from_static("/etcdserverpb.KV/Txn"), request).await
-    }
 }
 
 fn failed(status: Status) -> Error {
