@@ -117,7 +117,7 @@ pub trait Os: Clone + Debug + Send + Sync + 'static {
     /// Fails on any I/O error (see [`is_disk_full`]), and then leaves no file under that name.
     fn prepare(&self, path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()>;
 
-    /// Maps a prepared segment.
+    /// Maps a prepared segment. Allocates its space first, if it is a sparse copy.
     ///
     /// # Errors
     /// Fails on any I/O error.

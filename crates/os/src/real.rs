@@ -26,6 +26,9 @@ const FREE_BURST_BYTES: u64 = 4 << 20;
 /// The pause after each piece.
 const FREE_PAUSE: Duration = Duration::from_millis(10);
 
+/// The unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
+
 /// The [`Os`] implementation for the real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealOs;
@@ -109,6 +112,9 @@ impl Os for RealOs {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         hold(&file)?;
         let metadata = file.metadata()?;
+        if metadata.blocks() * STAT_BLOCK_BYTES < metadata.len() {
+            fill_holes(&file, metadata.len())?;
+        }
         let id = (metadata.dev(), metadata.ino());
         Ok(RealSegment { file: MappedFile::new(file)?, path: path.to_owned(), id })
     }
@@ -248,6 +254,22 @@ fn allocate(path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
         Err(error) => return Err(error.into()),
     }
     file.write_all_at(header, 0)?;
+    file.sync_all()
+}
+
+/// Allocates the holes of a sparse file, such as a segment that was copied with `cp` or `rsync --sparse`.
+fn fill_holes(file: &File, size_bytes: u64) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::empty(), 0, size_bytes) {
+        Err(Errno::OPNOTSUPP) => {}
+        allocated => return Ok(allocated?),
+    }
+    let mut page = [0; PAGE_BYTES];
+    for offset in (0..size_bytes).step_by(PAGE_BYTES) {
+        let count = file.read_at(&mut page, offset)?;
+        if page[..count].iter().all(|byte| *byte == 0) {
+            file.write_all_at(&page[..count], offset)?;
+        }
+    }
     file.sync_all()
 }
 

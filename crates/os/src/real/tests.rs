@@ -206,3 +206,14 @@ fn writing_ahead_changes_no_byte_and_stops_at_the_end_of_the_segment() {
         assert!(fs::read(&path).unwrap() == expected, "after a write at offset {offset}");
     }
 }
+
+#[test]
+fn a_sparse_segment_is_allocated_when_it_is_mapped() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("sparse");
+    fs::write(&path, "header").unwrap();
+    OpenOptions::new().write(true).open(&path).unwrap().set_len(1 << 20).unwrap();
+    RealOs.map(&path).unwrap();
+    assert!(fs::metadata(&path).unwrap().blocks() * STAT_BLOCK_BYTES >= 1 << 20);
+    assert!(fs::read(&path).unwrap().starts_with(b"header\0"));
+}
