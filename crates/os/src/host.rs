@@ -69,6 +69,7 @@ macro_rules! shared {
             fn map(&self, path: &Path) -> io::Result<Box<dyn Segment>>;
             fn create(&self, path: &Path) -> io::Result<Box<dyn Output>>;
             fn open(&self, path: &Path) -> io::Result<Box<dyn ReadFile>>;
+            fn open_uncached(&self, path: &Path) -> io::Result<Box<dyn ReadFile>>;
         }
 
         impl<O: Os> DynOs for O {
@@ -86,6 +87,10 @@ macro_rules! shared {
 
             fn open(&self, path: &Path) -> io::Result<Box<dyn ReadFile>> {
                 Ok(Box::new(Os::open(self, path)?))
+            }
+
+            fn open_uncached(&self, path: &Path) -> io::Result<Box<dyn ReadFile>> {
+                Ok(Box::new(Os::open_uncached(self, path)?))
             }
         }
 
@@ -108,6 +113,10 @@ macro_rules! shared {
 
             fn open(&self, path: &Path) -> io::Result<Box<dyn ReadFile>> {
                 Self::call(|os| os.open(path))
+            }
+
+            fn open_uncached(&self, path: &Path) -> io::Result<Box<dyn ReadFile>> {
+                Self::call(|os| os.open_uncached(path))
             }
         }
     };

@@ -65,6 +65,16 @@ pub fn is_out_of_resources(error: &io::Error) -> bool {
     })
 }
 
+/// Whether a read has failed because the data is lost: a sector is bad, a checksum of the file system does not match,
+/// or the file is too short.
+pub fn is_unreadable(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    error.kind() == io::ErrorKind::UnexpectedEof
+        || Errno::from_io_error(error).is_some_and(|errno| {
+            [Errno::IO, Errno::BADMSG, Errno::NODATA, Errno::ILSEQ, Errno::UCLEAN].contains(&errno)
+        })
+}
+
 /// A guard that releases a file lock when dropped.
 pub type Lock = Box<dyn Resource>;
 
@@ -146,6 +156,13 @@ pub trait Os: Clone + Debug + Send + Sync + 'static {
     /// # Errors
     /// Fails on any I/O error.
     fn open(&self, path: &Path) -> io::Result<Self::File>;
+
+    /// Opens a file for reads that bypass the page cache, and so show what the disk holds. Only flushed bytes are
+    /// certain to be there.
+    ///
+    /// # Errors
+    /// Fails on any I/O error.
+    fn open_uncached(&self, path: &Path) -> io::Result<Self::File>;
 
     /// Writes a small file: its contents are durable on return, its name is not.
     ///

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use rustix::fs::{
-    Access, Advice, AtFlags, CWD, FallocateFlags, IFlags, StatxFlags, access, fadvise, fallocate,
-    ioctl_getflags, ioctl_setflags, makedev, statvfs, statx,
+    Access, Advice, AtFlags, CWD, FallocateFlags, IFlags, OFlags, StatxFlags, access, fadvise, fallocate,
+    fcntl_setfl, ioctl_getflags, ioctl_setflags, makedev, statvfs, statx,
 };
 use rustix::io::Errno;
 
@@ -44,7 +44,15 @@ pub struct RealSegment {
 
 /// A file open for reading.
 #[derive(Debug)]
-pub struct RealFile(File);
+pub struct RealFile(File, Caching);
+
+/// How reads treat the page cache.
+#[derive(Clone, Copy, Debug)]
+enum Caching {
+    Cached,
+    /// The file is open with `O_DIRECT`, so reads must be aligned.
+    Direct,
+}
 
 /// An append-only file on the real file system.
 #[derive(Debug)]
@@ -137,7 +145,17 @@ impl Os for RealOs {
     fn open(&self, path: &Path) -> io::Result<RealFile> {
         let file = File::open(path)?;
         hold(&file)?;
-        Ok(RealFile(file))
+        Ok(RealFile(file, Caching::Cached))
+    }
+
+    fn open_uncached(&self, path: &Path) -> io::Result<RealFile> {
+        let RealFile(file, _) = self.open(path)?;
+        if fcntl_setfl(&file, OFlags::DIRECT).is_ok() {
+            return Ok(RealFile(file, Caching::Direct));
+        }
+        // Without direct I/O, evict what can be evicted: the pages that are clean and not mapped.
+        fadvise(&file, 0, None, Advice::DontNeed)?;
+        Ok(RealFile(file, Caching::Cached))
     }
 
     fn write_file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -284,6 +302,25 @@ fn write_zeros(file: &File, size_bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// Fills `buffer` from a file that is open with `O_DIRECT`, through an aligned buffer of whole pages.
+fn read_direct(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+    let skipped = (offset % PAGE_BYTES as u64) as usize;
+    let (start, needed) = (offset - skipped as u64, skipped + buffer.len());
+    let mut memory = vec![0; needed.next_multiple_of(PAGE_BYTES) + PAGE_BYTES];
+    let padding = memory.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
+    let pages = &mut memory[padding..][..needed.next_multiple_of(PAGE_BYTES)];
+    let mut filled = 0;
+    while filled < needed {
+        let count = file.read_at(&mut pages[filled..], start + filled as u64)?;
+        filled += count;
+        if filled < needed && (count == 0 || !count.is_multiple_of(PAGE_BYTES)) {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    buffer.copy_from_slice(&pages[skipped..needed]);
+    Ok(())
+}
+
 impl RealSegment {
     /// Checks that a restart would find this segment: the data directory may have been removed or replaced. A directory
     /// that was only moved passes, because it still receives the writes and can be moved back.
@@ -334,7 +371,10 @@ impl ReadFile for RealFile {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.0.read_exact_at(buffer, offset)
+        match self.1 {
+            Caching::Cached => self.0.read_exact_at(buffer, offset),
+            Caching::Direct => read_direct(&self.0, offset, buffer),
+        }
     }
 
     fn sync_and_drop_cache(&self) -> io::Result<()> {

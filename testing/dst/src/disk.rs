@@ -172,6 +172,10 @@ impl Os for Disks {
         Ok(self.slow(self.for_path(path).open(path)?))
     }
 
+    fn open_uncached(&self, path: &Path) -> io::Result<Self::File> {
+        Ok(self.slow(self.for_path(path).open_uncached(path)?))
+    }
+
     fn write_file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.wait_for_flush();
         self.for_path(path).write_file(path, bytes)

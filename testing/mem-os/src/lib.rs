@@ -445,7 +445,11 @@ impl Os for MemOs {
         disk.check_opening()?;
         let file = disk.find(path)?;
         drop(disk);
-        Ok(MemFile { os: self.clone(), file })
+        Ok(MemFile { os: self.clone(), file, is_cached: true })
+    }
+
+    fn open_uncached(&self, path: &Path) -> io::Result<MemFile> {
+        Ok(MemFile { is_cached: false, ..self.open(path)? })
     }
 
     fn write_file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -566,6 +570,7 @@ impl Output for MemOutput {
 pub struct MemFile {
     os: MemOs,
     file: usize,
+    is_cached: bool,
 }
 
 impl ReadFile for MemFile {
@@ -576,7 +581,8 @@ impl ReadFile for MemFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let mut disk = self.os.lock();
         disk.count(|counts| &mut counts.reads)?;
-        let bytes = &disk.files[self.file].cached;
+        let Contents { cached, durable, .. } = &disk.files[self.file];
+        let bytes = if self.is_cached { cached } else { durable };
         let source = usize::try_from(offset)
             .ok()
             .and_then(|start| bytes.get(start..start.checked_add(buffer.len())?))

@@ -217,3 +217,20 @@ fn a_sparse_segment_is_allocated_when_it_is_mapped() {
     assert!(fs::metadata(&path).unwrap().blocks() * STAT_BLOCK_BYTES >= 1 << 20);
     assert!(fs::read(&path).unwrap().starts_with(b"header\0"));
 }
+
+#[test]
+fn uncached_reads_need_no_alignment_and_fail_past_the_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
+    let bytes: Vec<u8> = (0..=250).cycle().take(10_000).collect();
+    RealOs.write_file(&path, &bytes).unwrap();
+    let file = RealOs.open_uncached(&path).unwrap();
+    for range in [0..10_000, 1..2, 4095..4097, 8192..10_000, 9_999..10_000] {
+        let mut read = vec![0; range.len()];
+        file.read_at(range.start as u64, &mut read).unwrap();
+        assert_eq!(read, bytes[range]);
+    }
+    for offset in [9_999, 12_288] {
+        assert_eq!(file.read_at(offset, &mut [0; 2]).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    }
+}
