@@ -128,7 +128,7 @@ async fn missing_log_files_are_reported() {
     assert_eq!((code, output.as_str()), (1, ""), "{errors}");
     assert!(errors.contains("created earlier") && errors.contains(&directory), "{errors}");
 
-    fs::remove_file(node.data_dir.join("log.started")).expect("the marker file exists");
+    fs::remove_file(node.data_dir.join("log.summary")).expect("the marker file exists");
     let (code, output, errors) = run(&["log", &directory]);
     assert_eq!((code, output.as_str()), (1, ""), "{errors}");
     assert!(errors.contains("holds no log") && errors.contains(&directory), "{errors}");

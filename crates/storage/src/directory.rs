@@ -4,7 +4,7 @@
 //! LOCK                   locked as long as a process uses the directory
 //! meta.json              format version, cluster, node, incarnation, members as configured at the first start
 //! 000000000000002a.db    a snapshot, named after its last included index
-//! log.started            marks that the log was created
+//! log.summary            the term, the vote and the ids of the entries, apart from the log
 //! 0000000000000001.log   the segments of the log
 //! restore.started        marks a restore that has not written meta.json yet
 //! ```
@@ -22,9 +22,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::recovery::STARTED_FILE;
 use super::segment::{FORMAT_VERSION, segment_id};
 use super::snapshot::{SnapshotId, is_temporary, snapshot_index, snapshot_path};
+use super::summary::SUMMARY_FILE;
 use lograft_os::{HostOs, Lock, Os};
 use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 
@@ -378,7 +378,7 @@ impl Directory {
 
     /// Whether the log in this data directory was created, so that the node may have voted or acknowledged entries.
     pub fn is_begun(path: &Path) -> bool {
-        HostOs.exists(&path.join(STARTED_FILE))
+        HostOs.exists(&path.join(SUMMARY_FILE))
     }
 
     /// Checks that the log still exists if it was ever created. Only a restore leaves a snapshot without a log.
@@ -392,7 +392,7 @@ impl Directory {
         let names =
             names.map_err(|source| DirectoryError::Io { action: "list", path: path.clone(), source })?;
         let newest = names.iter().filter_map(|name| snapshot_index(name)).max();
-        // A crash right after the log was created may leave segments without the `log.started` marker.
+        // A crash right after the log was created may leave segments without a summary.
         let has_segments = names.iter().any(|name| segment_id(name).is_some());
         if !has_segments && (meta.has_log || newest.is_some() && meta.restored_from.is_none()) {
             let file = newest.map(|index| snapshot_path(&path, index));
@@ -488,7 +488,7 @@ fn check_content(path: &Path) -> Result<(), DirectoryError> {
     if names.iter().any(|name| name == META_FILE) {
         return Ok(());
     }
-    let is_data = |name: &String| segment_id(name).is_some() || name == STARTED_FILE;
+    let is_data = |name: &String| segment_id(name).is_some() || name == SUMMARY_FILE;
     if names.iter().any(is_data) {
         return Err(DirectoryError::MetaLost { path: path.to_owned() });
     }

@@ -28,6 +28,7 @@ mod recovery;
 mod segment;
 pub mod snapshot;
 mod state;
+mod summary;
 #[cfg(any(test, fuzzing))]
 mod testing;
 mod writer;
@@ -40,4 +41,5 @@ pub use reader::LogReader;
 pub use record::{RecordKind, record_size_bytes};
 pub use recovery::Repair;
 pub use segment::{FORMAT_VERSION, Preparation, PreparedSegment};
+pub use summary::Summary;
 pub use writer::{LogFailure, LogReport, LogThread};

@@ -22,7 +22,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -34,9 +34,10 @@ use super::record::{
 };
 use super::recovery::{Repair, SealedSegment};
 use super::segment::{
-    FIRST_RECORD, MAX_SEGMENT_BYTES, Preparation, PreparedSegment, SegmentHeader, SegmentSize,
+    FIRST_RECORD, MAX_SEGMENT_BYTES, Preparation, PreparedSegment, SegmentHeader, SegmentSize, segment_path,
 };
 use super::state::{State, plausible};
+use super::summary::{Position, SummaryFile, summary_path};
 use lograft_os::threads::{RwLock, RwLockWriteGuard};
 use lograft_os::{Os, Segment, is_disk_full, is_forbidden};
 use lograft_types::{
@@ -129,6 +130,8 @@ pub struct Log<O: Os> {
     index: Arc<RwLock<Index<O::File>>>,
     active: ActiveSegment<O>,
     prepared: Vec<PreparedSegment<O>>,
+    /// `None` only while the log is being opened.
+    summary: Option<SummaryFile<O>>,
     /// The size class of the segment preparation in progress, if any.
     preparing: Option<SegmentSize>,
     /// The credit that an entry waits for; 0 if none does.
@@ -244,24 +247,37 @@ impl<O: Os> Log<O> {
     /// # Errors
     /// Fails on an I/O error, which closes the log because the state on disk is unknown.
     pub fn flush(&mut self) -> Result<WriteSeq, LogError> {
+        self.flush_segment()?;
+        let end = self.durable_end();
+        let recorded = self.summary.as_mut().map_or(Ok(()), |summary| summary.record(&self.state, end));
+        recorded.map_err(|source| self.poison("flush", summary_path(&self.dir), source))?;
+        Ok(self.written)
+    }
+
+    fn durable_end(&self) -> Position {
+        Position { segment: self.active.header.id, offset: self.active.durable }
+    }
+
+    fn flush_segment(&mut self) -> Result<(), LogError> {
         self.check_open()?;
         if self.active.durable < self.active.tail {
             let flushed = self.active.segment.flush();
             self.poison_on("flush", flushed)?;
             self.active.durable = self.active.tail;
         }
-        Ok(self.written)
+        Ok(())
     }
 
     /// Flushes, then writes and flushes a sync marker, which proves that everything before it was durable. Writes no
-    /// marker if it would record nothing new, or if only the reserve is left.
+    /// marker if it would record nothing new, or if only the reserve is left. Also flushes the summary.
     ///
     /// # Errors
     /// Fails on an I/O error, like [`Self::flush`].
     pub fn write_sync_marker(&mut self) -> Result<(), LogError> {
         self.flush_with_marker()?;
         self.flush()?;
-        Ok(())
+        let flushed = self.summary.as_mut().map_or(Ok(()), SummaryFile::flush);
+        flushed.map_err(|source| self.poison("flush", summary_path(&self.dir), source))
     }
 
     /// Flushes, then appends a sync marker like [`Self::write_sync_marker`], but leaves the marker to the next flush. A
@@ -579,7 +595,7 @@ impl<O: Os> Log<O> {
             let next = LogIndex::new(self.active.header.id + 1);
             self.put_here(RecordKind::SegmentEnd, next, Term::ZERO, &[])?;
         }
-        self.flush()?;
+        self.flush_segment()?;
         mark!(SegmentRolled);
         let PreparedSegment { header, segment, file } = self.prepared.remove(0);
         let before = std::mem::replace(&mut self.active, ActiveSegment::fresh(header, segment));
@@ -611,12 +627,13 @@ impl<O: Os> Log<O> {
 
     /// Closes the log if `outcome` is an I/O error.
     fn poison_on(&mut self, action: &'static str, outcome: io::Result<()>) -> Result<(), LogError> {
-        outcome.map_err(|source| {
-            let path = super::segment::segment_path(&self.dir, self.active.header.id);
-            let error = LogError::Io { action, path, source };
-            self.poisoned = Some(error.to_string());
-            error
-        })
+        outcome.map_err(|source| self.poison(action, segment_path(&self.dir, self.active.header.id), source))
+    }
+
+    fn poison(&mut self, action: &'static str, path: PathBuf, source: io::Error) -> LogError {
+        let error = LogError::Io { action, path, source };
+        self.poisoned = Some(error.to_string());
+        error
     }
 }
 
@@ -659,11 +676,6 @@ impl LogOptions {
         };
         Err(LogError::Options { min, max, reserve, reason })
     }
-}
-
-/// The path of the marker file that records the log's creation.
-fn started_file(dir: &Path) -> PathBuf {
-    dir.join(super::recovery::STARTED_FILE)
 }
 
 #[cfg(test)]

@@ -240,11 +240,11 @@ pub(super) fn decode_hard_state(record: &Record<'_>) -> Option<HardState> {
     Some(HardState { term: record.term, vote: vote_from_number(u64::from_le_bytes(bytes)) })
 }
 
-fn vote_number(vote: Option<NodeId>) -> u64 {
+pub(super) fn vote_number(vote: Option<NodeId>) -> u64 {
     vote.map_or(0, NodeId::get)
 }
 
-fn vote_from_number(number: u64) -> Option<NodeId> {
+pub(super) fn vote_from_number(number: u64) -> Option<NodeId> {
     (number != 0).then_some(NodeId::new(number))
 }
 

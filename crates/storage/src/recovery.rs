@@ -6,7 +6,8 @@
 //! 2. The segments must be consecutive and intact, and belong to this node. The oldest may have been compacted.
 //! 3. The started segments are read in order, each record checked against those before it. The start records of all
 //!    segments are read first, because they decide how the end of an earlier segment is classified.
-//! 4. Where reading stops, the table decides: continue, end the log, truncate, or refuse to start.
+//! 4. Where reading stops, the table decides: continue, end the log, truncate, or report corruption. The log
+//!    must reach at least as far as its [summary](crate::summary).
 //! 5. The entries are reconciled with the snapshot ([`fit`]): there must be no gap between them. If any step rejects
 //!    the log, nothing is changed.
 //!
@@ -29,6 +30,7 @@ use super::segment::{
     FIRST_RECORD, FORMAT_VERSION, HeaderDefect, MAX_SEGMENT_BYTES, SegmentHeader, segment_id, segment_path,
 };
 use super::state::{LogChange, State};
+use super::summary::{Copies, Position, summary_path};
 use lograft_os::{Os, PAGE_BYTES, ReadFile};
 use lograft_types::{Entry, EntryId, EntryMeta, Identity, LogIndex, mark};
 
@@ -36,9 +38,6 @@ mod fit;
 mod table;
 
 use table::{Begin, Decision, Next, Role, Stop};
-
-/// The marker file for the log's creation: if it exists and there are no segments, they were lost.
-pub(super) const STARTED_FILE: &str = "log.started";
 
 /// A torn write at the end of the log that recovery truncates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +68,7 @@ pub(super) struct Scan<F> {
     pub(super) recorded_committed: LogIndex,
     /// Whether a snapshot install was interrupted, so that all log entries must be dropped.
     pub(super) is_superseded: bool,
+    pub(super) summaries: Copies,
 }
 
 /// A segment that is no longer written.
@@ -101,6 +101,7 @@ impl<F> Default for Scan<F> {
             sealed: Vec::new(),
             recorded_committed: LogIndex::ZERO,
             is_superseded: false,
+            summaries: Copies::default(),
         }
     }
 }
@@ -129,6 +130,10 @@ const HEAD_BYTES: u64 = FIRST_RECORD + record_size_bytes(START_PAYLOAD_BYTES);
 
 /// Flushes the segments in `dir`, drops their cached pages, and starts read-ahead.
 pub(super) fn refresh<O: Os>(os: &O, dir: &Path) -> Result<(), LogError> {
+    let path = summary_path(dir);
+    if os.exists(&path) {
+        os.open(&path).and_then(|file| file.sync_and_drop_cache()).map_err(LogError::io("flush", &path))?;
+    }
     let ids = segments_in(os, dir)?;
     let newest = *ids.end();
     for id in ids {
@@ -176,18 +181,25 @@ pub(super) fn examine<O: Os>(
     }
     let first = probes.first().map_or(1, |probe| probe.header.id);
     // A log begins with segment 1. If the first one left has a higher number, earlier ones were removed.
-    if found.tail.is_none() && (first > 1 || was_started(os, dir)?) {
+    if found.tail.is_none() && (first > 1 || os.exists(&summary_path(dir))) {
         let reason = "the log was created earlier, but all segments that were in use are missing";
         return Err(corrupt(segment_path(dir, first), 0, LogIndex::ZERO, reason));
+    }
+    found.summaries = Copies::read(dir, identity, |path| os.open(path))?;
+    if let Some((tail, summary)) = found.tail.as_ref().zip(found.summaries.newest())
+        && (Position { segment: tail.header.id, offset: tail.offset }) < summary.end
+    {
+        let reason = "records are lost that the log's summary proves durable, so this is not a torn write";
+        return Err(corrupt(
+            segment_path(dir, tail.header.id),
+            tail.offset,
+            found.state.last().index,
+            reason,
+        ));
     }
     found.recorded_committed = found.state.committed;
     fit::fit(&mut found, dir, snapshot)?;
     Ok(found)
-}
-
-fn was_started<O: Os>(os: &O, dir: &Path) -> Result<bool, LogError> {
-    let names = os.list(dir).map_err(LogError::io("list", dir))?;
-    Ok(names.iter().any(|name| name == STARTED_FILE))
 }
 
 /// The ids of the segments. They are numbered without a gap: only the oldest ones are ever removed.

@@ -14,7 +14,7 @@ use super::record::{u32_at, u64_at};
 /// The offset of a segment's first record.
 pub(super) const FIRST_RECORD: u64 = PAGE_BYTES as u64;
 /// The version of the data directory's format. This program reads and writes no other.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
 /// The largest segment: offsets have 32 bits in memory, and a reader may have to hold a whole segment.
 pub(super) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
@@ -44,14 +44,9 @@ pub(super) enum HeaderDefect {
 }
 
 impl SegmentHeader {
-    /// The header of a new segment. The seed depends only on the node's identity and `id`, so that a run can
-    /// be repeated.
+    /// The header of a new segment.
     pub(super) fn new(identity: Identity, id: u64, size_bytes: u64) -> Self {
-        let mut bytes = [0; 24];
-        bytes[0..8].copy_from_slice(&identity.cluster.get().to_le_bytes());
-        bytes[8..16].copy_from_slice(&identity.node.get().to_le_bytes());
-        bytes[16..24].copy_from_slice(&id.to_le_bytes());
-        Self { identity, id, size_bytes, seed: crc32c::crc32c(&bytes) }
+        Self { identity, id, size_bytes, seed: seed(identity, id) }
     }
 
     pub(super) fn encode(&self) -> [u8; HEADER_BYTES] {
@@ -90,6 +85,11 @@ impl SegmentHeader {
             seed: u32_at(bytes, 12),
         })
     }
+}
+
+/// The seed of a segment's checksums. It can be derived again if the segment's header is corrupt.
+pub(super) fn seed(identity: Identity, id: u64) -> u32 {
+    crc32c::crc32c([identity.cluster.get(), identity.node.get(), id].map(u64::to_le_bytes).as_flattened())
 }
 
 /// The path of the segment with this id.

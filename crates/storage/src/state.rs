@@ -70,6 +70,12 @@ impl State {
         Some(self.runs[runs - 1].term)
     }
 
+    /// The lowest known entry of each term, beginning with the log start.
+    pub(super) fn terms(&self) -> impl Iterator<Item = EntryId> {
+        let start = self.start.term.map(|term| EntryId::new(term, self.start.index));
+        start.into_iter().chain(self.runs.iter().copied())
+    }
+
     /// Checks that an entry with this id may be put into the log.
     pub(super) fn check_entry(&self, id: EntryId) -> Result<(), String> {
         let start = self.start;

@@ -174,7 +174,7 @@ mod tests {
 
     /// Creates the marker file that a node writes on its first start.
     fn begin(node: &NodePlan) {
-        std::fs::write(node.data_dir.join("log.started"), "").unwrap();
+        std::fs::write(node.data_dir.join("log.summary"), "").unwrap();
     }
 
     #[track_caller]

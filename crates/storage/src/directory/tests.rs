@@ -139,7 +139,7 @@ fn newer_broken_and_missing_meta_files_give_distinct_errors() {
     fs::write(&path, "{\"format_version\": 99, \"shape\": \"unknown\"}").unwrap();
     assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::NewerFormat { found: 99, .. })));
     let huge = vec![b' '; 2 << 20];
-    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 5}", b"\xff\xfe", &huge] {
+    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 6}", b"\xff\xfe", &huge] {
         fs::write(&path, broken).unwrap();
         assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::BrokenMeta { .. })));
     }
@@ -193,7 +193,7 @@ fn the_log_opens_within_the_data_directory() {
     drop(directory);
     let directory = Directory::open(&path).unwrap();
     drop(Log::open(HostOs, directory.path(), meta().identity(), options, EntryId::ORIGIN).unwrap());
-    for name in ["0000000000000001.log", "log.started", "meta.json", "LOCK"] {
+    for name in ["0000000000000001.log", "log.summary", "meta.json", "LOCK"] {
         assert_eq!(mode(&path.join(name)), 0o600, "{name}");
     }
 }
@@ -290,7 +290,7 @@ fn a_restore_requires_an_empty_directory() {
     let open = Directory::open_for_restore(&path).unwrap();
     assert!(matches!(Directory::open_for_restore(&path), Err(DirectoryError::InUse { .. })));
     drop(open);
-    for name in ["0000000000000001.log", "log.started", "notes"] {
+    for name in ["0000000000000001.log", "log.summary", "notes"] {
         fs::write(path.join(name), "").unwrap();
         let refused = Directory::open_for_restore(&path).unwrap_err();
         assert!(matches!(&refused, DirectoryError::NotEmpty { found, .. } if found == name), "{refused}");
@@ -339,6 +339,6 @@ fn a_directory_without_its_log_is_refused_unless_the_log_was_never_begun() {
     directory.log_begun().unwrap();
     let lost = directory.check_log().unwrap_err();
     assert!(matches!(lost, DirectoryError::LogLost { .. }), "{lost}");
-    fs::write(dir.path().join(STARTED_FILE), "").unwrap();
+    fs::write(dir.path().join(SUMMARY_FILE), "").unwrap();
     directory.check_log().unwrap();
 }

@@ -8,15 +8,14 @@ use lograft_os::threads::RwLock;
 use lograft_os::{Os, ReadFile, Segment};
 use lograft_types::{EntryId, HardState, Identity, WriteSeq, mark};
 
-use super::{
-    ActiveSegment, HARD_STATE_BYTES, Log, LogOptions, RESET_BYTES, RecoveredLog, SegmentHeader, started_file,
-};
+use super::{ActiveSegment, HARD_STATE_BYTES, Log, LogOptions, RESET_BYTES, RecoveredLog, SegmentHeader};
 use crate::error::LogError;
 use crate::reader::Index;
 use crate::record::RecordKind;
 use crate::recovery::{self, Repair, Scan, Tail, ZEROS};
 use crate::segment::{Preparation, PreparedSegment, SegmentSize, is_temporary, segment_path};
 use crate::state::State;
+use crate::summary::{Copies, SummaryFile, summary_path};
 
 impl<O: Os> Log<O> {
     /// Flushes the log in `dir` and drops its cached pages, so that later reads come from the disk. Also starts
@@ -55,7 +54,6 @@ impl<O: Os> Log<O> {
         let mut found = recovery::examine(&os, &dir, identity, snapshot)?;
         let dir = dir.as_path();
         let names = os.list(dir).map_err(LogError::io("list", dir))?;
-        let was_started = names.iter().any(|name| name == recovery::STARTED_FILE);
         for name in names.iter().filter(|name| is_temporary(name)) {
             mark!(UnfinishedSegment);
             os.remove(&dir.join(name)).map_err(LogError::io("remove", dir.join(name)))?;
@@ -64,6 +62,7 @@ impl<O: Os> Log<O> {
         let entries = std::mem::take(&mut found.entries);
         let replay = std::mem::take(&mut found.replay);
         let is_superseded = found.is_superseded;
+        let summaries = std::mem::take(&mut found.summaries);
         let (mut log, repaired) = match found.tail.clone() {
             Some(tail) => Self::resume(os, dir, identity, options, found, tail)?,
             None => Self::begin(os, dir, identity, options, &found)?,
@@ -86,12 +85,20 @@ impl<O: Os> Log<O> {
             next_write: WriteSeq::ZERO.next(),
             repaired,
         };
-        if !was_started {
-            let path = started_file(dir);
-            log.os.write_file_atomically(&path, b"").map_err(LogError::io("write", path))?;
+        if !summaries.are_intact() && log.os.exists(&summary_path(dir)) {
+            tracing::warn!(dir = %dir.display(), "a copy of the log's summary is torn or corrupt; rewriting it");
         }
+        log.open_summary(&summaries)?;
         log.write_sync_marker()?;
         Ok((log, recovered))
+    }
+
+    /// Opens the summary file, or replaces it unless `found` was read from it. The log must be flushed.
+    fn open_summary(&mut self, found: &Copies) -> Result<(), LogError> {
+        let opened =
+            SummaryFile::open(&self.os, &self.dir, self.identity, found, (&self.state, self.durable_end()));
+        self.summary = Some(opened.map_err(LogError::io("write", summary_path(&self.dir)))?);
+        Ok(())
     }
 
     /// Continues the log that recovery found.
@@ -188,6 +195,7 @@ impl<O: Os> Log<O> {
             index: Arc::new(RwLock::new(index)),
             active,
             prepared,
+            summary: None,
             preparing: None,
             wanted_bytes: 0,
             denials: 0,

@@ -2,11 +2,10 @@
 //! read.
 //!
 //! The question is always whether the bytes were once durable. If a later record proves that, their loss is
-//! corruption, and the node refuses to start. Otherwise a power failure during a write explains them, and data that was
+//! corruption, and the log is refused. Otherwise a power failure during a write explains them, and data that was
 //! never durable was never acknowledged.
 //!
-//! Caveat: nothing proves the last flush before a power failure unless a sync marker follows it. A bit flip in it
-//! is taken for a torn write; the node reports the cut.
+//! The log's summary is a second proof, which recovery checks afterwards. A refused log is then repaired.
 
 /// How the reading of a started segment ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,16 +8,18 @@ use crate::segment::segment_path;
 use crate::testing::{IDENTITY, dir, entries, entry, hard_state, open, try_open, write};
 use crate::{Log, RecoveredLog};
 
-/// A log of two segments, with its tail proved by a sync marker.
+/// A log of two segments, with its tail proved by a sync marker. The summary is older, and proves nothing.
 fn two_segments(letter: u8) -> MemOs {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
+    let summary = os.contents(&summary_path(dir())).unwrap();
     for seq in 1..=14 {
         let entry = entry(seq, 1, &[letter; 500]);
         log.append_write(&write(seq, None, vec![entry])).unwrap();
         log.flush().unwrap();
     }
     log.write_sync_marker().unwrap();
+    os.put(&summary_path(dir()), summary);
     os
 }
 
@@ -68,7 +70,7 @@ fn each_segment_is_read_once() {
     let read = |os: &MemOs| {
         let before = os.counts().bytes_read;
         examine(os, dir(), IDENTITY, EntryId::ORIGIN).unwrap();
-        os.counts().bytes_read - before
+        os.counts().bytes_read - before - os.contents(&summary_path(dir())).unwrap().len() as u64
     };
     let sizes: u64 = (1..=3).map(|id| os.contents(&path(id)).unwrap().len() as u64).sum();
     assert!((sizes..=sizes + 3 * HEAD_BYTES).contains(&read(&os)), "{} of {sizes}", read(&os));
@@ -114,8 +116,8 @@ fn a_started_log_with_only_a_prepared_segment_left_is_refused() {
         remove(&os, id);
     }
     assert!(refusal(&os).2.contains("all segments that were in use are missing"));
-    // Even without the `log.started` marker, the segment's number proves that there were earlier ones.
-    os.remove(&dir().join(STARTED_FILE)).unwrap();
+    // Even without the summary, the segment's number proves that there were earlier ones.
+    os.remove(&summary_path(dir())).unwrap();
     assert!(refusal(&os).2.contains("all segments that were in use are missing"));
 }
 

@@ -55,7 +55,7 @@ fn writes_that_arrive_during_a_flush_share_the_next_flush() {
     let report = wait_for(&reports, |_| true);
     // Even if a finished segment preparation woke the thread, it handles all writes in the same turn.
     assert_eq!(report.persisted, WriteSeq::new(20));
-    assert_eq!(os.counts().flushes, before + 1);
+    assert_eq!(os.counts().flushes, before + 2, "the segment, and the summary for the new term");
     drop(gate);
     thread.shutdown();
 }

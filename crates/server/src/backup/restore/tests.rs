@@ -147,7 +147,7 @@ fn a_corrupt_or_truncated_backup_is_refused_and_creates_no_directory() {
 fn a_directory_with_anything_in_it_is_refused_and_left_as_it_was() {
     let bench = Bench::new(3, 1);
     for (name, file) in
-        [("a", "notes.txt"), ("b", "meta.json"), ("c", "0000000000000001.log"), ("d", "log.started")]
+        [("a", "notes.txt"), ("b", "meta.json"), ("c", "0000000000000001.log"), ("d", "log.summary")]
     {
         let dir = bench.dir.path().join(name);
         fs::create_dir(&dir).unwrap();

@@ -156,7 +156,7 @@ fn an_unusable_directory_is_reported_although_its_files_are_intact() {
     }
     set(MemberState::Member, true);
     for name in HostOs.list(stopped.dir.path()).unwrap() {
-        if name.ends_with(".log") || name == "log.started" {
+        if name.ends_with(".log") || name == "log.summary" {
             fs::remove_file(stopped.dir.path().join(name)).unwrap();
         }
     }

@@ -262,8 +262,9 @@ fn markers_and_new_segments_record_the_commit_index_never_ahead_of_the_log() {
     log.write_sync_marker().unwrap();
     assert_eq!((recorded_commit(&os), log.is_unproved()), (6, false));
     // Opening the log writes no sync marker when there is nothing new to record.
+    let end = log.durable_end();
     let (log, recovered) = open(&os);
-    assert_eq!((recovered.committed.get(), os.counts().writes), (6, writes + 1));
+    assert_eq!((recovered.committed.get(), log.durable_end()), (6, end));
     drop(log);
     // A new segment records the commit index as of its beginning.
     let (mut log, _) = open(&os);
