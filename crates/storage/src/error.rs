@@ -165,6 +165,29 @@ pub enum ReadError {
 }
 
 impl LogError {
+    /// Whether durable data is corrupt or missing. If so, describes it without advice.
+    pub fn corruption(&self) -> Option<String> {
+        match self {
+            Self::Corrupt { file, offset, reason, .. } => {
+                Some(format!("{} at offset {offset}: {reason}", file.display()))
+            }
+            Self::Gap { log_start, snapshot, .. } => Some(format!(
+                "neither the log nor an intact snapshot has entries {} to {log_start}",
+                snapshot.next()
+            )),
+            Self::Io { action, source, .. } => {
+                (*action == "read" && lograft_os::is_unreadable(source)).then(|| self.to_string())
+            }
+            Self::Contradiction { .. }
+            | Self::Newer { .. }
+            | Self::Foreign { .. }
+            | Self::Options { .. }
+            | Self::NoSpace { .. }
+            | Self::OutOfOrder(_)
+            | Self::Poisoned(_) => None,
+        }
+    }
+
     /// Whether a flush found that the segment was removed or replaced: see [`lograft_os::Segment::flush`].
     pub(super) fn is_directory_lost(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StaleNetworkFileHandle)

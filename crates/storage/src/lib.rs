@@ -9,6 +9,7 @@
 //! - [`Os`] abstracts the operating system: everything above also runs on `MemOs`, an in-memory disk that
 //!   loses unflushed data at a power failure.
 //! - [`snapshot`] writes, reads and receives snapshots, each of which replaces the log up to its last entry.
+//! - [`Salvage`] is what remains of a corrupt log. Once it is complete again, [`Log::rewrite`] replaces the log.
 //! - [`inspect`] reads the records of a stopped node, corrupt or not.
 //!
 //! The order of calls: [`Directory::open`], [`Directory::initialize`] at the first start, [`Log::open`] with
@@ -18,6 +19,7 @@
 
 mod directory;
 mod error;
+mod evidence;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 pub mod inspect;
@@ -25,6 +27,7 @@ mod log;
 mod reader;
 mod record;
 mod recovery;
+mod salvage;
 mod segment;
 pub mod snapshot;
 mod state;
@@ -35,11 +38,13 @@ mod writer;
 
 pub use directory::{Directory, DirectoryError, MemberState, Meta};
 pub use error::{LogError, ReadError};
+pub use evidence::Evidence;
 pub use log::{Credit, FreshLog, Log, LogOptions, RecoveredLog, Removal};
 pub use lograft_os::{HostOs, Os, RealOs};
 pub use reader::LogReader;
 pub use record::{RecordKind, record_size_bytes};
 pub use recovery::Repair;
+pub use salvage::Salvage;
 pub use segment::{FORMAT_VERSION, Preparation, PreparedSegment};
 pub use summary::Summary;
 pub use writer::{LogFailure, LogReport, LogThread};

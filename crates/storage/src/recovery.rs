@@ -134,14 +134,14 @@ pub(super) fn refresh<O: Os>(os: &O, dir: &Path) -> Result<(), LogError> {
     if os.exists(&path) {
         os.open(&path).and_then(|file| file.sync_and_drop_cache()).map_err(LogError::io("flush", &path))?;
     }
-    let ids = segments_in(os, dir)?;
-    let newest = *ids.end();
+    let ids = segment_ids(os, dir)?;
+    let newest = ids.last().copied();
     for id in ids {
         let path = segment_path(dir, id);
         let file = os.open(&path).map_err(LogError::io("open", &path))?;
         file.sync_and_drop_cache().map_err(LogError::io("flush", &path))?;
         // The newest segment is usually only prepared, so it gets no read-ahead.
-        if id != newest {
+        if Some(id) != newest {
             file.read_ahead();
         }
     }
@@ -202,11 +202,17 @@ pub(super) fn examine<O: Os>(
     Ok(found)
 }
 
-/// The ids of the segments. They are numbered without a gap: only the oldest ones are ever removed.
-pub(super) fn segments_in<O: Os>(os: &O, dir: &Path) -> Result<RangeInclusive<u64>, LogError> {
+/// The ids in the names of the segment files, in order.
+pub(super) fn segment_ids<O: Os>(os: &O, dir: &Path) -> Result<Vec<u64>, LogError> {
     let names = os.list(dir).map_err(LogError::io("list", dir))?;
     let mut ids: Vec<u64> = names.iter().filter_map(|name| segment_id(name)).collect();
     ids.sort_unstable();
+    Ok(ids)
+}
+
+/// The ids of the segments. They are numbered without a gap: only the oldest ones are ever removed.
+pub(super) fn segments_in<O: Os>(os: &O, dir: &Path) -> Result<RangeInclusive<u64>, LogError> {
+    let ids = segment_ids(os, dir)?;
     let Some((&first, &last)) = ids.first().zip(ids.last()) else { return Ok(RangeInclusive::new(1, 0)) };
     match (first..=last).zip(ids).find(|(expected, id)| expected != id) {
         Some((missing, _)) => {
@@ -265,7 +271,7 @@ fn load_up_to<O: Os>(
     Ok(Image { path, file: Arc::new(file), header, bytes })
 }
 
-fn corrupt(file: PathBuf, offset: u64, index: LogIndex, reason: &str) -> LogError {
+pub(super) fn corrupt(file: PathBuf, offset: u64, index: LogIndex, reason: &str) -> LogError {
     LogError::Corrupt { file, offset, index, reason: reason.to_owned() }
 }
 

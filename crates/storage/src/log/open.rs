@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use lograft_os::threads::RwLock;
 use lograft_os::{Os, ReadFile, Segment};
-use lograft_types::{EntryId, HardState, Identity, WriteSeq, mark};
+use lograft_types::{EntryId, HardState, Identity, LogWrite, WriteSeq, mark};
 
 use super::{ActiveSegment, HARD_STATE_BYTES, Log, LogOptions, RESET_BYTES, RecoveredLog, SegmentHeader};
 use crate::error::LogError;
+use crate::evidence::Evidence;
 use crate::reader::Index;
 use crate::record::RecordKind;
 use crate::recovery::{self, Repair, Scan, Tail, ZEROS};
+use crate::salvage::Salvage;
 use crate::segment::{Preparation, PreparedSegment, SegmentSize, is_temporary, segment_path};
 use crate::state::State;
 use crate::summary::{Copies, SummaryFile, summary_path};
@@ -24,7 +26,7 @@ impl<O: Os> Log<O> {
     /// The directory must be locked for this process ([`super::super::Directory`]).
     ///
     /// # Errors
-    /// Fails with [`LogError::Corrupt`] if a segment is missing, or on any I/O error.
+    /// Fails on any I/O error.
     pub fn refresh(os: O, dir: &Path) -> Result<FreshLog<O>, LogError> {
         recovery::refresh(&os, dir)?;
         Ok(FreshLog { os, dir: dir.to_owned() })
@@ -42,6 +44,77 @@ impl<O: Os> Log<O> {
         snapshot: EntryId,
     ) -> Result<(Self, RecoveredLog), LogError> {
         Self::refresh(os, dir)?.open(identity, options, snapshot)
+    }
+
+    /// Replaces the log in `dir` by the entries of `salvage` that follow `log_start`, which must be complete and
+    /// consecutive. A durable snapshot must cover `log_start`.
+    ///
+    /// The ids of the new segments leave a gap after the old ones, which are removed last. So recovery refuses whatever
+    /// a crash leaves in between, and [`Salvage::read`] then finds the entries of both logs.
+    ///
+    /// # Errors
+    /// [`LogError::OutOfOrder`] if the entries do not form a log. Any I/O error.
+    pub fn rewrite(
+        os: &O,
+        dir: &Path,
+        identity: Identity,
+        options: LogOptions,
+        salvage: &Salvage,
+        log_start: EntryId,
+    ) -> Result<(), LogError> {
+        let (mut old, summary) = (recovery::segment_ids(os, dir)?, &salvage.summary);
+        let id = old.iter().copied().fold(summary.end.segment, u64::max).saturating_add(2);
+        if i32::try_from(id).is_err() {
+            return Err(recovery::corrupt(
+                segment_path(dir, id - 2),
+                0,
+                log_start.index,
+                "the segment id is too large",
+            ));
+        }
+        if old.is_empty() {
+            // All segments are lost, so a placeholder must make the gap.
+            let path = segment_path(dir, id - 2);
+            os.write_file(&path, &[]).and_then(|()| os.sync_dir(dir)).map_err(LogError::io("write", path))?;
+            old.push(id - 2);
+        }
+        let header = SegmentHeader::new(identity, id, options.min_segment_bytes);
+        let preparation =
+            Preparation { os: os.clone(), dir: dir.to_owned(), header, size: SegmentSize::Usual };
+        let PreparedSegment { header, segment, file } =
+            preparation.run().map_err(LogError::io("prepare", segment_path(dir, id)))?;
+        let (mut state, mut index) = (State::default(), Index::default());
+        state.hard_state = summary.hard_state;
+        if state.hard_state.term < log_start.term {
+            state.hard_state = HardState { term: log_start.term, vote: None };
+        }
+        state.reset(log_start);
+        index.reset(log_start.index);
+        let active = ActiveSegment::fresh(header, segment);
+        let mut log = Self::assemble(os.clone(), dir, identity, options, (state, index), active, Vec::new());
+        let entries =
+            salvage.entries.range(log_start.index.next()..).map(|(_, entry)| entry.clone()).collect();
+        let write = LogWrite {
+            seq: WriteSeq::ZERO.next(),
+            entries,
+            committed: summary.committed,
+            ..LogWrite::default()
+        };
+        log.start_segment(file, id - 1, 0)?;
+        if let Err(error) = log.append_write(&write) {
+            // Repeated attempts must not fill the disk. The first error is the one to report.
+            let _ = (id..=log.last_segment().id).try_for_each(|id| os.remove(&segment_path(dir, id)));
+            return Err(error);
+        }
+        log.write_sync_marker()?;
+        log.open_summary(&Copies::default())?;
+        for path in old.into_iter().map(|id| segment_path(dir, id)) {
+            let is_evidence = salvage.corrupt_segment.as_ref() == Some(&path);
+            let removed =
+                if is_evidence { Evidence::Segment.quarantine(os, dir, &path) } else { os.remove(&path) };
+            removed.map_err(LogError::io("remove", path))?;
+        }
+        os.sync_dir(dir).map_err(LogError::io("sync", dir))
     }
 
     fn recover(

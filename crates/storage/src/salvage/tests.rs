@@ -1,0 +1,109 @@
+//! Salvaging and rewriting corrupt logs.
+
+use lograft_mem_os::MemOs;
+
+use super::*;
+use crate::Log;
+use crate::testing::{IDENTITY, SMALL, all, dir, entries, hard_state, open, try_open, write};
+
+/// A log of two segments in which entries of term 3 have replaced some of term 1. Also returns its entries.
+fn sample() -> (MemOs, Vec<Entry>) {
+    let os = MemOs::new();
+    let (mut log, _) = open(&os);
+    log.append_write(&write(1, Some(hard_state(1, 0)), entries(1..=60, 1))).unwrap();
+    log.append_write(&write(2, Some(hard_state(3, 0)), entries(50..=70, 3))).unwrap();
+    log.append_write(&write(3, Some(hard_state(4, 5)), Vec::new())).unwrap();
+    log.flush().unwrap();
+    (os.crash(0), all(&log, EntryId::ORIGIN))
+}
+
+fn salvage(os: &MemOs) -> Salvage {
+    Salvage::read(os, dir(), IDENTITY).unwrap()
+}
+
+#[test]
+fn no_lost_block_hides_the_vote_or_an_entrys_id_or_revives_a_replaced_entry() {
+    let (original, live) = sample();
+    let mut refused = 0;
+    for name in original.list(dir()).unwrap() {
+        let path = dir().join(name);
+        let offsets = (0..original.contents(&path).unwrap().len() as u64).step_by(512);
+        for (offset, bytes) in offsets.flat_map(|offset| [(offset, 0), (offset, 512), (offset, 4096)]) {
+            let os = original.kill();
+            match bytes {
+                0 => os.fail_reading(&path, offset..offset + 512),
+                _ => os.overwrite(&path, offset, &vec![0; bytes]),
+            };
+            let Salvage { summary, entries, .. } = salvage(&os);
+            assert_eq!((summary.hard_state, summary.last_index.get()), (hard_state(4, 5), 70));
+            assert!(live.iter().all(|entry| summary.id_at(entry.id.index) == Some(entry.id)));
+            assert!(entries.values().all(|entry| live.contains(entry)), "{path:?} at {offset}");
+            assert!(bytes != 512 || entries.len() >= live.len() - 10, "entries after the block are found");
+            match try_open(&os) {
+                Ok((log, found)) => assert_eq!(
+                    (found.hard_state, all(&log, EntryId::ORIGIN)),
+                    (hard_state(4, 5), live.clone())
+                ),
+                Err(error) => {
+                    assert!(error.corruption().is_some(), "{error}");
+                    refused += 1;
+                }
+            }
+        }
+    }
+    assert!(refused > 30, "{refused}");
+}
+
+#[test]
+fn later_records_extend_a_summary_that_lags_but_a_torn_write_does_not() {
+    let (os, _) = sample();
+    let (mut log, _) = open(&os);
+    let lagging = os.contents(&summary_path(dir())).unwrap();
+    log.append_write(&write(1, None, entries(71..=72, 3))).unwrap();
+    log.flush().unwrap();
+    log.append_write(&write(2, None, entries(73..=75, 3))).unwrap();
+    os.put(&summary_path(dir()), lagging);
+    let path = segment_path(dir(), 2);
+    for text in [b"72@3", b"74@3"] {
+        let offset = os.contents(&path).unwrap().windows(4).position(|window| window == text).unwrap();
+        os.overwrite(&path, offset as u64, b"x");
+    }
+    let Salvage { summary, entries, .. } = salvage(&os);
+    assert_eq!((summary.last_index.get(), entries.len()), (73, 72));
+}
+
+#[test]
+fn a_vote_is_not_guessed_without_a_summary() {
+    let (os, _) = sample();
+    os.overwrite(&summary_path(dir()), 0, &[0; 16384]);
+    let error = Salvage::read(&os, dir(), IDENTITY).unwrap_err();
+    assert!(error.to_string().contains("the vote are unknown"), "{error}");
+}
+
+#[test]
+fn a_power_cut_during_a_rewrite_never_leaves_a_shorter_log() {
+    for loses_all in [false, true] {
+        let (original, live) = sample();
+        let complete = salvage(&original);
+        for id in if loses_all { 1..=2 } else { 2..=2 } {
+            original.remove(&segment_path(dir(), id)).unwrap();
+        }
+        original.sync_dir(dir()).unwrap();
+        for changes in 0.. {
+            let os = original.kill();
+            os.stop_after(changes);
+            let is_done = Log::rewrite(&os, dir(), IDENTITY, SMALL, &complete, EntryId::ORIGIN).is_ok();
+            let os = os.crash(changes);
+            let Salvage { summary, entries, .. } = salvage(&os);
+            assert_eq!((summary.hard_state, summary.last_index.get()), (hard_state(4, 5), 70));
+            assert!(entries.len() >= salvage(&original).entries.len());
+            match try_open(&os) {
+                Ok((log, _)) => assert_eq!(all(&log, EntryId::ORIGIN), live),
+                Err(error) => assert!(!is_done && error.corruption().is_some(), "{error}"),
+            }
+            if is_done {
+                break;
+            }
+        }
+    }
+}
