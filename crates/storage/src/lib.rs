@@ -5,7 +5,7 @@
 //!   opening it runs recovery. `docs/FORMAT.md` describes its files.
 //! - [`LogThread`] drives a log in a node: it alone touches the mapping, and all waiting writes share a
 //!   flush.
-//! - [`LogReader`] reads entries from any thread while the log is written.
+//! - [`LogReader`] reads entries from any thread while the log is written, and scrubs it.
 //! - [`Os`] abstracts the operating system: everything above also runs on `MemOs`, an in-memory disk that
 //!   loses unflushed data at a power failure.
 //! - [`snapshot`] writes, reads and receives snapshots, each of which replaces the log up to its last entry.
@@ -28,6 +28,7 @@ mod reader;
 mod record;
 mod recovery;
 mod salvage;
+mod scrub;
 mod segment;
 pub mod snapshot;
 mod state;

@@ -165,6 +165,8 @@ struct ActiveSegment<O: Os> {
     last_kind: RecordKind,
     /// The commit index that the segment already records.
     recorded_committed: LogIndex,
+    /// See [`Log::seal`].
+    is_sealed: bool,
 }
 
 impl<O: Os> ActiveSegment<O> {
@@ -178,6 +180,7 @@ impl<O: Os> ActiveSegment<O> {
             last_crc: 0,
             last_kind: RecordKind::SegmentStart,
             recorded_committed: LogIndex::ZERO,
+            is_sealed: false,
         }
     }
 
@@ -207,6 +210,7 @@ impl<O: Os> Log<O> {
             );
             return Err(LogError::OutOfOrder(reason));
         }
+        self.roll_if_sealed()?;
         if let Some(hard_state) = write.hard_state {
             self.state.check_hard_state(hard_state).map_err(LogError::OutOfOrder)?;
         }
@@ -236,6 +240,16 @@ impl<O: Os> Log<O> {
         self.state.commit(committed);
     }
 
+    /// Ends the active segment as soon as the next one is prepared, so that compaction can remove it.
+    pub fn seal(&mut self) {
+        self.active.is_sealed = true;
+    }
+
+    fn roll_if_sealed(&mut self) -> Result<(), LogError> {
+        self.check_open()?;
+        if self.active.is_sealed && !self.prepared.is_empty() { self.roll() } else { Ok(()) }
+    }
+
     /// Whether a sync marker would record anything new.
     pub fn is_unproved(&self) -> bool {
         self.active.last_kind != RecordKind::SyncMarker
@@ -247,10 +261,13 @@ impl<O: Os> Log<O> {
     /// # Errors
     /// Fails on an I/O error, which closes the log because the state on disk is unknown.
     pub fn flush(&mut self) -> Result<WriteSeq, LogError> {
+        self.roll_if_sealed()?;
         self.flush_segment()?;
         let end = self.durable_end();
+        self.locked().flushed.records = end;
         let recorded = self.summary.as_mut().map_or(Ok(()), |summary| summary.record(&self.state, end));
         recorded.map_err(|source| self.poison("flush", summary_path(&self.dir), source))?;
+        self.locked().flushed.summarized = end;
         Ok(self.written)
     }
 
@@ -259,7 +276,6 @@ impl<O: Os> Log<O> {
     }
 
     fn flush_segment(&mut self) -> Result<(), LogError> {
-        self.check_open()?;
         if self.active.durable < self.active.tail {
             let flushed = self.active.segment.flush();
             self.poison_on("flush", flushed)?;

@@ -13,7 +13,7 @@
 //! track which write is durable. Each segment of the log uses a file descriptor.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use super::error::ReadError;
 use super::record::{Record, RecordKind, RecordRead, record_size_bytes};
 use super::segment::segment_path;
+use super::summary::Position;
 use lograft_os::threads::{RwLock, RwLockReadGuard};
 use lograft_os::{Os, ReadFile};
 use lograft_types::{Entry, LogIndex};
@@ -41,6 +42,14 @@ pub(super) struct Index<F> {
     /// The segments, from `first_segment` on.
     segments: VecDeque<OpenSegment<F>>,
     first_segment: u32,
+    pub(super) flushed: Flushed,
+}
+
+/// How far the log is flushed. The two positions differ while the summary is being written.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Flushed {
+    pub(super) records: Position,
+    pub(super) summarized: Position,
 }
 
 /// A segment's open file and CRC seed.
@@ -57,6 +66,7 @@ impl<F> Default for Index<F> {
             slots: VecDeque::new(),
             segments: VecDeque::new(),
             first_segment: 1,
+            flushed: Flushed::default(),
         }
     }
 }
@@ -200,6 +210,28 @@ impl<O: Os> LogReader<O> {
             self.check_unchanged(&span)?;
         }
         Ok(entries)
+    }
+
+    /// The approximate number of bytes that [`Self::scrub`] reads.
+    pub fn used_bytes(&self) -> u64 {
+        let index = self.locked();
+        let sealed: Vec<_> =
+            index.segments.iter().rev().skip(1).map(|sealed| Arc::clone(&sealed.file)).collect();
+        let active_bytes = index.flushed.records.offset;
+        drop(index);
+        sealed.iter().filter_map(|file| file.size_bytes().ok()).sum::<u64>() + active_bytes
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    pub(super) fn first_segment(&self) -> u64 {
+        self.locked().first_segment.into()
+    }
+
+    pub(super) fn flushed(&self) -> Flushed {
+        self.locked().flushed
     }
 
     fn locked(&self) -> RwLockReadGuard<'_, Index<O::File>> {

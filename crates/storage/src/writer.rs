@@ -111,6 +111,7 @@ enum Message {
     Commit(LogIndex),
     /// Compacts the log up to this index, which a snapshot covers.
     Compact(LogIndex),
+    Seal,
     /// The background thread has reported a job's outcome.
     Preparation,
     Shutdown,
@@ -170,6 +171,12 @@ impl LogThread {
     pub fn compact(&self, through: LogIndex) {
         // Sending fails only after a log failure, which was already reported.
         let _ = self.commands.send(Message::Compact(through));
+    }
+
+    /// Makes later writes go to a new segment: see [`Log::seal`].
+    pub fn seal(&self) {
+        // Sending fails only after a log failure, which was already reported.
+        let _ = self.commands.send(Message::Seal);
     }
 
     /// Flushes all submitted writes, writes a sync marker, and waits for the thread to exit.
@@ -385,6 +392,7 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
                     self.log.commit(through);
                     self.log.compact(through);
                 }
+                Message::Seal => self.log.seal(),
                 Message::Preparation => self.take_outcomes(),
                 Message::Shutdown | Message::Abandoned => return Ok(true),
             }

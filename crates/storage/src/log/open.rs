@@ -199,6 +199,7 @@ impl<O: Os> Log<O> {
             last_crc: tail.last_crc,
             last_kind: tail.last_kind,
             recorded_committed: found.recorded_committed,
+            is_sealed: false,
         };
         let mut log =
             Self::assemble(os, dir, identity, options, (found.state, found.index), active, prepared);

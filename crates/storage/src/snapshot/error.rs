@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use lograft_os::{is_disk_full, is_out_of_resources};
+use lograft_os::{is_disk_full, is_out_of_resources, is_unreadable};
 use lograft_types::ClusterId;
 
 /// Why a snapshot cannot be written or read.
@@ -69,6 +69,15 @@ impl SnapshotError {
         match self {
             Self::Io { source, .. } => !is_out_of_resources(source),
             Self::Corrupt { .. } | Self::Newer { .. } | Self::Foreign { .. } => true,
+        }
+    }
+
+    /// Whether the file is there, but its data is corrupt or cannot be read from the disk.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => is_unreadable(source),
+            Self::Corrupt { .. } => true,
+            Self::Newer { .. } | Self::Foreign { .. } => false,
         }
     }
 

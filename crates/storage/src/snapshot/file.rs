@@ -4,6 +4,7 @@
 //! those of the blocks, and the first block, which holds the header. Every other block is checked when it is read. So
 //! reading all blocks checks every bit of the file, in any order and on any number of threads.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -18,6 +19,9 @@ use super::format::{
 
 /// The search for the last line begins with this many bytes at the end of the file.
 const TAIL_BYTES: u64 = 4096;
+
+/// The size of one read of a scrub.
+const SCRUB_BYTES: u64 = 1 << 20;
 
 /// An open snapshot whose frame is valid. Clones share the open file, which stays readable after its removal.
 #[derive(Debug)]
@@ -82,6 +86,36 @@ impl<O: Os> SnapshotFile<O> {
                 Err(SnapshotError::Foreign { path: path.to_owned(), found: opened.header.cluster, expected })
             }
             Some(_) | None => Ok(Self { path: path.to_owned(), opened: Arc::new(opened) }),
+        }
+    }
+
+    /// Rereads the snapshot `id` in `dir` from the disk, past the page cache. Calls `progress` with the size of each
+    /// read; it may block to set the pace, or end the check early.
+    ///
+    /// # Errors
+    /// Fails if the file is missing, unreadable or corrupt.
+    pub fn scrub(
+        os: &O,
+        dir: &Path,
+        id: SnapshotId,
+        progress: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<(), SnapshotError> {
+        let path = &super::snapshot_path(dir, id.index);
+        let file = &os.open_uncached(path).map_err(SnapshotError::io("open", path))?;
+        let (frame, size_bytes) =
+            (Frame { path, file }, file.size_bytes().map_err(SnapshotError::io("read", path))?);
+        let mut crc32c = 0;
+        for offset in (0..size_bytes).step_by(SCRUB_BYTES as usize) {
+            let count = SCRUB_BYTES.min(size_bytes - offset);
+            crc32c = crc32c::crc32c_append(crc32c, &frame.read(offset, count as usize)?);
+            if progress(count).is_break() {
+                return Ok(());
+            }
+        }
+        if crc32c == id.whole_file_crc() {
+            Ok(())
+        } else {
+            Err(frame.corrupt("the checksum of the file is wrong"))
         }
     }
 
