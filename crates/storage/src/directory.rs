@@ -3,6 +3,7 @@
 //! ```text
 //! LOCK                   locked as long as a process uses the directory
 //! meta.json              format version, cluster, node, incarnation, members as configured at the first start
+//! meta.copy.json         the same again, in case meta.json is corrupt
 //! 000000000000002a.db    a snapshot, named after its last included index
 //! log.summary            the term, the vote and the ids of the entries, apart from the log
 //! 0000000000000001.log   the segments of the log
@@ -25,11 +26,14 @@ use serde::{Deserialize, Serialize};
 use super::segment::{FORMAT_VERSION, segment_id};
 use super::snapshot::{SnapshotId, is_temporary, snapshot_index, snapshot_path};
 use super::summary::SUMMARY_FILE;
-use lograft_os::{HostOs, Lock, Os};
+use lograft_os::{HostOs, Lock, Os, ReadFile, is_unreadable};
 use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 
 const LOCK_FILE: &str = "LOCK";
 const META_FILE: &str = "meta.json";
+
+/// A second copy of [`META_FILE`], which no peer could replace. It exists once the log does, and is written first.
+const META_COPY_FILE: &str = "meta.copy.json";
 const RESTORE_FILE: &str = "restore.started";
 /// Safe advice for a missing or corrupt meta file. An empty directory instead would lose acknowledged writes.
 const RESTORE_META: &str = "restore only meta.json from the newest copy of the directory. Leave all other files \
@@ -410,7 +414,25 @@ impl Directory {
     /// Panics if the directory is not initialized.
     pub fn log_begun(&mut self) -> Result<(), DirectoryError> {
         let meta = self.meta.clone().expect("the directory should be initialized");
-        if meta.has_log { Ok(()) } else { self.write_meta(Meta { has_log: true, ..meta }) }
+        if meta.has_log && HostOs.exists(&self.path.join(META_COPY_FILE)) {
+            Ok(())
+        } else {
+            self.write_meta(Meta { has_log: true, ..meta })
+        }
+    }
+
+    /// Rereads `meta.json` and its copy in `dir`, past the page cache. Returns the path of one that is corrupt.
+    /// [`Self::update`] rewrites both.
+    pub fn scrub(dir: &Path) -> Option<PathBuf> {
+        let read = |path: &Path| {
+            let file = HostOs.open_uncached(path)?;
+            let mut bytes = vec![0; file.size_bytes()?.min(MAX_META_BYTES as u64) as usize];
+            file.read_at(0, &mut bytes).map(|()| bytes)
+        };
+        [META_FILE, META_COPY_FILE]
+            .into_iter()
+            .map(|name| dir.join(name))
+            .find(|path| is_corrupt(&read(path)))
     }
 
     /// Whether the directory has a `meta.json`, and thus belongs to a node.
@@ -471,11 +493,13 @@ impl Directory {
     }
 
     fn write_meta(&mut self, meta: Meta) -> Result<(), DirectoryError> {
-        let path = self.path.join(META_FILE);
-        let write = serde_json::to_vec_pretty(&meta)
-            .map_err(io::Error::from)
-            .and_then(|json| HostOs.write_file_atomically(&path, &with_checksum(json)));
-        write.map_err(|source| DirectoryError::Io { action: "write", path, source })?;
+        for name in meta.has_log.then_some(META_COPY_FILE).into_iter().chain([META_FILE]) {
+            let path = self.path.join(name);
+            let write = serde_json::to_vec_pretty(&meta)
+                .map_err(io::Error::from)
+                .and_then(|json| HostOs.write_file_atomically(&path, &with_checksum(json)));
+            write.map_err(|source| DirectoryError::Io { action: "write", path, source })?;
+        }
         self.meta = Some(meta);
         Ok(())
     }
@@ -512,9 +536,17 @@ fn is_restore_leftover(name: &str) -> bool {
     [RESTORE_FILE, META_FILE].contains(&name) || snapshot_index(name).is_some() || is_temporary(name)
 }
 
+/// Reads `meta.json`, or its copy if it is corrupt.
 fn read_meta(dir: &Path) -> Result<Option<Meta>, DirectoryError> {
     let path = dir.join(META_FILE);
-    match HostOs.read_file(&path, MAX_META_BYTES + 1) {
+    let mut read = HostOs.read_file(&path, MAX_META_BYTES + 1);
+    if is_corrupt(&read)
+        && let Ok(copy) = HostOs.read_file(&dir.join(META_COPY_FILE), MAX_META_BYTES)
+        && is_whole(&copy)
+    {
+        read = Ok(copy);
+    }
+    match read {
         Ok(bytes) if bytes.len() > MAX_META_BYTES => {
             Err(DirectoryError::BrokenMeta { path, reason: "the file is too large".to_owned() })
         }
@@ -522,6 +554,10 @@ fn read_meta(dir: &Path) -> Result<Option<Meta>, DirectoryError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(DirectoryError::Io { action: "read", path, source }),
     }
+}
+
+fn is_corrupt(read: &io::Result<Vec<u8>>) -> bool {
+    read.as_ref().map_or_else(is_unreadable, |bytes| !is_whole(bytes))
 }
 
 /// Appends a last JSON field that holds the checksum of all preceding bytes.
