@@ -572,7 +572,7 @@ pub(super) fn with_checksum(mut json: Vec<u8>) -> Vec<u8> {
 }
 
 /// Whether the checksum in a meta file matches its contents.
-fn is_whole(json: &[u8]) -> bool {
+pub(super) fn is_whole(json: &[u8]) -> bool {
     let field = CHECKSUM_FIELD.as_bytes();
     let Some(at) = json.windows(field.len()).rposition(|window| window == field) else { return false };
     let (content, rest) = (&json[..at], &json[at + field.len()..]);

@@ -22,6 +22,7 @@ mod error;
 mod evidence;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+pub mod incidents;
 pub mod inspect;
 mod log;
 mod reader;
