@@ -30,6 +30,8 @@
 //! `feature_level`, `failure` and `status` contain checks and decision logic. `event`, `request`, `peer` and `halt`
 //! define the node's inputs and outputs.
 //!
+//! [`Repair`] runs instead of a node whose data directory is corrupt, until the directory is whole again.
+//!
 //! # Invariants
 //! - The writes of one turn form one batch; its linearizable reads share one leadership confirmation.
 //! - A request is answered exactly once.
@@ -66,6 +68,7 @@ mod peer;
 mod peers;
 mod pending;
 mod reconfiguration;
+mod repair;
 mod request;
 mod snapshot_file;
 mod snapshots;
@@ -91,6 +94,7 @@ pub use peer::{
     Refusal,
 };
 pub use peers::{HandshakeInfo, MAX_HANDSHAKE_BYTES, Process};
+pub use repair::{Offer, Repair, RepairError};
 pub use request::{
     ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, MemberStatus, RequestError,
     ResponseBody, Status,

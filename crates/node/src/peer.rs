@@ -444,7 +444,7 @@ fn plausible(what: &'static str, number: u64) -> Result<(), Refusal> {
 
 /// Validates an entry's payload. This node's client limits do not apply: the leader's limits may differ, and this node
 /// must accept whatever the leader commits.
-fn check_payload(entry: &Entry) -> Result<(), Refusal> {
+pub(crate) fn check_payload(entry: &Entry) -> Result<(), Refusal> {
     let size_bytes = entry.payload.len();
     let limit_bytes = match entry.kind {
         EntryKind::Normal => LARGEST_ENTRY_BYTES,
