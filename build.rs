@@ -43,7 +43,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("KeyVersion", &["lease", "value_compacted"]),
     ("TimeToLiveResponse", &["more"]),
     ("LeaseInfo", &["owner", "name", "granted_s"]),
-    ("StatusResponse", &["leader_id", "others", "write_blockers"]),
+    ("StatusResponse", &["leader_id", "others", "write_blockers", "incidents"]),
     ("OtherMember", &["error"]),
     ("NodeSamples", &["error"]),
     ("TreeEntry", &["keys", "lease"]),

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use futures_util::future::{FusedFuture, FutureExt};
 use lograft_os::process::{raise_descriptor_limit, release_free_memory};
+use tokio::runtime::Runtime;
 use tracing::{error, warn};
 
 use lograft_actor::ActorEnd;
@@ -20,43 +22,43 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often free memory is returned to the operating system.
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs a node in the foreground until a signal stops it ([`signals`]); returns after a graceful shutdown.
+/// Runs a node in the foreground until a signal stops it ([`signals`]); returns after a graceful shutdown. A node that
+/// finds itself corrupt is started again, on a new runtime.
 ///
 /// The node uses a single-threaded runtime. With so few tasks, that is faster than handing them between threads.
 ///
 /// # Errors
 /// Fails if the node cannot start, or halts on an error.
 pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let stop = signals::wait()?;
+    let mut stop = std::pin::pin!(signals::wait()?.fuse());
     if let Err(error) = raise_descriptor_limit() {
         warn!(%error, "cannot raise the file descriptor limit");
     }
-    // The allocator has a heap for each thread, so this must run on the actor's thread.
-    runtime.spawn(async {
-        loop {
-            tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
-            release_free_memory();
-        }
-    });
-    let end = runtime.block_on(async {
-        let mut stop = std::pin::pin!(stop);
-        let server = tokio::select! {
+    let mut starting = Server::start(config);
+    let (end, _runtime) = loop {
+        let runtime = new_runtime()?;
+        let server = runtime.block_on(async {
+            tokio::select! {
             biased;
-            // A node with a new data directory may wait for its peers indefinitely, so startup must be interruptible.
-            () = &mut stop => return Ok(ActorEnd::ShutDown),
-            server = Server::start(config) => server.map_err(start_failure)?,
-        };
+            // A new or corrupt node may wait for its peers indefinitely, so startup must be interruptible.
+            () = &mut stop => None,
+            server = starting => Some(server),
+            }
+        });
+        let Some(server) = server.transpose().map_err(start_failure)? else { return Ok(()) };
         let addresses: Vec<_> = server.client_addresses().iter().map(ToString::to_string).collect();
         systemd::ready(&format!("listening for clients at {}", addresses.join(", ")));
-        let stop = async {
-            stop.await;
-            systemd::stopping();
-        };
-        anyhow::Ok(server.run(stop).await)
-    })?;
+        starting = server.restart().start();
+        match runtime.block_on(server.run((&mut stop).map(|()| systemd::stopping()))) {
+            ActorEnd::Corrupt(reason) if !stop.is_terminated() => {
+                warn!(%reason, "restarting the node to repair it")
+            }
+            // Dropping the runtime would wait for a disk that may have failed.
+            end => break (end, runtime),
+        }
+    };
     match end {
-        ActorEnd::ShutDown => Ok(()),
+        ActorEnd::ShutDown | ActorEnd::Corrupt(_) => Ok(()),
         // The on-disk state is unknown after a log failure, so abort without running cleanup that could write to it.
         ActorEnd::Halted(reason @ HaltReason::LogFailed(_)) => {
             error!("{reason}");
@@ -75,6 +77,18 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         ) => Err(permanently_removed(&reason).into()),
         ActorEnd::Halted(reason) => Err(reason.into()),
     }
+}
+
+fn new_runtime() -> std::io::Result<Runtime> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // The allocator has a heap for each thread, so this must run on the actor's thread.
+    runtime.spawn(async {
+        loop {
+            tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
+            release_free_memory();
+        }
+    });
+    Ok(runtime)
 }
 
 fn start_failure(error: StartError) -> anyhow::Error {

@@ -20,7 +20,9 @@ pub(crate) fn etcd_methods() -> Vec<MethodDescriptor> {
 
 /// The methods of Lograft's own API on the client port.
 pub(crate) fn methods() -> Vec<MethodDescriptor> {
-    let services = POOL.services().filter(|s| s.package_name() == "lograft.v1" && s.name() != "Raft");
+    let services = POOL
+        .services()
+        .filter(|s| s.package_name() == "lograft.v1" && !["Raft", "Repair"].contains(&s.name()));
     services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 }
 

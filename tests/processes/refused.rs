@@ -58,11 +58,8 @@ async fn a_data_directory_of_a_newer_format_prevents_startup() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     node.terminate();
-    let metas = fs::read_dir(&node.data_dir).expect("readable").map(|entry| entry.expect("an entry").path());
-    let meta = metas
-        .filter(|path| path.is_file())
-        .find(|path| fs::read_to_string(path).is_ok_and(|text| text.contains("format_version")))
-        .expect("a file with the version");
+    fs::remove_file(node.data_dir.join("meta.copy.json")).expect("a copy");
+    let meta = node.data_dir.join("meta.json");
     let text = fs::read_to_string(&meta).expect("text");
     let mut stamped: serde_json::Value = serde_json::from_str(&text).expect("JSON");
     stamped["format_version"] = 99.into();
@@ -80,6 +77,7 @@ async fn a_data_directory_of_an_older_format_prevents_startup() {
     let node = &mut cluster.nodes[0];
     node.set("key", "value").await.expect("the write is acknowledged");
     node.terminate();
+    fs::remove_file(node.data_dir.join("meta.copy.json")).expect("a copy");
     let meta = node.data_dir.join("meta.json");
     let text = fs::read_to_string(&meta).expect("text");
     let mut stamped: serde_json::Value = serde_json::from_str(&text).expect("JSON");

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use lograft_node::limits::{KIB, Limits};
-use lograft_node::{ClientRequest, ClientResponse, ForwardRequest, ForwardResponse, RequestError, Status};
-use lograft_storage::snapshot::{SnapshotError, SnapshotId};
+use lograft_node::{
+    ClientRequest, ClientResponse, Event, ForwardRequest, ForwardResponse, RequestError, Status,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -17,7 +18,7 @@ use crate::metrics::{Metrics, Stage};
 use crate::tenants::{Pool, PoolPermit, Tenant};
 use crate::traces::Trace;
 
-/// The number of slots in the actor's mailbox that are reserved for status requests and snapshot corruption reports.
+/// The number of slots in the actor's mailbox that are reserved for status requests and corruption reports.
 /// When all of these slots are in use, further senders wait.
 const STATUS_SLOTS: usize = 64;
 
@@ -68,8 +69,8 @@ pub enum ClientMessage {
     Forward(PendingForward),
     /// Asks for the node's status.
     Status(StatusRequest),
-    /// Reports that one of this node's snapshots is corrupt.
-    SnapshotCorrupt(CorruptionReport),
+    /// Reports corruption in this node's state or files.
+    Corruption(CorruptionReport),
 }
 
 /// A pending client request, with the channel that returns its response to a handler in this process.
@@ -143,11 +144,10 @@ pub struct StatusRequest {
     _slot: OwnedSemaphorePermit,
 }
 
-/// A report of corruption found while reading a snapshot for a client.
+/// A report of corruption found by a scrub or a backup.
 #[derive(Debug)]
 pub struct CorruptionReport {
-    pub(crate) id: SnapshotId,
-    pub(crate) reason: String,
+    pub(crate) event: Box<Event>,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -360,19 +360,15 @@ impl NodeHandle {
         status.await.map_err(|_| RequestError::ShuttingDown)
     }
 
-    /// Reports that one of this node's snapshots is corrupt. Later requests for a snapshot get a replacement, and wait
-    /// for the replacement if necessary.
+    /// Reports corruption, such as [`Event::SnapshotCorrupt`]. The node handles it before any later request.
     ///
     /// # Errors
     /// [`RequestError::ShuttingDown`] once the actor has ended.
-    pub async fn report_corruption(&self, id: SnapshotId, error: &SnapshotError) -> Result<(), RequestError> {
+    pub async fn report_corruption(&self, event: Event) -> Result<(), RequestError> {
         let slot = Arc::clone(&self.status_slots).acquire_owned().await;
         let slot = slot.map_err(|_| RequestError::ShuttingDown)?;
-        let report = CorruptionReport { id, reason: error.to_string(), _slot: slot };
-        self.clients
-            .send(ClientMessage::SnapshotCorrupt(report))
-            .await
-            .map_err(|_| RequestError::ShuttingDown)
+        let report = CorruptionReport { event: Box::new(event), _slot: slot };
+        self.clients.send(ClientMessage::Corruption(report)).await.map_err(|_| RequestError::ShuttingDown)
     }
 
     fn send(&self, message: ClientMessage) -> Result<(), RequestError> {

@@ -8,11 +8,12 @@ use lograft_kv::Store;
 use lograft_node::{Effects, Event, Load};
 use lograft_storage::{HostOs, LogReader};
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::metrics::Metrics;
 use crate::snapshot_files::SnapshotFiles;
-use crate::tasks::{blocking, spawn};
+use crate::tasks::{blocking, done, spawn};
 
 /// The capacity of the queue of results. It is small, because few jobs run at a time.
 const QUEUE_CAPACITY: usize = 16;
@@ -24,6 +25,8 @@ pub(crate) struct Jobs {
     files: SnapshotFiles,
     metrics: Arc<Metrics>,
     done: mpsc::Sender<Event>,
+    /// The latest snapshot write.
+    writing: Option<JoinHandle<()>>,
 }
 
 impl Jobs {
@@ -34,20 +37,21 @@ impl Jobs {
         metrics: Arc<Metrics>,
     ) -> (Self, mpsc::Receiver<Event>) {
         let (done, results) = mpsc::channel(QUEUE_CAPACITY);
-        (Self { reader, files, metrics, done }, results)
+        (Self { reader, files, metrics, done, writing: None }, results)
     }
 
     /// Starts the jobs in `effects` that work on the store or on snapshot files.
-    pub(crate) fn start(&self, effects: Effects, now: Instant) {
+    pub(crate) fn start(&mut self, effects: Effects, now: Instant) {
         if let Some(order) = effects.snapshot {
             let (done, metrics) = (self.done.clone(), Arc::clone(&self.metrics));
-            let written = self.files.write(order);
-            spawn(async move {
-                let result = written.await;
+            let queue = done.clone();
+            let written = self.files.write(order, move || !queue.is_closed());
+            self.writing = Some(spawn(async move {
+                let event = written.await;
                 metrics.snapshot_seconds.observe(now.elapsed().as_secs_f64());
                 // Ignore the error: the actor may have stopped.
-                drop(done.send(Event::SnapshotWritten(result)).await);
-            });
+                drop(done.send(event).await);
+            }));
         }
         if let Some(entry) = effects.long_entry {
             self.spawn_job(move || Some(Event::Applied(entry.apply())));
@@ -66,6 +70,14 @@ impl Jobs {
         if let Some(store) = effects.discarded {
             self.discard(store);
         }
+    }
+
+    /// Waits for a snapshot write to give up, which it does once the queue of results is dropped. Returns the files.
+    pub(crate) async fn finish(self) -> SnapshotFiles {
+        if let Some(writing) = self.writing {
+            done(writing).await;
+        }
+        self.files
     }
 
     /// Reads log entries on a blocking thread.

@@ -20,6 +20,7 @@
 mod activity;
 pub mod change_feed;
 mod clock;
+mod halt;
 mod handle;
 mod jobs;
 mod latency;
@@ -52,7 +53,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use tracing::{debug, info};
+use tracing::debug;
 
 use clock::Clock;
 use handle::{CorruptionReport, PendingRequest, StatusRequest};
@@ -60,10 +61,11 @@ use jobs::Jobs;
 use log_outbox::LogOutbox;
 use lograft_node::{
     ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken, HaltReason,
-    Node, NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, StartState, Transfer,
+    Node, NodeConfig, PeerResponse, PeerResult, Refusal, ResponseBody, StartState, Transfer,
 };
 use lograft_os::clock::unix_time_ms;
 use lograft_raft::ReplyTo;
+use lograft_storage::incidents::Incidents;
 use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
 use lograft_types::{Identity, LogIndex, NodeId};
 use peer_queues::PeerQueues;
@@ -118,6 +120,9 @@ pub enum ActorEnd {
     Removed(LogIndex),
     /// The node hit a fatal error. The process should exit immediately, without writing anything.
     Halted(HaltReason),
+    /// The node has found corruption that its next start repairs, and has added it to its [incidents](Actor::incidents).
+    /// Every open request was answered, and the log is closed.
+    Corrupt(HaltReason),
 }
 
 /// The task that owns the node: it passes input to the node and executes the resulting effects. See the [crate].
@@ -165,6 +170,7 @@ pub struct Actor {
     /// When the node last knew a leader; `None` if it has known none since it started.
     had_leader_at: Option<Instant>,
     election_timeout: Duration,
+    incidents: watch::Sender<Incidents>,
 }
 
 /// The input for one turn, that is, one iteration of the actor's event loop.
@@ -208,6 +214,7 @@ impl Actor {
         let (jobs, job_results) = Jobs::new(reader, files, Arc::clone(&metrics));
         let actor = Self {
             identity,
+            incidents: watch::Sender::new(node.incidents().clone()),
             node,
             tick,
             log: LogOutbox::new(log),
@@ -241,6 +248,11 @@ impl Actor {
         (actor, handle, peer_handle, begins)
     }
 
+    /// The corruption that the node has detected. The caller saves it, and passes it to the next start.
+    pub fn incidents(&self) -> watch::Receiver<Incidents> {
+        self.incidents.subscribe()
+    }
+
     /// Spawns [`Self::run`], which stops when the returned sender is used or dropped.
     pub fn spawn(self) -> (JoinHandle<ActorEnd>, oneshot::Sender<()>) {
         let (sender, stop) = oneshot::channel();
@@ -255,7 +267,7 @@ impl Actor {
             tokio::select! {
                 biased;
                 () = &mut stop => break,
-                ended = self.next_turn(&mut clock) => if let Some(halt) = ended { return self.halt(halt) },
+                ended = self.next_turn(&mut clock) => if let Some(halt) = ended { return self.halt(halt).await },
             }
         }
         // Terminate the watches, so that their clients resume on another node.
@@ -264,7 +276,7 @@ impl Actor {
         if self.removed.is_none()
             && let Some(halt) = self.hand_over(&mut clock).await
         {
-            return self.halt(halt);
+            return self.halt(halt).await;
         }
         self.clients.close();
         let grace = tokio::time::sleep(SHUTDOWN_GRACE);
@@ -273,7 +285,7 @@ impl Actor {
             tokio::select! {
                 biased;
                 () = &mut grace => break,
-                ended = self.next_turn(&mut clock) => if let Some(halt) = ended { return self.halt(halt) },
+                ended = self.next_turn(&mut clock) => if let Some(halt) = ended { return self.halt(halt).await },
             }
         }
         let last = self.node.shut_down();
@@ -442,9 +454,7 @@ impl Actor {
                 turn.events.push(Event::Forwarded { token, request, timeout_ms });
             }
             ClientMessage::Status(request) => self.status_requests.push(request),
-            ClientMessage::SnapshotCorrupt(CorruptionReport { id, reason, .. }) => {
-                turn.events.push(Event::SnapshotCorrupt { id, reason });
-            }
+            ClientMessage::Corruption(CorruptionReport { event, .. }) => turn.events.push(*event),
         }
     }
 
@@ -489,6 +499,7 @@ impl Actor {
             PeerEvent::Removal { node, added_index, respond } => {
                 let _ = respond.send(self.node.removal_of(node, added_index));
             }
+            PeerEvent::Fetch { range, respond } => drop(respond.send(self.node.offer(range))),
             PeerEvent::Event(event) => {
                 if let Event::LinkLost { to } = event {
                     turn.lost_links.push(to);
@@ -533,6 +544,9 @@ impl Actor {
         }
         for (to, message) in take(&mut effects.messages) {
             self.peer_queues.push(to, message);
+        }
+        if let Some(hashes) = &effects.hashes {
+            self.peer_queues.push_hashes(hashes);
         }
         for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
             self.respond_to_peer(reply_to, result);
@@ -601,6 +615,12 @@ impl Actor {
         if let Some(committed) = effects.committed {
             self.log.release().commit(committed);
         }
+        if effects.seal_log {
+            self.log.release().seal();
+        }
+        if effects.has_new_incidents {
+            self.incidents.send_replace(self.node.incidents().clone());
+        }
         if let Some(through) = effects.compact {
             self.log.release().compact(through);
         }
@@ -619,33 +639,5 @@ impl Actor {
             // receive a `StreamEnded` event.
             debug!(?reply_to, "dropped a response to a peer: the stream of the request has ended");
         }
-    }
-
-    /// Halts the node after a fatal error. Fails all open requests, and leaves the log untouched.
-    fn halt(mut self, halt: HaltReason) -> ActorEnd {
-        info!(waiting = self.requests.len() + self.forwards.len(), "halting the node");
-        let unknown = RequestError::UnknownOutcome { reason: format!("the node had to stop: {halt}") };
-        for request in self.requests.into_values() {
-            request.respond.send(Err(unknown.clone()));
-        }
-        for request in self.forwards.into_values() {
-            request.respond.send(Err(unknown.clone()), None);
-        }
-        self.clients.close();
-        while let Ok(message) = self.clients.try_recv() {
-            match message {
-                ClientMessage::Request(pending) => {
-                    pending.respond.send(Err(RequestError::ShuttingDown));
-                }
-                ClientMessage::Forward(pending) => {
-                    pending.respond.send(Err(RequestError::ShuttingDown), None)
-                }
-                // Drop the status request without a response. Its sender then gets a "shutting down" error.
-                ClientMessage::Status(_) => {}
-                // Drop the report: the next startup detects the corrupt snapshot again.
-                ClientMessage::SnapshotCorrupt(_) => {}
-            }
-        }
-        ActorEnd::Halted(halt)
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use lograft_node::{MemberStatus, Status};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::process;
+use lograft_storage::incidents::IncidentKind;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 
@@ -133,6 +134,8 @@ pub struct Metrics {
     refused_messages: IntCounter,
     lag: IntGaugeVec,
     data_loss: IntCounterVec,
+    corruptions: IntCounterVec,
+    repairs: IntCounterVec,
     cpu_seconds: Counter,
     /// The threshold above which a request is logged as slow.
     slow_request: Duration,
@@ -208,6 +211,8 @@ impl Metrics {
             "lograft_member_data_loss_total",
             "On the leader: the number of times a member lost acknowledged entries.",
         );
+        let by_kind =
+            |name, help| registered(&registry, IntCounterVec::new(Opts::new(name, help), &["kind"]));
         let stages = histograms(
             "lograft_stage_seconds",
             "Latency of each stage of client requests on the leader.",
@@ -246,6 +251,14 @@ impl Metrics {
             ),
             lag: registered(&registry, IntGaugeVec::new(lag, &["member"])),
             data_loss: registered(&registry, IntCounterVec::new(data_loss, &["member"])),
+            corruptions: by_kind(
+                "lograft_corruptions_total",
+                "Incidents of corruption that the node has detected. Kept across restarts.",
+            ),
+            repairs: by_kind(
+                "lograft_repairs_total",
+                "Incidents of corruption that were repaired. Kept across restarts.",
+            ),
             cpu_seconds: registered(&registry, cpu),
             requests,
             request_seconds: seconds,
@@ -390,6 +403,15 @@ impl Metrics {
                 self.lag.with_label_values(&[name]).set(lag.cast_signed());
                 self.data_loss.with_label_values(&[name]).inc_by(*losses);
             }
+        }
+        self.corruptions.reset();
+        self.repairs.reset();
+        for kind in IncidentKind::ALL {
+            let count = status.incidents.latest(kind).map_or(0, |latest| latest.number);
+            self.corruptions.with_label_values(&[kind.as_str()]).inc_by(count);
+            self.repairs
+                .with_label_values(&[kind.as_str()])
+                .inc_by(count.saturating_sub(status.incidents.is_open(kind).into()));
         }
         let cpu_seconds = process::cpu_time().as_secs_f64();
         self.cpu_seconds.inc_by((cpu_seconds - self.cpu_seconds.get()).max(0.0));

@@ -23,6 +23,7 @@ use crate::tenants::Pool;
 use lograft_node::limits::Limits;
 use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};
 use lograft_raft::{AppendEntries, RequestVote, TimeoutNow};
+use lograft_storage::incidents::IndexedHash;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -60,6 +61,7 @@ struct Queue {
     held_notice: Option<AppendEntries>,
     vote: Option<RequestVote>,
     timeout_now: Option<TimeoutNow>,
+    hashes: Option<Vec<IndexedHash>>,
     appends: VecDeque<(AppendEntries, Payloads)>,
     appends_weight: Weight,
     /// Forwarded requests, each with the time at which it was queued.
@@ -76,6 +78,8 @@ pub enum OutboundMessage {
     Vote(RequestVote),
     /// Tells the peer to campaign at once.
     TimeoutNow(TimeoutNow),
+    /// This node's recent state hashes.
+    Hashes(Vec<IndexedHash>),
 }
 
 impl Outbox {
@@ -141,6 +145,12 @@ impl Outbox {
             }
         };
         notify.notify_one();
+    }
+
+    /// Queues this node's state hashes, in place of any earlier ones.
+    pub(crate) fn push_hashes(&self, hashes: Vec<IndexedHash>) {
+        self.lock().hashes = Some(hashes);
+        self.urgent.notify_one();
     }
 
     /// Advances by one tick, and queues any commit index notification that was deferred.
@@ -273,6 +283,9 @@ impl Queue {
         }
         if let Some(request) = self.timeout_now.take() {
             return Some(OutboundMessage::TimeoutNow(request));
+        }
+        if let Some(hashes) = self.hashes.take() {
+            return Some(OutboundMessage::Hashes(hashes));
         }
         self.heartbeat.take().map(OutboundMessage::Heartbeat)
     }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use lograft_node::limits::Limits;
 use lograft_node::{DiskWatermark, Forward, PeerMessage, Transfer};
+use lograft_storage::incidents::IndexedHash;
 use lograft_types::{Member, NodeId};
 use tokio::sync::{mpsc, watch};
 
@@ -97,6 +98,11 @@ impl PeerQueues {
         if let Some(queue) = self.peers.get(&to) {
             queue.outbox.push(message);
         }
+    }
+
+    /// Queues this node's state hashes for every peer.
+    pub(super) fn push_hashes(&self, hashes: &[IndexedHash]) {
+        self.peers.values().for_each(|queue| queue.outbox.push_hashes(hashes.to_vec()));
     }
 
     /// Advances every outbox by one tick.

@@ -6,13 +6,14 @@
 //!   and the unanswered unary calls.
 //! - A full input queue rejects nothing: it applies backpressure to the streams that fill it.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lograft_node::limits::{KIB, MIB};
 use lograft_node::{
-    DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, HandshakeInfo, PeerRequest,
-    PeerResult, Refusal,
+    DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, HandshakeInfo, Offer,
+    PeerRequest, PeerResult, Refusal,
 };
 use lograft_raft::ReplyTo;
 use lograft_types::{Identity, LogIndex, Member, NodeId};
@@ -54,6 +55,8 @@ pub enum PeerEvent {
     /// Asks whether `node` was removed from the cluster. Used when a connecting peer's certificate matches no current
     /// member.
     Removal { node: NodeId, added_index: Option<LogIndex>, respond: oneshot::Sender<Option<Refusal>> },
+    /// A peer that is being repaired lacks these entries.
+    Fetch { range: RangeInclusive<LogIndex>, respond: oneshot::Sender<(Offer, RangeInclusive<LogIndex>)> },
     /// An event that goes to the node unchanged.
     Event(Event),
 }
@@ -285,6 +288,19 @@ impl PeerHandle {
     ) -> Result<Option<Refusal>, ActorGone> {
         let (respond, response) = oneshot::channel();
         self.send(PeerEvent::Removal { node, added_index, respond }).await?;
+        response.await.map_err(|_| ActorGone)
+    }
+
+    /// See [`Node::offer`](lograft_node::Node::offer).
+    ///
+    /// # Errors
+    /// [`ActorGone`] if the actor has stopped.
+    pub async fn offer(
+        &self,
+        range: RangeInclusive<LogIndex>,
+    ) -> Result<(Offer, RangeInclusive<LogIndex>), ActorGone> {
+        let (respond, response) = oneshot::channel();
+        self.send(PeerEvent::Fetch { range, respond }).await?;
         response.await.map_err(|_| ActorGone)
     }
 

@@ -9,12 +9,13 @@ use std::time::Duration;
 use std::{io, thread};
 
 use lograft_kv::Store;
-use lograft_node::{RETAINED_SNAPSHOTS, SnapshotInfo, SnapshotOrder, StartState};
-use lograft_os::{Os as _, threads};
-use lograft_storage::HostOs;
+use lograft_node::{Event, RETAINED_SNAPSHOTS, SnapshotInfo, SnapshotOrder, StartState};
+use lograft_os::{Os as _, Output as _, threads};
+use lograft_storage::incidents::Incidents;
 use lograft_storage::snapshot::{
     self, Newest, Progress, SnapshotError, SnapshotFile, SnapshotId, SnapshotWriter,
 };
+use lograft_storage::{Evidence, HostOs};
 use lograft_types::{ClusterId, LogIndex, Member};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -31,14 +32,12 @@ const MAX_LOAD_THREADS: usize = 4;
 pub struct SnapshotFiles {
     dir: Arc<Path>,
     cluster: ClusterId,
-    /// Dropping the last clone aborts any snapshot write in progress.
-    alive: Arc<()>,
 }
 
 impl SnapshotFiles {
     /// Creates a handle to the snapshots of `cluster` in `dir`, which this process must have locked.
     pub fn new(dir: &Path, cluster: ClusterId) -> Self {
-        Self { dir: dir.into(), cluster, alive: Arc::new(()) }
+        Self { dir: dir.into(), cluster }
     }
 
     /// Loads the state from the newest valid snapshot. Removes temporary files left by interrupted work.
@@ -66,7 +65,12 @@ impl SnapshotFiles {
         let mut files = vec![SnapshotInfo::from(&file)];
         files.extend(self.older_than(header.last.index)?);
         files.truncate(RETAINED_SNAPSHOTS);
-        Ok(StartState { store, membership: header.configuration.clone(), files })
+        Ok(StartState {
+            store,
+            membership: header.configuration.clone(),
+            files,
+            incidents: Incidents::default(),
+        })
     }
 
     /// Lists the snapshots older than `index`, newest first. Skips files that fail the checks made on opening; the
@@ -97,18 +101,58 @@ impl SnapshotFiles {
         verified.err().filter(SnapshotError::is_permanent)
     }
 
-    /// Writes a snapshot on a dedicated thread, which starts immediately.
-    pub fn write(&self, order: SnapshotOrder) -> impl Future<Output = Result<SnapshotInfo, String>> + use<> {
+    /// Writes a snapshot on a dedicated thread, which starts immediately, and gives up unless `is_wanted`. Returns the
+    /// event for the node.
+    pub fn write<W: Fn() -> bool + Send + 'static>(
+        &self,
+        order: SnapshotOrder,
+        is_wanted: W,
+    ) -> impl Future<Output = Event> + use<W> {
         let dir = Arc::clone(&self.dir);
-        let alive = Arc::downgrade(&self.alive);
-        let is_wanted = move || alive.strong_count() > 0;
         let (done, written) = oneshot::channel();
+        // Ignore a send error: the actor may have stopped.
         threads::spawn_in_background("lograft-snapshot", move || {
-            let written = write(&dir, order, is_wanted).map_err(|error| error.to_string());
-            // Ignore the error: the actor may have stopped.
-            drop(done.send(written));
+            drop(done.send(write(&dir, order, is_wanted)))
         });
-        async { written.await.unwrap_or_else(|_| Err("the snapshot thread panicked".to_owned())) }
+        async {
+            match written.await {
+                Ok(Err(SnapshotError::WrongState(_))) => Event::StateCorrupt,
+                Ok(written) => Event::SnapshotWritten(written.map_err(|error| error.to_string())),
+                Err(_) => Event::SnapshotWritten(Err("the snapshot thread panicked".to_owned())),
+            }
+        }
+    }
+
+    /// Takes the corrupt snapshots out of use that a start from `state` has skipped. Returns why one of them is corrupt.
+    pub fn quarantine_skipped(&self, state: &StartState) -> Option<SnapshotError> {
+        let is_skipped = |index: &LogIndex| state.files.iter().all(|file| file.id.index != *index);
+        let mut found = None;
+        for index in snapshot::list(&HostOs, &self.dir).ok()?.into_iter().filter(is_skipped) {
+            let verified = self.file(index).and_then(|file| lograft_node::verify(&file, load_threads()));
+            let Some(corruption) = verified.err().filter(SnapshotError::is_corruption) else { continue };
+            found = Some(corruption);
+            if let Err(error) =
+                Evidence::Snapshot.quarantine(&HostOs, &self.dir, &snapshot::snapshot_path(&self.dir, index))
+            {
+                warn!(%error, "cannot remove a corrupt snapshot");
+            }
+        }
+        found
+    }
+
+    /// Writes the lines of a wrong state to a file, as evidence, if the disk has space to spare.
+    pub(crate) fn dump(&self, store: &Store) -> io::Result<()> {
+        let path =
+            Evidence::State.path(&HostOs, &self.dir, store.size_bytes()).ok_or(io::ErrorKind::StorageFull)?;
+        let (mut file, mut lines, mut part) = (HostOs.create(&path)?, store.lines(), Vec::new());
+        // A corrupt key can make the lines repeat.
+        let mut left_bytes = 2 * store.size_bytes();
+        while left_bytes > 0 && lines.next(&mut part) > 0 {
+            file.append(&part)?;
+            left_bytes = left_bytes.saturating_sub(part.len() as u64);
+            part.clear();
+        }
+        file.sync()
     }
 
     /// Loads the store from a snapshot. Blocks while it reads the whole file.

@@ -141,7 +141,11 @@ impl Script {
             }
             ClientMessage::Forward(pending) => unreachable!("clients ask, not peers: {pending:?}"),
             ClientMessage::Status(request) => drop(request.respond.send(state.status())),
-            ClientMessage::SnapshotCorrupt(report) => state.repair(report.id),
+            ClientMessage::Corruption(report) => {
+                if let lograft_node::Event::SnapshotCorrupt { id, .. } = *report.event {
+                    state.repair(id);
+                }
+            }
         }
     }
 }
@@ -240,6 +244,9 @@ impl State {
             leases: self.store.lease_count() as u64,
             log_size_bytes: 1 << 20,
             snapshot_index: self.file.map_or(LogIndex::ZERO, |file| file.last.index),
+            snapshots: Vec::new(),
+            state_bytes: self.store.size_bytes(),
+            incidents: Default::default(),
             snapshot_size_bytes: self.file.map_or(0, |file| file.size_bytes),
             pending_requests: self.held.len() as u64,
             refused_messages: 0,

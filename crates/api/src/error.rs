@@ -62,11 +62,13 @@ pub(crate) const fn code(error: &Error) -> Code {
         | Reason::NodeLagging
         | Reason::OutcomeUnknown
         | Reason::Bootstrapping
+        | Reason::Repairing
         | Reason::ShuttingDown
         | Reason::UpgradeRequired
         | Reason::WrongCluster
         | Reason::Unhealthy
         | Reason::SnapshotFailed => Code::Unavailable,
+        Reason::Corrupt => Code::DataLoss,
         Reason::BackupAborted => Code::Aborted,
         Reason::Internal => Code::Unknown,
     }

@@ -195,8 +195,8 @@ impl<'a> Cluster<'a> {
                 (None, _) => format!(
                     "quorum is lost, so there is no leader and writes fail: {majority} of {count} voters must run, \
                      but {running} answered; bring back {silent}, and the cluster resumes without data loss. Only \
-                     if their disks are permanently lost, save the remaining data with `lograft backup \
-                     --serializable FILE`"
+                     if their disks are permanently lost, stop a surviving member and run `lograft recover` on its \
+                     data directory"
                 ),
             };
             let moved = if is_alone { format!("; {ADDRESSES_CHANGED}") } else { String::new() };
@@ -358,6 +358,7 @@ impl<'a> Cluster<'a> {
     /// Checks what a node reports about itself: its reasons for rejecting writes, its warnings and its flush latency.
     fn check_host(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
         let mut findings = super::write_blockers::findings(name, status);
+        findings.extend(super::incidents::findings(name, status));
         for warning in &status.warnings {
             let grade = if warning.contains(EXPIRED) { Grade::Error } else { Grade::Warning };
             findings.push(Finding { grade, member: None, text: format!("{name}: {warning}") });
@@ -497,7 +498,8 @@ impl<'a> Cluster<'a> {
                 *states.entry(status.applied_index).or_insert((&status.name, &status.state_hash));
             if *hash != status.state_hash {
                 findings.push(Finding::error(format!(
-                    "{name} and {} differ in their state hash at index {}: take a backup of each, and report this as a bug",
+                    "{name} and {} differ in their state hash at index {}: a member that differs from a majority repairs \
+                     itself within seconds",
                     status.name, status.applied_index
                 )));
             }
@@ -598,8 +600,7 @@ impl ProbeFailure<'_> {
     /// Describes the failure and its remedy. If `is_replaceable`, `member replace` is suggested as a last resort.
     pub(super) fn describe(self, who: &str, is_replaceable: bool) -> String {
         let why = self.why();
-        let last =
-            format!("; only if its data directory is lost or corrupt, run `lograft member replace {who}`");
+        let last = format!("; only if its data directory is lost, run `lograft member replace {who}`");
         let last = if is_replaceable { &last } else { "" };
         match self {
             _ if why.contains(EXPIRED) => format!(

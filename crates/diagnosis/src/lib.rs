@@ -12,6 +12,7 @@
 #![allow(missing_docs, reason = "this crate is internal to the lograft binary")]
 
 mod cluster;
+mod incidents;
 mod write_blockers;
 
 use std::cmp::Reverse;
@@ -33,6 +34,8 @@ pub const NO_LEADER: &str = "A member has no leader";
 pub const COMMIT_STALLED: &str = "Commits are stalled";
 pub const TWO_CLUSTERS: &str = "There are two clusters";
 pub const LOG_CORRUPT: &str = "A log is corrupt";
+pub const CORRUPTION: &str = "A node reports corruption";
+pub const STATES_DIFFER: &str = "The members disagree";
 pub const DISK_FULL: &str = "A disk is full";
 pub const AUDIT_LOG: &str = "The audit log cannot be written";
 pub const DISK_SLOW: &str = "A disk is slow";

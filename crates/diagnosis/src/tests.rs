@@ -400,6 +400,8 @@ fn the_linked_troubleshooting_sections_exist() {
         NO_MAJORITY,
         NO_LEADER,
         COMMIT_STALLED,
+        CORRUPTION,
+        STATES_DIFFER,
         TWO_CLUSTERS,
         LOG_CORRUPT,
         DISK_FULL,

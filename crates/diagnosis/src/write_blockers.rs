@@ -1,6 +1,6 @@
 //! Findings for the reasons why a node rejects writes.
 
-use super::{AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, see};
+use super::{AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, STATES_DIFFER, see};
 use crate::v1;
 use crate::v1::write_blocker::Reason;
 
@@ -32,6 +32,13 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
                  mismatch), and check its bandwidth and the followers' disks{}",
                 blocker.message,
                 see(COMMIT_STALLED)
+            ),
+            Reason::Corrupt => format!(
+                "{rejects}, so nothing is repaired automatically. Start any member that is down: it may decide. \
+                 Otherwise back up each member and restart them one at a time, which rebuilds each state from its \
+                 files. If they still differ, choose the member to trust, stop all, and run `lograft recover` on its \
+                 data directory{}",
+                see(STATES_DIFFER)
             ),
             Reason::AuditLog => {
                 format!("{rejects}: free space on the disk that holds the --audit-log file{}", see(AUDIT_LOG))

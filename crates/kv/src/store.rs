@@ -121,6 +121,19 @@ impl Store {
         Self { map: OrderedMap::default(), history: self.history.emptied(), ..self.clone() }
     }
 
+    /// Flips the lowest bit of one byte of a value without updating the state hash, as failing memory would. For
+    /// simulations. Returns whether the key has a value with that byte.
+    #[doc(hidden)]
+    pub fn inject_bit_flip(&mut self, key: &[u8], position: usize) -> bool {
+        let Some(mut versioned) = self.get(key).map(StoredValue::to_versioned) else { return false };
+        let mut value = versioned.value.to_vec();
+        let Some(byte) = value.get_mut(position) else { return false };
+        *byte ^= 1;
+        versioned.value = value.into();
+        self.map.insert(key, versioned.into());
+        true
+    }
+
     #[cfg(test)]
     pub(crate) fn expire_requests(&mut self, through: Revision) {
         self.requests.set_expired_through(crate::line::ANY_USER, through);

@@ -140,6 +140,11 @@ impl Applier {
         &self.store
     }
 
+    /// See [`Store::inject_bit_flip`].
+    pub(crate) fn inject_bit_flip(&mut self, key: &[u8], position: usize) -> bool {
+        self.store.inject_bit_flip(key, position)
+    }
+
     /// The last entry known to be committed.
     pub(crate) const fn commit(&self) -> LogIndex {
         self.commit

@@ -2,6 +2,7 @@
 
 use lograft_kv::Store;
 use lograft_raft as raft;
+use lograft_storage::incidents::Incidents;
 use lograft_types::{EntryId, Identity, LogIndex, Member, Membership, level};
 
 use crate::limits::Limits;
@@ -111,12 +112,19 @@ pub struct StartState {
     /// The usable snapshot files, newest first; empty if there is no snapshot. The second-newest snapshot is included
     /// only if the log still has all entries after it.
     pub files: Vec<SnapshotInfo>,
+    /// The corruption that was detected before this start.
+    pub incidents: Incidents,
 }
 
 impl StartState {
     /// The state before the first entry, with `members` as the initial members.
     pub fn empty(members: &[Member]) -> Self {
-        Self { store: Store::new(), membership: Membership::first(members), files: Vec::new() }
+        Self {
+            store: Store::new(),
+            membership: Membership::first(members),
+            files: Vec::new(),
+            incidents: Incidents::default(),
+        }
     }
 
     /// The last entry covered by the newest snapshot, or [`EntryId::ORIGIN`] if there is no snapshot.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use lograft_kv::{Outcome, Store};
 use lograft_raft::{ReplyTo, Response};
 use lograft_storage::LogReport;
+use lograft_storage::incidents::IndexedHash;
 use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{
     Entry, EntryId, LeaseId, LogIndex, LogWrite, Member, MemberChange, Membership, NodeId, Term,
@@ -168,6 +169,25 @@ pub enum Event {
         /// The error message, including the file name.
         reason: String,
     },
+    /// A scrub has found corruption in the log's files.
+    LogCorrupt {
+        /// The error message, including the file name.
+        reason: String,
+    },
+    /// A scrub has found `meta.json` or its copy corrupt, and both were rewritten.
+    MetaRewritten {
+        /// The error message, including the file name.
+        reason: String,
+    },
+    /// A scrub, a snapshot or a backup has found that the state in memory does not match its hash.
+    StateCorrupt,
+    /// A peer has sent its [`Effects::hashes`].
+    Hashes {
+        /// The sender and the recipient.
+        envelope: Envelope,
+        /// At most [`MAX_HASHES`](crate::MAX_HASHES) recent state hashes.
+        hashes: Vec<IndexedHash>,
+    },
     /// A peer reports that this node was removed from the cluster.
     Removed {
         /// The index of the committed configuration that excludes this node.
@@ -304,6 +324,12 @@ pub struct Effects {
     pub committed: Option<LogIndex>,
     /// Discard the log entries up to and including this index. A snapshot already contains their effects.
     pub compact: Option<LogIndex>,
+    /// Whether the log must start a new segment after `writes`.
+    pub seal_log: bool,
+    /// State hashes to send to every peer. They may be lost.
+    pub hashes: Option<Vec<IndexedHash>>,
+    /// Whether [`Node::incidents`](crate::Node::incidents) has changed, and should be saved.
+    pub has_new_incidents: bool,
     /// Whether work remains, so that the caller must run the node again even without new events. New events are handled
     /// before the remaining work.
     pub unfinished: bool,

@@ -1,6 +1,7 @@
 //! The fatal errors that halt a node.
 
 use lograft_raft::Halt;
+use lograft_storage::incidents::{IncidentKind, Incidents, IndexedHash};
 use lograft_storage::{LogFailure, LogReport};
 use lograft_types::{EntryId, LogIndex};
 
@@ -42,6 +43,12 @@ pub enum HaltReason {
         /// The load error.
         why: String,
     },
+    /// The state in memory does not match its own hash.
+    #[error("the state in memory does not match its hash")]
+    CorruptState,
+    /// A majority of the voters has this hash, and this node has another.
+    #[error("the state at index {} differs from the majority's", .0.index)]
+    Diverged(IndexedHash),
     /// The data directory is stale: it lacks a term or entries that this node has acknowledged.
     #[error(
         "stale data directory: {witness} has seen this node reach term {} and acknowledge entry {}, but the \
@@ -77,6 +84,27 @@ pub enum HaltReason {
 }
 
 impl HaltReason {
+    /// If the next start can repair the cause, records it in `incidents` and returns its kind.
+    pub fn record(&self, incidents: &mut Incidents, time_ms: u64) -> Option<IncidentKind> {
+        let kind = match self {
+            Self::CorruptState => IncidentKind::Memory,
+            Self::Diverged(expected) => {
+                incidents.expected = Some(*expected);
+                IncidentKind::Divergence
+            }
+            Self::UnreadableLog { .. } => IncidentKind::Log,
+            Self::UnreadableSnapshot { .. } => IncidentKind::Snapshot,
+            Self::Protocol { .. }
+            | Self::UnknownCommand { .. }
+            | Self::Outdated { .. }
+            | Self::Displaced(_)
+            | Self::LogFailed(_)
+            | Self::DirectoryLost(_) => return None,
+        };
+        incidents.detected(kind, self.to_string(), time_ms);
+        Some(kind)
+    }
+
     /// Returns the halt reason if `report` shows a log failure.
     pub fn from_log_report(report: &LogReport) -> Option<Self> {
         Some(match report.failed.clone()? {

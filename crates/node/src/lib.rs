@@ -22,6 +22,7 @@
 //! | `memberships`, `reconfiguration` | the configurations in the log, and the plans for the next one |
 //! | `peers` | the peers' handshakes, and which peers to connect to |
 //! | `lag_monitor` | whether this node keeps up with the committed entries |
+//! | `comparison` | the recent state hashes of this node and of the voters |
 //! | `handover` | whether this node is eligible to lead |
 //! | `leases`, `tombstone_expiry` | the timers that expire leases and tombstones (the state machine has no clock) |
 //! | `operator_log` | the state last reported in log messages for the operator |
@@ -45,6 +46,7 @@ mod cache;
 pub mod cluster_events;
 mod cluster_view;
 mod commit_monitor;
+mod comparison;
 mod config;
 mod credit;
 mod disk_probe;
@@ -78,6 +80,7 @@ mod tombstone_expiry;
 mod write_blocker;
 
 pub use applier::{AppliedEntry, Load, LongEntry};
+pub use comparison::MAX_HASHES;
 pub use config::{NodeConfig, StartState};
 pub use event::{
     Effects, Event, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse, ForwardToken,
@@ -99,7 +102,7 @@ pub use request::{
     ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, MemberStatus, RequestError,
     ResponseBody, Status,
 };
-pub use snapshot_file::{SnapshotInfo, load, snapshot_lines, snapshot_writer, verify};
+pub use snapshot_file::{SnapshotInfo, load, rehash, snapshot_lines, snapshot_writer, verify};
 pub use snapshots::{RETAINED_SNAPSHOTS, SnapshotOrder, Transfer};
 pub use stale_directory::DiskWatermark;
 pub use write_blocker::WriteBlocker;

@@ -24,12 +24,14 @@ mod dispatch;
 mod expiry;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod integrity;
 mod members;
 mod responses;
 mod step;
 
 use lograft_kv::{KeyRange, Store};
 use lograft_raft::{Input, LogView, Raft};
+use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{LogReport, RecoveredLog};
 use lograft_types::{HardState, LogIndex, Membership, NodeId, mark};
 use step::StepPayloads;
@@ -37,12 +39,14 @@ use step::StepPayloads;
 use crate::applier::Applier;
 use crate::cache::EntryCache;
 use crate::commit_monitor::CommitMonitor;
+use crate::comparison::Comparison;
 use crate::config::{NodeConfig, StartState};
 use crate::credit::LogCredit;
 use crate::event::{Effects, Event, ForwardId};
 use crate::failure::refuse;
 use crate::failure_detector::{FailureDetector, MAX_COALESCED_TICKS};
 use crate::forwarding::Forwarding;
+use crate::halt::HaltReason;
 use crate::handover::Eligibility;
 use crate::history_eviction::HistoryEviction;
 use crate::lag_monitor::LagMonitor;
@@ -82,6 +86,10 @@ pub struct Node {
     tombstone_expiry: TombstoneExpiry,
     history_eviction: HistoryEviction,
     operator_log: OperatorLog,
+    comparison: Comparison,
+    incidents: Incidents,
+    /// While the log is corrupt: the last entry of the segments that a snapshot is to replace.
+    sealed_through: Option<LogIndex>,
     /// See [`Self::set_wall_clock`].
     wall_clock_ms: u64,
 }
@@ -93,7 +101,12 @@ impl Node {
     /// # Panics
     /// Panics if the log was not recovered from [`StartState::last`].
     pub fn new(config: NodeConfig, state: StartState, recovered: RecoveredLog, report: &LogReport) -> Self {
-        let StartState { store, membership, files } = state;
+        let StartState { store, membership, files, incidents } = state;
+        let mut snapshots = Snapshots::new(files, &store);
+        if incidents.is_open(IncidentKind::Snapshot) {
+            snapshots.require_snapshot(recovered.committed);
+        }
+        let disputed = incidents.is_open(IncidentKind::Disagreement).then_some(recovered.committed);
         let memberships = Memberships::new(membership, &recovered.replay);
         let configurations = memberships.configurations();
         let log = LogView::new(recovered.log_start, configurations, recovered.entries.iter().copied());
@@ -105,7 +118,10 @@ impl Node {
         Self {
             cache: EntryCache::new(config.limits.entry_cache_bytes),
             credit: LogCredit::new(report),
-            snapshots: Snapshots::new(files, &store),
+            snapshots,
+            comparison: Comparison::new(&config, &store, disputed),
+            incidents,
+            sealed_through: None,
             applier: Applier::new(store, recovered.committed, recovered.replay),
             pending: Pending::new(config.tick_ms),
             forwarding: Forwarding::default(),
@@ -176,6 +192,7 @@ impl Node {
         self.end_changes(effects);
         self.check_removal(effects);
         self.advance_snapshots(effects);
+        self.advance_repairs(effects);
         effects.peers = self.peers.changed_links(
             &self.config,
             &self.memberships,
@@ -237,9 +254,11 @@ impl Node {
             Event::SnapshotWritten(result) => self.on_snapshot_written(result, effects),
             Event::SnapshotLoaded { id, store } => self.on_snapshot_loaded(id, store, effects),
             Event::TransferFailed { to, term } => self.on_transfer_failed(to, term, effects),
-            Event::SnapshotCorrupt { id, reason } => {
-                self.snapshots.snapshot_corrupt(id, &reason, &self.config)
-            }
+            Event::SnapshotCorrupt { id, reason } => self.on_snapshot_corrupt(id, reason, effects),
+            Event::LogCorrupt { reason } => self.on_log_corrupt(reason, effects),
+            Event::MetaRewritten { reason } => self.on_meta_rewritten(reason, effects),
+            Event::StateCorrupt => effects.halt = Some(HaltReason::CorruptState),
+            Event::Hashes { envelope, hashes } => self.on_hashes(&envelope, hashes, effects),
             // An entry that a peer needs cannot be read from the log.
             Event::EntryCorrupt { index, reason } => self.on_entry_corrupt(index, reason, effects),
             // This node is no longer a member.
@@ -284,6 +303,7 @@ impl Node {
         effects.committed = self.applier.record_commit().or(effects.committed);
         self.expire_tombstones(effects);
         self.expire_history(effects);
+        self.report_hashes(effects);
         self.operator_log.tick(view!(self));
     }
 
@@ -427,6 +447,9 @@ impl Node {
             log_size_bytes: self.credit.log_size_bytes(),
             snapshot_index: self.snapshots.newest().map_or(LogIndex::ZERO, |file| file.last.index),
             snapshot_size_bytes: self.snapshots.newest().map_or(0, |file| file.size_bytes),
+            snapshots: self.snapshots.files().to_vec(),
+            state_bytes: self.store().size_bytes(),
+            incidents: self.incidents.clone(),
             pending_requests: self.pending.len() as u64,
             refused_messages: self.peers.refused_messages(),
             disk_full: self.credit.disk_full(),

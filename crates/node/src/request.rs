@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lograft_kv::{Access, Command, KeyValue, Outcome, Page, RequestMark, Selection, Store};
 use lograft_raft::RoleName;
+use lograft_storage::incidents::Incidents;
 use lograft_storage::snapshot::SnapshotHeader;
 use lograft_types::{ClusterId, LeaseId, LogIndex, MemberChange, Membership, NodeId, Revision, Term};
 
@@ -214,6 +215,9 @@ pub enum RequestError {
         /// The names of the nodes whose disks are full, separated by commas.
         node: String,
     },
+    /// The members' states differ, and no majority agrees.
+    #[error("not applied: {}: run `lograft doctor`", WriteBlocker::Corrupt)]
+    Corrupt,
     /// The request timed out waiting for a leader.
     #[error(
         "not applied: no leader accepted the request within {waited_ms} ms: is a majority of the cluster running?"
@@ -324,6 +328,12 @@ pub struct Status {
     pub snapshot_index: LogIndex,
     /// The size of the newest snapshot.
     pub snapshot_size_bytes: u64,
+    /// The snapshots in use, newest first.
+    pub snapshots: Vec<SnapshotInfo>,
+    /// The size of the state, as a snapshot would have it.
+    pub state_bytes: u64,
+    /// The corruption that the node has detected.
+    pub incidents: Incidents,
     /// The number of requests waiting for a response.
     pub pending_requests: u64,
     /// The number of peer messages rejected since the node started.

@@ -1,5 +1,6 @@
 //! Snapshot files: loading a store from one, verifying one, and writing one with verification.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use lograft_kv::{BlockCheck, LineError, Store, StoreBlock, StoreCheck, StoreLines};
@@ -72,12 +73,36 @@ pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), Snaps
 pub fn snapshot_writer<O: Os>(os: O, dir: &Path, header: SnapshotHeader, lines: Lines) -> SnapshotWriter<O> {
     let (mut sums, mut number) = (StoreCheck::default(), 0);
     let check: CheckLines<O> = Box::new(move |file, block| {
-        let Some(block) = block else { return check_sums(file, std::mem::take(&mut sums)) };
-        let block = parse(file, number, &block, WITHOUT_PAIRS)?;
+        let checked = match block {
+            Some(block) => parse(file, number, &block, WITHOUT_PAIRS)
+                .and_then(|block| sums.add(block).map_err(|error| file.corrupt(error.to_string()))),
+            None => check_sums(file, std::mem::take(&mut sums)),
+        };
         number += 1;
-        sums.add(block).map_err(|error| file.corrupt(error.to_string()))
+        // The checksums have passed, so the disk holds what it was given.
+        checked.map_err(|error| SnapshotError::WrongState(Box::new(error)))
     });
     SnapshotWriter::new(os, dir, header, lines, check)
+}
+
+/// Hashes every byte of a store again, with the checks that its snapshot would get. Returns false if the store is
+/// corrupt. Calls `progress` with the size of each part; it may block to set the pace, or end the check early.
+pub fn rehash(store: Store, progress: &mut dyn FnMut(u64) -> ControlFlow<()>) -> bool {
+    let (keys, revision, state_hash, mut lines) =
+        (store.len() as u64, store.revision(), store.state_hash(), store.lines());
+    // The lines release the history as they pass it.
+    drop(store);
+    let (mut sums, mut part) = (StoreCheck::default(), Vec::new());
+    while lines.next(&mut part) > 0 {
+        if BlockCheck::parse(&part).and_then(|block| sums.add(block)).is_err() {
+            return false;
+        }
+        if progress(part.len() as u64).is_break() {
+            return true;
+        }
+        part.clear();
+    }
+    sums.keys() == keys && sums.state_hash(revision).is_ok_and(|hash| hash == state_hash)
 }
 
 fn check_sums<O: Os>(file: &SnapshotFile<O>, sums: StoreCheck) -> Result<(), SnapshotError> {

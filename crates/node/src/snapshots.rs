@@ -10,7 +10,7 @@
 //! The node keeps two snapshots, or one if its disk is full. The log keeps all entries after the older one, and up to a
 //! fifth of the state size before it for lagging peers.
 //!
-//! A snapshot may turn out to be corrupt when it is sent to a peer or read for a backup. The node still has the state
+//! A snapshot may turn out to be corrupt when it is scrubbed, sent or read for a backup. The node still has the state
 //! in memory, so it writes a new snapshot immediately. A new snapshot also replaces an unreadable log entry: the log is
 //! compacted past that entry, and peers that need it receive the snapshot.
 //!
@@ -27,13 +27,12 @@ use lograft_raft::Raft;
 use lograft_storage::record_size_bytes;
 use lograft_storage::snapshot::{SnapshotHeader, SnapshotId};
 use lograft_types::{Entry, EntryId, LogIndex, NodeId, Term, mark};
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use crate::applier::Applier;
 use crate::cluster_view::ClusterView;
 use crate::config::NodeConfig;
 use crate::credit::LogCredit;
-use crate::halt::HaltReason;
 use crate::limits::Limits;
 use crate::request::ClientToken;
 use crate::snapshot_file::SnapshotInfo;
@@ -167,6 +166,11 @@ impl Snapshots {
         self.files.first()
     }
 
+    /// The retained snapshots, newest first.
+    pub(crate) fn files(&self) -> &[SnapshotInfo] {
+        &self.files
+    }
+
     /// The indexes of the retained snapshots, newest first.
     pub(crate) fn kept(&self) -> Vec<LogIndex> {
         self.files.iter().map(|file| file.last.index).collect()
@@ -201,7 +205,6 @@ impl Snapshots {
     }
 
     /// The last entry that could not be read from the log; 0 if there is none.
-    #[cfg(any(test, fuzzing))]
     pub(crate) const fn unreadable(&self) -> LogIndex {
         self.unreadable
     }
@@ -219,11 +222,12 @@ impl Snapshots {
     }
 
     /// Whether a snapshot is due immediately to replace a corrupt snapshot or log entry.
-    fn lacks_snapshot(&self) -> bool {
+    pub(crate) fn lacks_snapshot(&self) -> bool {
         self.newest().map_or(LogIndex::ZERO, |newest| newest.last.index) < self.missing
     }
 
-    fn is_due(&self, state_bytes: u64, limits: &Limits) -> bool {
+    fn is_due(&self, store: &Store, limits: &Limits) -> bool {
+        let state_bytes = store.size_bytes();
         let Growth { entries, bytes } = self.since;
         let threshold = growth_threshold_bytes(state_bytes, limits);
         let by_growth = bytes >= threshold.max(history_threshold_bytes(self.history_bytes, limits))
@@ -235,7 +239,8 @@ impl Snapshots {
         let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + limits.min_snapshot_bytes;
         let by_deletes = self.space_is_low && self.files.iter().any(is_outgrown);
         let is_free = matches!(self.stage, SnapshotStage::Idle) && self.pause_ticks == 0;
-        is_free && (self.lacks_snapshot() || entries > 0 && (by_growth || by_space || by_deletes))
+        let by_corruption = self.lacks_snapshot() && store.applied() >= self.missing;
+        is_free && (by_corruption || entries > 0 && (by_growth || by_space || by_deletes))
     }
 
     /// Adds an applied entry to the log growth since the last snapshot, and clones the store if a snapshot is now due.
@@ -249,8 +254,7 @@ impl Snapshots {
     /// Clones the store if a snapshot is due. A snapshot can become due when an entry is applied, when the retry delay
     /// after a failed write ends, when the previous snapshot is complete, or when disk space runs low.
     pub(crate) fn take_if_due(&mut self, view: ClusterView<'_>, applier: &Applier) {
-        if may_take_snapshot(view, applier) && self.is_due(applier.store().size_bytes(), &view.config.limits)
-        {
+        if may_take_snapshot(view, applier) && self.is_due(applier.store(), &view.config.limits) {
             let turn = if self.lacks_snapshot() { 0 } else { turn_among_replicas(view.raft, view.id()) };
             self.take(turn, view, applier.store());
         }
@@ -384,55 +388,25 @@ impl Snapshots {
         (is_durable && std::mem::take(&mut self.pruning_is_due)).then(|| self.kept())
     }
 
-    /// Stops using a corrupt snapshot. Its file is deleted once the next snapshot is written.
-    pub(crate) fn snapshot_corrupt(&mut self, id: SnapshotId, reason: &str, config: &NodeConfig) {
-        let files = &mut self.files;
-        let Some(position) = files.iter().position(|file| file.id == id) else {
-            // The snapshot was already replaced, or already reported as corrupt.
-            return;
-        };
-        files.remove(position);
-        let index = id.index.get();
-        error!(node = %config.name, index, reason, "a snapshot is corrupt: writing a new one; check the disk");
-        self.require_snapshot(id.index);
+    /// Stops using a corrupt snapshot, and schedules one that covers the `applied` index. Returns false if the snapshot
+    /// was already replaced, or already reported as corrupt.
+    pub(crate) fn snapshot_corrupt(&mut self, id: SnapshotId, applied: LogIndex) -> bool {
+        let Some(position) = self.files.iter().position(|file| file.id == id) else { return false };
+        self.files.remove(position);
+        self.pruning_is_due = true;
+        self.require_snapshot(applied);
+        true
     }
 
-    /// Handles an entry that a peer needs but that cannot be read from the log, by scheduling a snapshot that covers
-    /// it.
-    ///
-    /// # Errors
-    /// Fails if this node is the leader and the entry is not applied yet, so that no snapshot can cover it.
-    pub(crate) fn entry_corrupt(
-        &mut self,
-        index: LogIndex,
-        reason: String,
-        view: ClusterView<'_>,
-        applier: &Applier,
-    ) -> Result<(), HaltReason> {
-        if index < view.raft.first_index() || index <= self.unreadable {
-            // Nothing to do: a snapshot already covers the corrupt entry, or such a snapshot is already scheduled.
-            return Ok(());
-        }
-        error!(
-            node = %view.config.name,
-            index = index.get(),
-            reason,
-            "a log entry is corrupt: peers that need it will receive a snapshot; check the disk"
-        );
-        if index <= applier.covered() {
-            self.unreadable = index;
-            self.compaction_is_due = true;
-            self.require_snapshot(index);
-        } else if view.raft.is_leader() {
-            // No snapshot can cover the entry, so this node can never replicate it. Halt so that another node can lead.
-            return Err(HaltReason::UnreadableLog { first: index, why: reason });
-        }
-        Ok(())
+    /// Schedules a snapshot that covers the applied entry `through`, and then compacts the log past that entry.
+    pub(crate) fn replace_entries(&mut self, through: LogIndex) {
+        self.unreadable = self.unreadable.max(through);
+        self.compaction_is_due = true;
+        self.require_snapshot(through);
     }
 
-    /// Schedules an immediate snapshot, unless the newest snapshot already covers `index`. The entry at `index` must
-    /// have been applied.
-    fn require_snapshot(&mut self, index: LogIndex) {
+    /// Schedules a snapshot for as soon as `index` is applied, unless the newest snapshot covers it.
+    pub(crate) fn require_snapshot(&mut self, index: LogIndex) {
         self.missing = self.missing.max(index);
         if self.lacks_snapshot()
             && let SnapshotStage::Taken { delay_ticks, .. } = &mut self.stage
@@ -451,9 +425,8 @@ impl Snapshots {
     /// such entry, or if it cannot be discarded yet.
     ///
     /// Once the newest snapshot covers the unreadable entry, all entries up to the snapshot's index are discarded.
-    /// Peers that need those entries receive the snapshot instead. The corrupt log segment is deleted as early as
-    /// possible, because it would prevent a restart. The older snapshot is dropped too, because the entries that follow
-    /// it are no longer in the log.
+    /// Peers that need those entries receive the snapshot instead. The older snapshot is dropped too, because the entries
+    /// that follow it are no longer in the log.
     pub(crate) fn unreadable_prefix(&mut self, raft: &Raft) -> Option<LogIndex> {
         let newest = self.newest()?.last.index;
         if !(raft.first_index()..=newest).contains(&self.unreadable) || newest > raft.persisted_index() {

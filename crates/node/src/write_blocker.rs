@@ -34,6 +34,9 @@ pub enum WriteBlocker {
     /// This leader has uncommitted entries, and its commit index has not advanced for several election timeouts.
     #[error("a quorum responds to heartbeats, but does not acknowledge new entries")]
     CommitStalled,
+    /// The members' state hashes differ at equal indexes, and no majority agrees on one. This is etcd's CORRUPT alarm.
+    #[error("the members' states differ, and no majority agrees")]
+    Corrupt,
     /// `--audit-log-required` is set, and the last attempt to write to the audit log failed.
     #[error("the audit log cannot be written, and --audit-log-required is set: {error}")]
     AuditLog {
@@ -49,6 +52,7 @@ impl RequestError {
         match self {
             Self::NoLeader { .. } => Some(WriteBlocker::NoLeader),
             Self::ShuttingDown => Some(WriteBlocker::ShuttingDown),
+            Self::Corrupt => Some(WriteBlocker::Corrupt),
             // The cause may also be `QuorumDiskFull`: the error does not distinguish a full local disk from full peers.
             Self::DiskFull { .. } => Some(WriteBlocker::DiskFull),
             // These errors depend on the load, the request or the timing, so they indicate no lasting condition. No

@@ -11,6 +11,7 @@
 //! writes a new snapshot. The client must still verify the backup that it received, as the CLI does.
 
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use lograft_actor::snapshot_files::Pace;
 use lograft_actor::tasks::{blocking, spawn};
 use lograft_kv::Store;
 use lograft_node::{
-    ClientRequest, ClientResponse, Header, RequestError, ResponseBody, SnapshotInfo, snapshot_lines,
+    ClientRequest, ClientResponse, Event, Header, RequestError, ResponseBody, SnapshotInfo, rehash,
+    snapshot_lines,
 };
 use lograft_os::clock::system_time;
 use lograft_storage::HostOs;
@@ -196,20 +198,30 @@ impl Service {
                     // Report the snapshot as corrupt, so that the node replaces it. The file may instead have been
                     // deleted in favor of a newer snapshot; the report is harmless in that case.
                     if error.is_permanent() {
-                        self.handle().report_corruption(info.id, &error).await?;
+                        self.handle()
+                            .report_corruption(Event::SnapshotCorrupt {
+                                id: info.id,
+                                reason: error.to_string(),
+                            })
+                            .await?;
                     }
                 }
             }
         }
     }
 
-    /// Prepares a backup from the in-memory store. The store is encoded twice, the first time only to get the size.
+    /// Prepares a backup from the in-memory store. Before it is sent, it is checked, and encoded to get the size.
     async fn open_store(&self, context: &RequestContext) -> Result<(ClientResponse, Contents), Error> {
         let mut response = self.0.node.request(&context.next_step(), ClientRequest::Export).await?;
         let ResponseBody::Exported(exported) = std::mem::replace(&mut response.body, ResponseBody::Reached)
         else {
             return Err(Error::unexpected_response());
         };
+        let store = exported.1.clone();
+        if !blocking(move || rehash(store, &mut |_| ControlFlow::Continue(()))).await {
+            self.handle().report_corruption(Event::StateCorrupt).await?;
+            return Err(Error::new(Reason::Repairing, "the state of this node is corrupt: use another node"));
+        }
         let contents = blocking(move || {
             let (header, store) = *exported;
             let (mut counted, mut bytes) = (encode(&header, &store), Vec::new());
@@ -256,7 +268,10 @@ impl Service {
                     {
                         // Ignore the error: reporting fails only if the node is stopping, and the next startup then
                         // detects the corruption.
-                        let _ = self.handle().report_corruption(id, &error).await;
+                        let _ = self
+                            .handle()
+                            .report_corruption(Event::SnapshotCorrupt { id, reason: error.to_string() })
+                            .await;
                     }
                     Err(failed(&error))
                 }

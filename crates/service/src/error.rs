@@ -206,6 +206,7 @@ impl From<RequestError> for Error {
                 (Reason::Overloaded, Some(NotApplied))
             }
             RequestError::DiskFull { .. } => (Reason::DiskFull, Some(NotApplied)),
+            RequestError::Corrupt => (Reason::Corrupt, Some(NotApplied)),
             RequestError::NoLeader { .. } => (Reason::NoLeader, Some(NotApplied)),
             RequestError::NotLeader { .. } | RequestError::Replaced | RequestError::Refused(_) => {
                 (Reason::LeaderChanged, Some(NotApplied))

@@ -56,6 +56,7 @@ use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tenants::Pool;
 use lograft_node::{Header, Limits};
+pub use lograft_storage::incidents::Incident;
 pub use lograft_types::Reason;
 use tokio::sync::Semaphore;
 

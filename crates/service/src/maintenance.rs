@@ -1,7 +1,7 @@
 //! The state of a node as client libraries see it, and a hash for comparing the keys of members.
 
 use lograft_kv::KeyRange;
-use lograft_node::{ClientRequest, Consistency, Header, ResponseBody, Status, WriteBlocker};
+use lograft_node::{Consistency, Header, Status, WriteBlocker};
 use lograft_types::{LogIndex, NodeId, Revision};
 
 use crate::admission::Work;
@@ -46,21 +46,8 @@ impl Service {
     /// Fails if the client is not authenticated, or the node has stopped.
     pub async fn summary(&self, context: &RequestContext) -> Result<NodeSummary, Error> {
         self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::Local).await?;
-        let view = ClientRequest::View { consistency: Consistency::Serializable };
-        let state_bytes = match self.0.node.request(context, view).await.map(|response| response.body) {
-            Ok(ResponseBody::Viewed(store)) => Some(store.size_bytes()),
-            // The store cannot be read while a snapshot is loading.
-            _ => None,
-        };
         let Status {
-            header,
-            leader,
-            commit_index,
-            applied_index,
-            snapshot_size_bytes,
-            write_blockers,
-            members,
-            ..
+            header, leader, commit_index, applied_index, state_bytes, write_blockers, members, ..
         } = self.status_with_blockers().await?;
         Ok(NodeSummary {
             header,
@@ -68,7 +55,7 @@ impl Service {
             commit_index,
             applied_index,
             is_learner: members.iter().any(|member| member.id == header.node && member.learner),
-            state_bytes: state_bytes.unwrap_or(snapshot_size_bytes),
+            state_bytes,
             write_blockers,
         })
     }

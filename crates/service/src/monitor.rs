@@ -13,6 +13,7 @@ use lograft_node::cluster_events::{ClusterEvent, EventTracker, Observation};
 use lograft_node::{MemberStatus, Status, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::{file_system, process};
+use lograft_storage::incidents::Incident;
 use tokio::time::{Instant, sleep};
 
 use crate::authorizer::{Freshness, Permission};
@@ -173,6 +174,7 @@ impl Changes {
             events.push(ClusterEvent::notice(format!("{name} started")));
         }
         events.extend(self.tracker.observe(&[observation(&now)]));
+        events.extend(incident_changes(before.as_ref(), &now));
         if let Some(before) = &before {
             events.extend(member_changes(before, &now));
             events.extend(self.replication_changes(before, &now));
@@ -228,6 +230,26 @@ fn observation(status: &Status) -> Observation {
         leader: leader.map(|leader| leader.name.clone()),
         write_blockers: blockers.map(ToString::to_string).collect(),
     }
+}
+
+/// A repair may restart the node, so its first status reports the incidents that are recent enough to be shown.
+fn incident_changes(before: Option<&Status>, now: &Status) -> Vec<ClusterEvent> {
+    let mut events = Vec::new();
+    for incident @ Incident { kind, number, detail, .. } in now.incidents.all() {
+        let known = match before {
+            Some(before) => {
+                before.incidents.all().iter().find(|known| (known.kind, known.number) == (*kind, *number))
+            }
+            None => (incident.time_ms.saturating_add(RETENTION_MS) < unix_time_ms()).then_some(incident),
+        };
+        if known.is_none() {
+            events.push(ClusterEvent::problem(format!("{} detected corruption: {detail}", now.name)));
+        }
+        if incident.is_repaired && known.is_none_or(|known| !known.is_repaired) {
+            events.push(ClusterEvent::notice(format!("{} repaired corruption: {detail}", now.name)));
+        }
+    }
+    events
 }
 
 fn member_changes(before: &Status, now: &Status) -> Vec<ClusterEvent> {

@@ -126,6 +126,10 @@ reasons! {
     OutcomeUnknown = "OUTCOME_UNKNOWN",
     /// The node is still waiting for the other initial members.
     Bootstrapping = "BOOTSTRAPPING",
+    /// The node has found corruption in its own data, and serves nothing until it is repaired.
+    Repairing = "REPAIRING",
+    /// The members' states differ, and no majority agrees. Writes are refused until an operator has decided.
+    Corrupt = "CORRUPT",
     /// The node is shutting down.
     ShuttingDown = "SHUTTING_DOWN",
     /// A member runs an older version that does not support the request.

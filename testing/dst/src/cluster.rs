@@ -182,10 +182,10 @@ async fn serve(
             End::GoneForGood(reason.to_string())
         }
         // The node lost power in this very step.
-        ActorEnd::Halted(reason) if reason.to_string().contains(DISK_STOPPED) => {
+        ActorEnd::Halted(reason) | ActorEnd::Corrupt(reason) if reason.to_string().contains(DISK_STOPPED) => {
             End::Failed(reason.to_string())
         }
-        ActorEnd::Halted(reason) => {
+        ActorEnd::Halted(reason) | ActorEnd::Corrupt(reason) => {
             // The simulation has no disk errors or Byzantine peers, so any other halt is a bug.
             locked(&seen).verdict.violate(format!("{name} has halted: {reason}"));
             End::Failed(reason.to_string())

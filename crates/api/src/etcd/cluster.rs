@@ -58,13 +58,14 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     })
 }
 
-/// Reports NOSPACE while this node rejects writes for lack of disk space. The alarm clears itself.
+/// Reports NOSPACE while this node rejects writes for lack of disk space, and CORRUPT while the members' states differ
+/// without a majority. Both alarms clear themselves.
 pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Failure> {
     let summary = call.service().summary(&call.context).await?;
     let alarm_type = pb::AlarmType::try_from(request.alarm)
         .map_err(|_| Failure::invalid("the alarm request has an unknown alarm type"))?;
     let is_listed = match AlarmAction::try_from(request.action) {
-        Ok(AlarmAction::Get) => matches!(alarm_type, pb::AlarmType::None | pb::AlarmType::Nospace),
+        Ok(AlarmAction::Get) => true,
         Ok(AlarmAction::Deactivate) => false,
         Ok(AlarmAction::Activate) => {
             let text =
@@ -73,13 +74,25 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
         }
         Err(_) => return Err(Failure::invalid("the alarm request has an unknown action")),
     };
-    let is_full = |blocker: &WriteBlocker| {
-        matches!(blocker, WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. })
-    };
-    let alarm =
-        pb::AlarmMember { member_id: summary.header.node.get(), alarm: pb::AlarmType::Nospace.into() };
-    let alarms = (is_listed && summary.write_blockers.iter().any(is_full)).then_some(alarm);
-    Ok(pb::AlarmResponse { header: header(summary.header), alarms: alarms.into_iter().collect() })
+    let mut raised: Vec<_> = summary.write_blockers.iter().filter_map(alarm_for).collect();
+    raised.retain(|raised| is_listed && [pb::AlarmType::None, *raised].contains(&alarm_type));
+    raised.dedup();
+    let alarms = raised
+        .into_iter()
+        .map(|alarm| pb::AlarmMember { member_id: summary.header.node.get(), alarm: alarm.into() });
+    Ok(pb::AlarmResponse { header: header(summary.header), alarms: alarms.collect() })
+}
+
+const fn alarm_for(blocker: &WriteBlocker) -> Option<pb::AlarmType> {
+    match blocker {
+        WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. } => Some(pb::AlarmType::Nospace),
+        WriteBlocker::Corrupt => Some(pb::AlarmType::Corrupt),
+        WriteBlocker::NoLeader
+        | WriteBlocker::ShuttingDown
+        | WriteBlocker::DiskStuck
+        | WriteBlocker::CommitStalled
+        | WriteBlocker::AuditLog { .. } => None,
+    }
 }
 
 /// Does nothing, because snapshots have no free space to reclaim. etcd's response has no header either.

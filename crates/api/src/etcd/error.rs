@@ -48,6 +48,7 @@ impl Failure {
                 | Reason::LeaderChanged
                 | Reason::NodeLagging
                 | Reason::Bootstrapping
+                | Reason::Repairing
                 | Reason::TooManyConnections
         );
         if is_unavailable && error.outcome == Some(WriteOutcome::NotApplied) {
@@ -129,7 +130,8 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         Reason::NoLeader | Reason::Bootstrapping | Reason::OutcomeUnknown | Reason::NodeLagging => {
             (Code::Unavailable, TIMED_OUT)
         }
-        Reason::ShuttingDown => (Code::Unavailable, "etcdserver: server stopped"),
+        Reason::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
+        Reason::ShuttingDown | Reason::Repairing => (Code::Unavailable, "etcdserver: server stopped"),
         Reason::InvalidRequest
         | Reason::KeyTooLarge
         | Reason::RequestTimeout

@@ -20,8 +20,9 @@ pub(crate) const DESCRIPTOR_SETS: [&[u8]; 6] = [
 ];
 
 /// The gRPC services of the peer port.
-const PEER_SERVICES: [&str; 4] = [
+const PEER_SERVICES: [&str; 5] = [
     "lograft.v1.Raft",
+    "lograft.v1.Repair",
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",

@@ -23,7 +23,7 @@ fn has_costly_lists(message: &MessageDescriptor, depth: usize) -> bool {
 fn every_method_in_the_descriptors_has_a_row_that_matches_it() {
     let mut pool = DescriptorPool::new();
     DESCRIPTOR_SETS.iter().for_each(|set| pool.decode_file_descriptor_set(*set).unwrap());
-    let served = || pool.services().filter(|service| service.full_name() != "lograft.v1.Raft");
+    let served = || pool.services().filter(|service| service.parent_file().name() != "lograft/v1/raft.proto");
     let described: Vec<_> = served().flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
     for method in &described {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use lograft_node::{MemberStatus, WriteBlocker};
 use lograft_proto::v1;
-use lograft_service::{BackupOptions, Error, Members, NodeStatus, PortStatus, Reply};
+use lograft_service::{BackupOptions, Error, Incident, Members, NodeStatus, PortStatus, Reply};
 use lograft_types::{ConfiguredMember, LogIndex, MemberChange, Membership, NodeId};
 
 use super::header;
@@ -196,7 +196,13 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         clock_ms: u64::try_from(clock.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
             .unwrap_or(u64::MAX),
         others: Vec::new(),
+        incidents: node.incidents.all().iter().map(incident).collect(),
     }
+}
+
+fn incident(incident: &Incident) -> v1::Incident {
+    let Incident { kind, time_ms, detail, is_repaired, .. } = incident.clone();
+    v1::Incident { kind: kind.as_str().to_owned(), time_ms, detail, repaired: is_repaired }
 }
 
 fn write_blocker(blocker: &WriteBlocker) -> v1::WriteBlocker {
@@ -208,6 +214,7 @@ fn write_blocker(blocker: &WriteBlocker) -> v1::WriteBlocker {
         WriteBlocker::QuorumDiskFull { .. } => Reason::QuorumDiskFull,
         WriteBlocker::DiskStuck => Reason::DiskStuck,
         WriteBlocker::CommitStalled => Reason::CommitStalled,
+        WriteBlocker::Corrupt => Reason::Corrupt,
         WriteBlocker::AuditLog { .. } => Reason::AuditLog,
     };
     v1::WriteBlocker { reason: reason.into(), message: blocker.to_string() }

@@ -101,6 +101,7 @@ impl Node {
                 }
                 self.answer_waiters(entry.id, None, effects);
                 self.snapshots.count_applied(entry, view!(self), &self.applier);
+                self.comparison.applied(self.applier.store(), self.applier.commit());
             }
             Progress::Long(long_entry) => effects.long_entry = Some(*long_entry),
         }
@@ -112,6 +113,7 @@ impl Node {
         self.lease_clock.applied(&command.outcome.effect, self.applier.store(), &self.config);
         self.answer_waiters(entry.id, Some(&command.outcome), effects);
         self.snapshots.count_applied(entry, view!(self), &self.applier);
+        self.comparison.applied(self.applier.store(), self.applier.commit());
     }
 
     /// Handles the result of an expensive entry that was applied on another thread.
@@ -137,6 +139,7 @@ impl Node {
             )
         };
         mark!(SnapshotInstalled);
+        self.comparison.clear();
 
         self.cover_waiters(last.index, effects);
 
@@ -169,6 +172,7 @@ impl Node {
             Ok(store) => {
                 self.applier.replace(*store);
                 self.snapshots.loaded(self.applier.store());
+                self.comparison.applied(self.applier.store(), self.applier.commit());
                 self.snapshots.prune();
             }
             Err(why) => effects.halt = Some(HaltReason::UnreadableSnapshot { index: id.index, why }),

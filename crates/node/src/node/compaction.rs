@@ -98,7 +98,8 @@ impl Node {
     /// Starts a snapshot transfer to each of `peers`.
     pub(super) fn send_snapshots(&mut self, peers: Vec<NodeId>, effects: &mut Effects) {
         for to in peers {
-            match self.snapshots.snapshot_to_send(&self.raft) {
+            // A copy of a disputed state would give it a majority.
+            match self.snapshots.snapshot_to_send(&self.raft).filter(|_| !self.comparison.is_disputed()) {
                 Some(file) => effects.transfers.push(self.snapshots.start_transfer(to, file, view!(self))),
                 // No snapshot is available yet. The Raft core will request the transfer again.
                 None => self.on_transfer_failed(to, self.raft.term(), effects),
@@ -110,13 +111,6 @@ impl Node {
     pub(super) fn on_transfer_failed(&mut self, to: NodeId, term: Term, effects: &mut Effects) {
         self.snapshots.transfer_failed(to, term);
         self.step(Input::SnapshotFailed { to, term }, StepPayloads::Nothing, effects);
-    }
-
-    /// Handles an entry that a peer needs but that cannot be read from the log.
-    pub(super) fn on_entry_corrupt(&mut self, index: LogIndex, reason: String, effects: &mut Effects) {
-        if let Err(halt) = self.snapshots.entry_corrupt(index, reason, view!(self), &self.applier) {
-            effects.halt = Some(halt);
-        }
     }
 
     /// Handles a measurement of the free disk space.

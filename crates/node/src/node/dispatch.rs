@@ -148,6 +148,10 @@ impl Node {
     pub(super) fn dispatch(&mut self, effects: &mut Effects) {
         self.end_handovers(effects);
         self.take_back_forwards(effects);
+        if self.has_alarm() {
+            let writes: Vec<_> = self.pending.parked(Kind::Write).map(|(id, _)| id).collect();
+            writes.into_iter().for_each(|write| self.fail(write, RequestError::Corrupt, effects));
+        }
         if self.raft.is_leader() {
             self.hand_over_parked(effects);
             self.configure_if_due(effects);
@@ -189,6 +193,7 @@ impl Node {
     /// the ones that [`Self::dispatch`], the log space check and the leadership handover test.
     pub(super) fn write_blockers(&self) -> Vec<WriteBlocker> {
         let blockers = [
+            self.has_alarm().then_some(WriteBlocker::Corrupt),
             self.space_blocker().filter(|blocker| *blocker != WriteBlocker::DiskFull),
             self.credit.disk_full().then_some(WriteBlocker::DiskFull),
             self.raft.is_stuck().then_some(WriteBlocker::DiskStuck),

@@ -368,6 +368,7 @@ pub(super) fn without_history(store: &Store) -> Store {
 pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), committed: u64) -> Bench {
     let newest = files.first().copied().unwrap_or(0);
     let state = StartState {
+        incidents: Incidents::default(),
         store: without_history(&store_at(newest)),
         membership: Membership::first(&configured(members)),
         files: files.iter().map(|index| info(id(*index))).collect(),

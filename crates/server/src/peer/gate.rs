@@ -37,7 +37,7 @@ use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
 pub(crate) const MAX_UNAUTHENTICATED_BYTES: usize = MAX_HANDSHAKE_BYTES + KIB;
 
 /// The unary methods with small requests, whose handlers authenticate the caller.
-const SMALL_CALLS: [&str; 5] = ["Handshake", "Join", "RequestVote", "Status", "TimeoutNow"];
+const SMALL_CALLS: [&str; 6] = ["CompareHashes", "Handshake", "Join", "RequestVote", "Status", "TimeoutNow"];
 
 /// The peer service, behind authentication. See the [module](self).
 #[derive(Clone, Debug)]

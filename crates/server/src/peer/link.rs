@@ -429,6 +429,13 @@ impl Link {
             match self.outbox.next_urgent().await {
                 OutboundMessage::Vote(vote) => self.ask_for_vote(client.clone(), vote),
                 OutboundMessage::TimeoutNow(request) => self.hand_over(client.clone(), request),
+                OutboundMessage::Hashes(hashes) => {
+                    let mut request = Request::new(wire::repair::hashes_to_wire(self.envelope(), &hashes));
+                    request.set_timeout(self.silence);
+                    let mut client = client.clone();
+                    // Ignore a failure: newer hashes follow within a second.
+                    spawn(async move { drop(client.compare_hashes(request).await) });
+                }
                 OutboundMessage::Heartbeat(heartbeat) => {
                     if !heartbeat.is_notice {
                         *last_heartbeat.lock().unwrap_or_else(PoisonError::into_inner) =

@@ -3,7 +3,7 @@
 //! The supervisor starts a link and a snapshot sender for each peer that the actor requests. A link connects to one
 //! peer, sends the messages in its outbox and returns the responses. The `Raft` service handles inbound streams once
 //! `gate` and `auth` have authenticated them. `liveness` sends the leader's liveness heartbeats. `wire` converts
-//! messages to and from protobuf.
+//! messages to and from protobuf. `repair` serves and fetches what a member has lost to corruption.
 
 mod auth;
 mod dialer;
@@ -17,6 +17,7 @@ mod liveness;
 mod neighbours;
 mod preface;
 mod receiver;
+pub(crate) mod repair;
 mod service;
 mod supervisor;
 #[cfg(test)]

@@ -506,7 +506,7 @@ fn file_error_status(error: &SnapshotError) -> Status {
     match error {
         error if error.is_disk_full() => Status::resource_exhausted(error.to_string()),
         SnapshotError::Io { .. } => Status::internal(error.to_string()),
-        SnapshotError::Corrupt { .. } => Status::data_loss(error.to_string()),
+        SnapshotError::Corrupt { .. } | SnapshotError::WrongState(_) => Status::data_loss(error.to_string()),
         SnapshotError::Newer { .. } | SnapshotError::Foreign { .. } => {
             Status::failed_precondition(error.to_string())
         }

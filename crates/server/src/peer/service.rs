@@ -46,7 +46,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Implements the `lograft.v1.Raft` gRPC service on the peer port.
 #[derive(Clone, Debug)]
 pub struct RaftService {
-    actor: PeerHandle,
+    pub(super) actor: PeerHandle,
     handle: NodeHandle,
     handshake_info: LocalHandshakeInfo,
     /// Looks up peers that are not yet in this node's configuration; `None` disables the lookup.
@@ -158,7 +158,7 @@ impl RaftService {
 
     /// Refuses a caller that failed authentication. If the caller is a removed member, the returned status notifies it
     /// of its removal.
-    async fn refuse_unauthenticated(
+    pub(super) async fn refuse_unauthenticated(
         &self,
         from: NodeId,
         added_index: Option<LogIndex>,
@@ -460,6 +460,18 @@ impl Raft for RaftService {
             Ok(_) => Err(Status::internal("unexpected response type for RequestVote")),
             Err(refusal) => Err(refused(&refusal)),
         }
+    }
+
+    async fn compare_hashes(
+        &self,
+        request: Request<v1::CompareHashesRequest>,
+    ) -> Result<Response<v1::CompareHashesResponse>, Status> {
+        let (auth, message) = (self.auth(request.extensions()), request.get_ref());
+        let (envelope, hashes) = (wire::envelope!(message), wire::repair::hashes_from_wire(&message.hashes));
+        self.admit(envelope).await?;
+        self.authenticate_sender(auth, envelope.from).await?;
+        self.actor.report(Event::Hashes { envelope, hashes }).await.map_err(gone)?;
+        Ok(Response::new(v1::CompareHashesResponse {}))
     }
 
     async fn timeout_now(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_kv::{Command, Store};
-use lograft_node::{DiskWatermark, Envelope, HandshakeInfo, SnapshotInfo, SnapshotOrder};
+use lograft_node::{DiskWatermark, Envelope, Event, HandshakeInfo, SnapshotInfo, SnapshotOrder};
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::{SnapshotFile, SnapshotHeader};
 use lograft_types::{ClusterId, EntryId, Identity, LogIndex, Member, Membership, NodeId, Term, level};
@@ -85,7 +85,9 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (SnapshotFile<HostOs>, Snaps
     };
     let files = SnapshotFiles::new(dir, CLUSTER);
     let order = SnapshotOrder { header, lines: store.lines(), bytes_per_second: u64::MAX };
-    let info = files.write(order).await.expect("the disk works");
+    let Event::SnapshotWritten(Ok(info)) = files.write(order, || true).await else {
+        panic!("the disk works")
+    };
     (files.open_file(info.id).expect("the snapshot was just written"), info)
 }
 
@@ -200,6 +202,13 @@ impl Raft for Peer {
             vote_granted: true,
             ..Default::default()
         }))
+    }
+
+    async fn compare_hashes(
+        &self,
+        _: Request<v1::CompareHashesRequest>,
+    ) -> Result<Response<v1::CompareHashesResponse>, Status> {
+        Ok(Response::new(v1::CompareHashesResponse {}))
     }
 
     async fn timeout_now(

@@ -15,6 +15,7 @@ use tonic::metadata::MetadataValue;
 use lograft_proto::v1;
 
 mod forward;
+pub(super) mod repair;
 
 pub(super) use forward::{
     forward_response_from_wire, forward_response_to_wire, forward_to_wire, is_shutdown_status,
@@ -23,7 +24,7 @@ pub(super) use forward::{
 
 /// The version of the peer protocol. Increment it only for an incompatible change that cannot be gated on the cluster's
 /// feature level.
-pub(super) const PROTOCOL: u32 = 3;
+pub(super) const PROTOCOL: u32 = 4;
 
 /// Checks the protocol version in a handshake, a join request, or the response to one.
 pub(super) const fn check_protocol(theirs: u32) -> Result<(), Refusal> {

@@ -548,11 +548,12 @@ const LISTED: [&str; 16] = [
     "v3lockpb.Lock",
 ];
 
-const LISTED_TO_PEERS: [&str; 4] = [
+const LISTED_TO_PEERS: [&str; 5] = [
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",
     "lograft.v1.Raft",
+    "lograft.v1.Repair",
 ];
 
 macro_rules! reflection_test {

@@ -101,8 +101,12 @@ impl Port {
     /// A peer port whose peer service answers no request.
     pub(crate) async fn open_peers(limits: Limits) -> Self {
         let (handle, script) = node(limits);
-        let port =
-            port::Port::new(Audience::Peers, peer_router(handle.clone(), NoRaft), MAX_CONNECTIONS, GRACE);
+        let port = port::Port::new(
+            Audience::Peers,
+            peer_router(handle.clone(), NoRaft, None),
+            MAX_CONNECTIONS,
+            GRACE,
+        );
         Self::serve(handle, script, None, port, ANY_ADDRESS).await
     }
 

@@ -5,10 +5,8 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_node::StartState;
-use lograft_storage::snapshot::{self, SnapshotFile, snapshot_path};
-use lograft_storage::{
-    Directory, FORMAT_VERSION, HostOs, Log, LogError, LogOptions, MemberState, Meta, RecoveredLog,
-};
+use lograft_storage::snapshot::{self, SnapshotFile};
+use lograft_storage::{Directory, FORMAT_VERSION, HostOs, Log, LogOptions, MemberState, Meta, RecoveredLog};
 use lograft_types::file::check_symlinks;
 use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 use tokio::sync::{mpsc, watch};
@@ -324,36 +322,16 @@ pub(crate) fn new_meta(config: &ServerConfig) -> Meta {
     }
 }
 
-/// Adds recovery advice to a log error that indicates corruption.
-fn with_corruption_advice(dir: &Path, name: &str, start_state: &StartState, error: LogError) -> StartError {
-    let is_corruption =
-        matches!(error, LogError::Corrupt { .. } | LogError::Gap { .. } | LogError::Contradiction { .. });
-    if !is_corruption {
-        return error.into();
+pub(super) fn log_options(config: &ServerConfig) -> LogOptions {
+    LogOptions {
+        min_segment_bytes: config.limits.min_segment_bytes,
+        max_segment_bytes: config.limits.max_segment_bytes,
+        ..LogOptions::default()
     }
-    let replace =
-        format!("move the directory away, and give the node a new one with `lograft member replace {name}`");
-    let restore = match start_state.files.first() {
-        Some(file) => format!(
-            "the snapshot {} is intact: run `lograft restore` on a copy of it, unless you have a newer backup",
-            snapshot_path(dir, file.last.index).display()
-        ),
-        None => "restore your newest backup".to_owned(),
-    };
-    let advice = if start_state.membership.voters.len() > 1 {
-        format!("If the corruption cannot be repaired, and the other members are a majority, {replace}")
-    } else {
-        // The snapshot lists only one voter, but members may have been added since, so give advice for both cases.
-        format!(
-            "If the corruption cannot be repaired, and the cluster has other members, {replace}; if it has none, {restore}"
-        )
-    };
-    StartError::CorruptLog { error, advice }
 }
 
 /// A data directory after recovery, with its state loaded and its log open for writing.
 pub(super) struct OpenDirectory {
-    pub(super) directory: Directory,
     pub(super) files: SnapshotFiles,
     pub(super) start_state: StartState,
     pub(super) log: Log<HostOs>,
@@ -361,7 +339,7 @@ pub(super) struct OpenDirectory {
 }
 
 /// Opens the directory, loads the newest snapshot, and recovers and flushes the log.
-pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<OpenDirectory, StartError> {
+pub(super) fn open(config: &ServerConfig, directory: &mut Directory) -> Result<OpenDirectory, StartError> {
     let meta = directory.meta().expect("an initialized data directory should have metadata");
     let identity = meta.identity();
     directory.check_log()?;
@@ -370,14 +348,7 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
     let fresh = Log::refresh(HostOs, directory.path());
     let mut start_state = files.open(&meta.members)?;
     start_state.membership = start_state.membership.with_initial_members(&meta.initial_members);
-    let options = LogOptions {
-        min_segment_bytes: config.limits.min_segment_bytes,
-        max_segment_bytes: config.limits.max_segment_bytes,
-        ..LogOptions::default()
-    };
-    let opened = fresh.and_then(|fresh| fresh.open(identity, options, start_state.last()));
-    let (log, recovered) =
-        opened.map_err(|error| with_corruption_advice(directory.path(), &meta.name, &start_state, error))?;
+    let (log, recovered) = fresh?.open(identity, log_options(config), start_state.last())?;
     directory.log_begun()?;
     if let Some(repair) = &recovered.repaired {
         warn!(
@@ -395,7 +366,7 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
         term = recovered.hard_state.term.get(),
         "recovered the log"
     );
-    Ok(OpenDirectory { directory, files, start_state, log, recovered })
+    Ok(OpenDirectory { files, start_state, log, recovered })
 }
 
 #[cfg(test)]

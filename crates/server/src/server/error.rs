@@ -26,13 +26,34 @@ pub enum StartError {
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The log is corrupt.
-    #[error("{error}. {advice} (docs/guide/troubleshooting.md, \"A log is corrupt\")")]
-    CorruptLog {
+    /// The only member of a cluster has lost entries.
+    #[error(
+        "the data is corrupt: {corruption}. This node has lost {entries}, and knows no other member that could have a \
+         copy. Keep this data directory: starting without it would lose acknowledged writes. Either accept the loss with \
+         `lograft recover {path}`, which keeps all earlier writes, or restore your newest backup \
+         (docs/guide/troubleshooting.md, \"A log is corrupt\")"
+    )]
+    LostEntries {
         /// The kind and location of the corruption.
-        error: LogError,
-        /// How to recover if the log cannot be repaired.
-        advice: String,
+        corruption: String,
+        /// The indexes of the entries.
+        entries: String,
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// The repair of a corrupt data directory has failed.
+    #[error(
+        "the data is corrupt ({corruption}), and the repair has failed: {source}. If the disk is full, free space and \
+         start the node again. Otherwise, if the other members are a majority, move the directory away and run `lograft \
+         member replace {name}` (docs/guide/troubleshooting.md, \"A log is corrupt\")"
+    )]
+    Repair {
+        /// The kind and location of the corruption.
+        corruption: String,
+        /// The member's name.
+        name: String,
+        /// Why the repair has failed.
+        source: Box<lograft_node::RepairError>,
     },
     /// The cluster already exists, and does not expect a node with this data directory.
     #[error(transparent)]

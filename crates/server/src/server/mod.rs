@@ -9,6 +9,7 @@ mod disable_auth;
 mod environment;
 mod error;
 mod ports;
+mod repair;
 pub(crate) mod routes;
 pub mod systemd;
 
@@ -21,7 +22,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lograft_node::{HaltReason, HandshakeInfo, NodeConfig};
 use lograft_raft as raft;
-use lograft_storage::{Directory, HostOs, Log, LogReport, LogThread, MemberState, Meta};
+use lograft_storage::incidents::Incidents;
+use lograft_storage::{Directory, HostOs, Log, LogReader, LogReport, LogThread, MemberState, Meta};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};
@@ -29,15 +31,17 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use address::OwnAddress;
-use directory::{OpenDirectory, become_member, open};
+use directory::{OpenDirectory, become_member};
 use ports::{Listeners, Ports, PortsTls, addresses};
 use routes::peer_router;
 
+use crate::peer::repair::{RepairService, Source};
 use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor};
 use crate::port::Audience;
 use crate::port::Routes;
 use environment::{Exposure, ServerEnvironment};
 use lograft_actor::metrics::{Metrics, Stage};
+use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::{blocking, raise};
 use lograft_actor::traces::Traces;
 use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
@@ -49,6 +53,7 @@ use lograft_service::{Service, ServiceConfig, Timing};
 pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
 pub(crate) use directory::{check_backup, check_member_state, new_meta};
 pub use error::StartError;
+pub use repair::name_entries;
 
 /// If shutdown takes longer than two election timeouts plus this time, the server warns that the disk is delaying it.
 /// The leadership transfer takes at most two election timeouts, and answering the pending requests two more seconds.
@@ -78,29 +83,58 @@ pub struct Server {
     stop_timeout: Duration,
     /// This node's peer URL, according to the settings.
     peer_url: String,
+    /// The task that saves the node's incidents. It ends after the actor.
+    saving: JoinSet<()>,
+    restart: Restart,
     directory: Directory,
 }
 
+/// Starts a node again in this process, after it has ended with [`ActorEnd::Corrupt`].
+///
+/// It keeps what may not be available a second time: a key can come from a pipe, and a full disk records no incident.
+#[derive(Clone, Debug)]
+pub struct Restart {
+    config: ServerConfig,
+    tls: PortsTls,
+    audit: Option<Arc<AuditLog>>,
+    /// `None` at the first start.
+    incidents: Option<watch::Receiver<Incidents>>,
+}
+
+impl Restart {
+    /// Like [`Server::start`]. The runtime of the previous server must have been dropped, which ends all its work.
+    ///
+    /// # Errors
+    /// See [`Server::start`].
+    pub fn start(self) -> BoxFuture<'static, Result<Server, StartError>> {
+        Box::pin(Server::assemble(self))
+    }
+}
+
 impl Server {
-    /// Starts a node: recovers its log, opens its ports, links it to its peers.
+    /// Starts a node: recovers or repairs its log, opens its ports, links it to its peers.
     ///
     /// # Errors
     /// Fails if the data directory, a TLS file, the audit log or a listen address is unusable. Nothing is left running.
     pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
         // Box the future, so that the node's async code is compiled in this crate and not in the calling crate, which
         // is built with less optimisation.
-        Box::pin(Self::assemble(config))
+        Box::pin(async {
+            let (tls, audit) = (PortsTls::open(&config)?, open_audit(&config)?);
+            Restart { config, tls, audit, incidents: None }.start().await
+        })
     }
 
-    async fn assemble(config: ServerConfig) -> Result<Self, StartError> {
-        let tls = PortsTls::open(&config)?;
+    async fn assemble(Restart { mut config, tls, audit, incidents }: Restart) -> Result<Self, StartError> {
         let mut background = JoinSet::new();
         if let Some(renewal) = tls.keep_fresh() {
             background.spawn(renewal);
         }
-        let audit = open_audit(&config)?;
-        let directory = members_directory(&config, &tls).await?;
-        let OpenDirectory { directory, files, start_state, log, recovered } = open(&config, directory)?;
+        let mut directory = members_directory(&config, &tls).await?;
+        let incidents = incidents
+            .map_or_else(|| Incidents::load(&HostOs, directory.path()), |kept| kept.borrow().clone());
+        let OpenDirectory { files, start_state, log, recovered } =
+            repair::open_repaired(&config, &tls, &mut directory, incidents).await?;
         let meta = directory.meta().expect("an initialized data directory should have metadata");
         if let Some(peers) = &tls.peers {
             peers.set_cluster(meta.cluster_id);
@@ -144,8 +178,15 @@ impl Server {
             stopping.clone(),
         );
         let raft = with_registry(raft, &config, meta, &dialer, &tls);
-        let ports =
-            member_ports(&config, meta, &service, &neighbours, raft, audit).serve(listeners, &tls, &stopping);
+        let ports = member_ports(
+            &config,
+            meta,
+            &service,
+            &neighbours,
+            (raft, reader.clone(), files.clone()),
+            audit.clone(),
+        )
+        .serve(listeners, &tls, &stopping);
 
         let silence = Duration::from_millis(config.timings.election_timeout_ms);
         let supervisor = Supervisor {
@@ -161,11 +202,14 @@ impl Server {
         };
         background.spawn(supervisor.run().boxed());
         background.spawn(service.clone().monitor().boxed());
-        if config.disable_auth {
+        // Only a start by the operator disables authentication, not a restart after corruption.
+        if std::mem::take(&mut config.disable_auth) {
             background.spawn(disable_auth::disable(service.clone()).map(drop).boxed());
         }
         let mut moving = JoinSet::new();
         moving.spawn(own_address.announce(handle.clone(), dialer));
+        let (incidents, mut saving) = (actor.incidents(), JoinSet::new());
+        saving.spawn(repair::save_changes(incidents.clone(), directory.path().to_owned()).boxed());
         let (actor, stop_actor) = actor.spawn();
         info!(node = %config.name, clients = %joined(&client_addresses), peers = %joined(&peer_addresses), "listening");
         Ok(Self {
@@ -182,6 +226,8 @@ impl Server {
             client_runtime,
             stop_timeout: STOP_TIMEOUT + 2 * silence,
             peer_url: config.peer_url.to_string(),
+            saving,
+            restart: Restart { config, tls, audit, incidents: Some(incidents) },
             directory,
         })
     }
@@ -189,6 +235,11 @@ impl Server {
     /// Returns the handle for sending requests to the node from within this process.
     pub fn handle(&self) -> &NodeHandle {
         &self.handle
+    }
+
+    /// Returns what is needed to start this node again after [`ActorEnd::Corrupt`].
+    pub fn restart(&self) -> Restart {
+        self.restart.clone()
     }
 
     /// The bound addresses of the client port.
@@ -232,9 +283,10 @@ impl Server {
             ActorEnd::Removed(_) => self.record_final_state(MemberState::Removed),
             ActorEnd::Halted(HaltReason::Outdated { .. }) => self.record_final_state(MemberState::Outdated),
             ActorEnd::Halted(HaltReason::Displaced(_)) => self.record_final_state(MemberState::Displaced),
-            ActorEnd::Halted(_) | ActorEnd::ShutDown => {}
+            ActorEnd::Halted(_) | ActorEnd::ShutDown | ActorEnd::Corrupt(_) => {}
         }
-        if matches!(end, ActorEnd::ShutDown | ActorEnd::Removed(_)) {
+        if !matches!(end, ActorEnd::Halted(_)) {
+            self.saving.join_next().await;
             self.stop_ports.send_replace(true);
             while self.ports.join_next().await.is_some() {}
             let metrics = Arc::clone(self.handle.metrics());
@@ -371,11 +423,15 @@ fn member_ports(
     meta: &Meta,
     service: &Service,
     neighbours: &Neighbours,
-    raft: RaftService,
+    (raft, reader, files): (RaftService, LogReader<HostOs>, SnapshotFiles),
     audit: Option<Arc<AuditLog>>,
 ) -> Ports {
-    let peers =
-        peer_router(service.handle().clone(), Gate::new(raft.with_status_source(Arc::new(service.clone()))));
+    let repair = RepairService::server(Source::Node(Arc::new(raft.clone()), reader), files);
+    let peers = peer_router(
+        service.handle().clone(),
+        Gate::new(raft.with_status_source(Arc::new(service.clone()))),
+        Some(repair),
+    );
     let api = || {
         Routes::Api(FrontEnd::new(service.clone(), Arc::new(neighbours.clone()), config.etcd_version.clone()))
     };

@@ -24,6 +24,7 @@ use lograft_net::Listener;
 const GRACE: Grace = Grace(Duration::from_secs(1));
 
 /// The TLS configuration of each port; `None` for a port without TLS files.
+#[derive(Clone, Debug)]
 pub(super) struct PortsTls {
     pub(super) clients: Option<Arc<Tls>>,
     pub(super) peers: Option<Arc<Tls>>,

@@ -1,17 +1,23 @@
-//! What the peer port serves, and what the other ports serve while the node is bootstrapping.
+//! What the peer port serves, and what the other ports serve while the node is bootstrapping or being repaired.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
+use axum::routing::post;
 use lograft_actor::NodeHandle;
+use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_api::error_response;
 use lograft_api::grpc::{is_grpc, peer_port_services};
-use lograft_proto::v1::raft_server::RaftServer;
+use lograft_proto::v1::HandshakeRequest;
+use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
+use lograft_proto::v1::repair_server::RepairServer;
 use lograft_service::{Error, Reason, quote};
+use prost::Message;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -20,7 +26,11 @@ use tonic::{Code, Status};
 
 use crate::peer::MAX_UNAUTHENTICATED_BYTES;
 use crate::peer::join::JoiningNodeService;
+use crate::peer::repair::{Fetcher, RepairService, Source};
 use crate::port::Routes;
+
+/// The bytes before a gRPC message: its compression flag and its length.
+const GRPC_PREFIX_BYTES: usize = 5;
 
 /// The error that clients get while the node is bootstrapping. `missing` lists the members that have not responded yet,
 /// each with the reason in brackets if it is known.
@@ -39,12 +49,38 @@ pub(super) fn bootstrapping(missing: &[String]) -> Error {
     Error::rejected(Reason::Bootstrapping, message)
 }
 
-/// The client port of a bootstrapping node: `/livez` succeeds, and other requests fail with the members still awaited.
+/// The client port of a bootstrapping node: requests fail with the members still awaited.
 pub(crate) fn bootstrap_client_router(awaited: watch::Receiver<Vec<String>>) -> Routes {
+    unavailable_client_router(move || bootstrapping(&awaited.borrow()))
+}
+
+/// The client port of a node that cannot serve yet: `/livez` succeeds, and other requests fail with `error`.
+pub(super) fn unavailable_client_router(error: impl Fn() -> Error + Clone + Send + Sync + 'static) -> Routes {
     Routes::Router(Router::new().fallback(async move |request: Request| match request.uri().path() {
         "/livez" | "/livez/serializable_read" if !is_grpc(&request) => "ok\n".into_response(),
-        _ => error_response(&request, &bootstrapping(&awaited.borrow())),
+        _ => error_response(&request, &error()),
     }))
+}
+
+/// The peer port of a corrupt node. Every Raft call fails with `state`, but a handshake shows where a member is.
+pub(super) fn repair_peer_router(
+    state: watch::Receiver<String>,
+    fetcher: Option<Arc<Fetcher>>,
+    files: SnapshotFiles,
+) -> Routes {
+    let repair = fetcher.clone().map(|fetcher| RepairService::server(Source::Salvage(fetcher), files));
+    let refuse = async move |request: Request| {
+        let (head, body) = request.into_parts();
+        if let Some(fetcher) = fetcher.filter(|_| head.uri.path().ends_with("/Handshake"))
+            && let Ok(body) = axum::body::to_bytes(body, MAX_UNAUTHENTICATED_BYTES).await
+            && let Some(Ok(hello)) = body.get(GRPC_PREFIX_BYTES..).map(HandshakeRequest::decode)
+        {
+            fetcher.dialed_by(hello, head.extensions.get()).await;
+        }
+        Status::unavailable(state.borrow().as_str()).into_http::<Body>()
+    };
+    let raft = Router::new().route(&format!("/{SERVICE_NAME}/{{method}}"), post(refuse));
+    for_peers(repair.into_iter().fold(raft.into(), tonic::service::Routes::add_service))
 }
 
 /// The peer port's routes while the node is bootstrapping. They accept only small unary requests, and no streams.
@@ -53,13 +89,21 @@ pub(crate) fn bootstrap_peer_router(service: JoiningNodeService) -> Routes {
     for_peers(tonic::service::Routes::new(raft))
 }
 
-/// The peer port: `raft` (the service `lograft.v1.Raft`), health and reflection.
-pub(crate) fn peer_router<S>(handle: NodeHandle, raft: S) -> Routes
+/// The peer port: `raft` (the service `lograft.v1.Raft`), `repair`, health and reflection.
+pub(crate) fn peer_router<S>(
+    handle: NodeHandle,
+    raft: S,
+    repair: Option<RepairServer<RepairService>>,
+) -> Routes
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send + 'static>,
     S: NamedService + Clone + Send + Sync + 'static,
 {
-    for_peers(peer_port_services(handle).add_service(raft))
+    for_peers(
+        repair
+            .into_iter()
+            .fold(peer_port_services(handle).add_service(raft), tonic::service::Routes::add_service),
+    )
 }
 
 fn for_peers(services: tonic::service::Routes) -> Routes {

@@ -27,6 +27,9 @@ pub enum SnapshotError {
         /// A description of the problem.
         reason: String,
     },
+    /// A new snapshot has valid checksums but invalid contents, so the state that it was written from is corrupt.
+    #[error(transparent)]
+    WrongState(Box<Self>),
     /// A newer version of Lograft wrote the snapshot: its checksums are valid, but it has a format or field that this
     /// version does not support.
     #[error("{path} was written by a newer version: {reason}: use {}", version_for(needed))]
@@ -68,7 +71,7 @@ impl SnapshotError {
     pub fn is_permanent(&self) -> bool {
         match self {
             Self::Io { source, .. } => !is_out_of_resources(source),
-            Self::Corrupt { .. } | Self::Newer { .. } | Self::Foreign { .. } => true,
+            Self::Corrupt { .. } | Self::Newer { .. } | Self::Foreign { .. } | Self::WrongState(_) => true,
         }
     }
 
@@ -77,7 +80,7 @@ impl SnapshotError {
         match self {
             Self::Io { source, .. } => is_unreadable(source),
             Self::Corrupt { .. } => true,
-            Self::Newer { .. } | Self::Foreign { .. } => false,
+            Self::Newer { .. } | Self::Foreign { .. } | Self::WrongState(_) => false,
         }
     }
 
@@ -85,7 +88,7 @@ impl SnapshotError {
     pub fn is_disk_full(&self) -> bool {
         match self {
             Self::Io { source, .. } => is_disk_full(source),
-            Self::Corrupt { .. } | Self::Newer { .. } | Self::Foreign { .. } => false,
+            Self::Corrupt { .. } | Self::Newer { .. } | Self::Foreign { .. } | Self::WrongState(_) => false,
         }
     }
 }

@@ -80,7 +80,9 @@ fn check_input(bytes: &[u8], flip: u16) -> &'static str {
             assert!(!error.to_string().contains('\n'), "one line: {error}");
             if matches!(error, SnapshotError::Newer { .. }) { "newer format" } else { "corrupt" }
         }
-        Err(error @ (SnapshotError::Io { .. } | SnapshotError::Foreign { .. })) => {
+        Err(
+            error @ (SnapshotError::Io { .. } | SnapshotError::Foreign { .. } | SnapshotError::WrongState(_)),
+        ) => {
             panic!("reading bytes gives no other error: {error}")
         }
     }

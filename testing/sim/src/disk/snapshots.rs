@@ -55,7 +55,12 @@ impl Disk {
                 let files = std::iter::once(SnapshotInfo::from(&file));
                 let files = files.chain(older.map(|file| SnapshotInfo::from(&file)));
                 let files = files.take(lograft_node::RETAINED_SNAPSHOTS).collect();
-                StartState { store, membership: file.header().configuration.clone(), files }
+                StartState {
+                    store,
+                    membership: file.header().configuration.clone(),
+                    files,
+                    incidents: Default::default(),
+                }
             }
         };
         let opened = Log::open(os.clone(), dir, self.identity, self.options, state.last());

@@ -83,6 +83,7 @@ fn as_failure(error: RequestError) -> ForwardFailure {
     match error {
         RequestError::NotLeader { .. } => ForwardFailure::NotTaken,
         RequestError::DiskFull { .. }
+        | RequestError::Corrupt
         | RequestError::Replaced
         | RequestError::NotHandedOver(_)
         | RequestError::NotChanged(_) => ForwardFailure::Refused(error),

@@ -161,7 +161,12 @@ fn a_learner_that_never_received_its_own_addition_asks_whether_it_is_a_member() 
     let others =
         [N2, N3].map(|id| lograft_types::Member { id, name: format!("n{id}"), peer_urls: Vec::new() });
     let membership = Membership { index: LogIndex::new(2), ..Membership::first(&others) };
-    let state = StartState { store: store_at(5), membership, files: vec![info(id(5))] };
+    let state = StartState {
+        incidents: Incidents::default(),
+        store: store_at(5),
+        membership,
+        files: vec![info(id(5))],
+    };
     let log = RecoveredLog { log_start: id(5), committed: LogIndex::new(5), ..recovered(1, &[]) };
     let identity = lograft_types::Identity { cluster: CLUSTER, node: N1 };
     let config = NodeConfig { added_index: LogIndex::new(9), ..NodeConfig::new(identity, 11, "n1") };

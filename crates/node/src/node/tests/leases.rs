@@ -225,8 +225,11 @@ fn restart_with(bench: &mut Bench, store: Store) {
     let (term, membership) = (bench.node.raft().term(), bench.node.memberships.latest().clone());
     let last = EntryId::new(term, store.applied());
     let log = RecoveredLog { log_start: last, committed: last.index, ..recovered(term.get(), &[]) };
-    *bench =
-        Bench::started(StartState { store, membership, files: vec![info(last)] }, log, Limits::default());
+    *bench = Bench::started(
+        StartState { incidents: Incidents::default(), store, membership, files: vec![info(last)] },
+        log,
+        Limits::default(),
+    );
     while bench.node.applied() == last.index {
         pass(bench, 1);
     }

@@ -483,8 +483,12 @@ fn an_abandoned_transfer_releases_no_entries_that_another_one_needs() {
     recovered.committed = LogIndex::new(20);
     let members = [N1, N2, N3].map(|id| Member { id, name: "n".to_owned(), peer_urls: Vec::new() });
     let files = vec![info(id(20)), info(id(10))];
-    let state =
-        StartState { store: without_history(&store_at(20)), membership: Membership::first(&members), files };
+    let state = StartState {
+        incidents: Incidents::default(),
+        store: without_history(&store_at(20)),
+        membership: Membership::first(&members),
+        files,
+    };
     let mut bench = Bench::started(state, recovered, Limits::default());
     bench.node.snapshots.start_transfer(N3, info(id(5)), view!(bench.node));
     bench.node.snapshots.start_transfer(N2, info(id(15)), view!(bench.node));

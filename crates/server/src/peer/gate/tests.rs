@@ -200,7 +200,8 @@ impl Node {
         let service =
             RaftService::new(actor.clone(), handle.clone(), testing::local_handshake_info(), files, stopping);
         let port =
-            PeerPort::open(peer_router(handle, Gate::new(service.with_status_source(Arc::new(api))))).await;
+            PeerPort::open(peer_router(handle, Gate::new(service.with_status_source(Arc::new(api))), None))
+                .await;
         Self { port, actor, lane, mailbox, removal: None, _stop: stop }
     }
 

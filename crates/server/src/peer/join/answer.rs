@@ -142,6 +142,13 @@ impl Raft for JoiningNodeService {
         Err(Self::not_yet())
     }
 
+    async fn compare_hashes(
+        &self,
+        _: Request<v1::CompareHashesRequest>,
+    ) -> Result<Response<v1::CompareHashesResponse>, Status> {
+        Err(Self::not_yet())
+    }
+
     async fn timeout_now(
         &self,
         _: Request<v1::TimeoutNowRequest>,

@@ -127,7 +127,7 @@ impl Bench {
         let service = RaftService::new(port.clone(), handle.clone(), handshake_info, files, stopping.clone());
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let mut routes = peer_router(handle, Gate::new(service));
+        let mut routes = peer_router(handle, Gate::new(service), None);
         if let (Routes::Router(router), Some(certificate)) = (&mut routes, certificate) {
             *router = router.clone().layer(axum::Extension(certificate));
         }

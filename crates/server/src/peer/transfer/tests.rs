@@ -85,6 +85,13 @@ impl Raft for Peer {
         Err(Status::unimplemented("nobody campaigns"))
     }
 
+    async fn compare_hashes(
+        &self,
+        _: Request<v1::CompareHashesRequest>,
+    ) -> Result<Answer<v1::CompareHashesResponse>, Status> {
+        Ok(Answer::new(v1::CompareHashesResponse {}))
+    }
+
     async fn timeout_now(
         &self,
         _: Request<v1::TimeoutNowRequest>,

@@ -86,6 +86,7 @@ fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
         }
         RequestError::Overloaded { .. } | RequestError::LeaderOverloaded(_) => Reason::Overloaded,
         RequestError::DiskFull { .. } => Reason::DiskFull,
+        RequestError::Corrupt => Reason::Corrupt,
         RequestError::Replaced => Reason::Replaced,
         RequestError::NotChanged(reason) => return not_changed(reason.clone()),
         RequestError::NotHandedOver(reason) => {
@@ -145,6 +146,7 @@ fn forward_failure(error: &v1::ForwardError, leader: &str) -> ForwardFailure {
         // The request was not accepted, so it can be retried with the next leader.
         Ok(Reason::NotLeader | Reason::ShuttingDown) => ForwardFailure::NotTaken,
         Ok(Reason::DiskFull) => ForwardFailure::Refused(RequestError::DiskFull { node: leader.to_owned() }),
+        Ok(Reason::Corrupt) => ForwardFailure::Refused(RequestError::Corrupt),
         Ok(Reason::Replaced) => ForwardFailure::Refused(RequestError::Replaced),
         Ok(Reason::NotHandedOver) => {
             ForwardFailure::Refused(RequestError::NotHandedOver(error.message.clone()))

@@ -144,11 +144,11 @@ fn a_corrupt_snapshot_is_replaced_by_one_of_the_same_entry_if_nothing_was_writte
 }
 
 #[test]
-fn a_corrupt_older_snapshot_needs_no_replacement() {
+fn a_corrupt_older_snapshot_is_replaced_by_a_new_one() {
     let mut bench = with_files(&[N1, N2, N3], &[6, 4], (4, 8), 8);
     bench.turn([]);
     report_corrupt(&mut bench, info(id(4)).id);
-    assert_eq!((ordered(&bench), bench.node.snapshots.kept()), (None, vec![LogIndex::new(6)]));
+    assert_eq!((ordered(&bench), bench.node.snapshots.kept()), (Some(8), vec![LogIndex::new(6)]));
     bench.ticks(200);
     assert_eq!(first_index(&bench), 5, "the log is not compacted to the only snapshot");
 }
@@ -184,7 +184,8 @@ fn peers_that_need_a_corrupt_entry_get_a_snapshot_that_covers_it() {
         // Transfers to other peers report the same corrupt entry.
         bench.compact = None;
         entry_corrupt(&mut bench, index);
-        assert_eq!((bench.compact, ordered(&bench), &bench.halt), (None, None, &None));
+        assert_eq!((bench.compact, &bench.halt), (None, &None));
+        assert_eq!(bench.node.incidents().all().len(), 1);
     }
 }
 

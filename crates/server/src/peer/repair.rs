@@ -1,0 +1,144 @@
+//! The network side of a [`Repair`](lograft_node::Repair): the `Repair` service of every member, and the rounds in which a corrupt node asks
+//! its peers (`fetch`).
+//!
+//! The service returns any of the cluster's data, so only a member may call it, with the data directory that the
+//! configuration records for it.
+
+mod fetch;
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use lograft_actor::snapshot_files::{Pace, SnapshotFiles};
+use lograft_actor::tasks::blocking;
+use lograft_node::limits::MIB;
+use lograft_node::{Event, Offer, Refusal};
+use lograft_proto::v1;
+use lograft_proto::v1::repair_server::{Repair as RepairApi, RepairServer};
+use lograft_storage::snapshot::{SnapshotError, SnapshotId};
+use lograft_storage::{HostOs, LogReader};
+use lograft_types::{LogIndex, MAX_COUNTER};
+use tonic::{Request, Response, Status};
+
+use super::service::{gone, refused};
+use super::wire::repair::{offer_to_wire, snapshot_to_wire};
+use super::{MAX_UNAUTHENTICATED_BYTES, RaftService, wire};
+pub(crate) use fetch::{Fetcher, Round};
+
+/// The rate limit for sending a snapshot, which keeps it from delaying the log's flushes.
+const BYTES_PER_SECOND: u64 = 96 << 20;
+
+/// Where a member's offers come from.
+#[derive(Clone, Debug)]
+pub(crate) enum Source {
+    /// A running node.
+    Node(Arc<RaftService>, LogReader<HostOs>),
+    /// A node that is being repaired itself.
+    Salvage(Arc<Fetcher>),
+}
+
+/// Implements the `lograft.v1.Repair` gRPC service.
+#[derive(Clone, Debug)]
+pub(crate) struct RepairService {
+    source: Source,
+    files: SnapshotFiles,
+}
+
+impl RepairService {
+    pub(crate) fn server(source: Source, files: SnapshotFiles) -> RepairServer<Self> {
+        RepairServer::new(Self { source, files }).max_decoding_message_size(MAX_UNAUTHENTICATED_BYTES)
+    }
+
+    /// Authenticates the caller. Returns the offer, and the entries that are still to be read from the log.
+    async fn offer(
+        &self,
+        request: &Request<v1::FetchRequest>,
+    ) -> Result<(Offer, RangeInclusive<LogIndex>), Status> {
+        let (message, envelope) = (request.get_ref(), wire::envelope!(request.get_ref()));
+        if !(1..=message.last_index).contains(&message.first_index) || message.last_index >= MAX_COUNTER {
+            return Err(refused(&Refusal::Malformed("the range of entries is invalid".to_owned())));
+        }
+        let range = LogIndex::new(message.first_index)..=LogIndex::new(message.last_index);
+        let (offer, unread) = match &self.source {
+            Source::Node(raft, _) => {
+                envelope.check(raft.actor.identity()).map_err(|refusal| refused(&refusal))?;
+                if let Err(refusal) = raft.auth(request.extensions()).check_member(envelope.from).await {
+                    let added_index = Some(LogIndex::new(message.added_index));
+                    return Err(raft.refuse_unauthenticated(envelope.from, added_index, refusal).await);
+                }
+                raft.actor.offer(range).await.map_err(gone)?
+            }
+            Source::Salvage(fetcher) => {
+                (fetcher.offer(envelope, request.extensions().get(), range.clone()).await?, range)
+            }
+        };
+        // A cluster that was bootstrapped twice has the same ids, but other entries.
+        match offer.membership.member(envelope.from) {
+            Some(member) if ![0, envelope.incarnation].contains(&member.incarnation) => {
+                Err(refused(&Refusal::OtherDirectory { name: member.name.clone() }))
+            }
+            Some(_) | None => Ok((offer, unread)),
+        }
+    }
+
+    /// Has a running node replace a snapshot that cannot be read.
+    async fn unreadable(&self, id: SnapshotId, error: SnapshotError) -> Status {
+        if let Source::Node(raft, _) = &self.source
+            && error.is_permanent()
+        {
+            // Ignore the error: the next start detects the corruption again.
+            let _ = raft.actor.report(Event::SnapshotCorrupt { id, reason: error.to_string() }).await;
+        }
+        Status::unavailable(error.to_string())
+    }
+}
+
+#[tonic::async_trait]
+impl RepairApi for RepairService {
+    async fn fetch(&self, request: Request<v1::FetchRequest>) -> Result<Response<v1::FetchResponse>, Status> {
+        let (mut offer, unread) = self.offer(&request).await?;
+        if let Source::Node(raft, reader) = self.source.clone() {
+            let corruption;
+            (corruption, offer) = blocking(move || (offer.read_entries(&reader, unread), offer)).await;
+            if let Some(event) = corruption {
+                raft.actor.report(event).await.map_err(gone)?;
+            }
+        }
+        offer_to_wire(offer).map(Response::new).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    type FetchSnapshotStream = BoxStream<'static, Result<v1::FetchSnapshotResponse, Status>>;
+
+    async fn fetch_snapshot(
+        &self,
+        request: Request<v1::FetchRequest>,
+    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+        let info = self
+            .offer(&request)
+            .await?
+            .0
+            .snapshot
+            .ok_or_else(|| Status::not_found("no snapshot covers the entry"))?;
+        let files = self.files.clone();
+        let file = match blocking(move || files.open_file(info.id)).await {
+            Ok(file) => file.into_bytes(),
+            Err(error) => return Err(self.unreadable(info.id, error).await),
+        };
+        let state = (self.clone(), file, Pace::new(BYTES_PER_SECOND));
+        let chunks = stream::try_unfold(state, move |(service, mut file, mut pace)| async move {
+            let (data, file) = match blocking(move || (file.next(MIB), file)).await {
+                (Ok(data), _) if data.is_empty() => return Ok(None),
+                (Ok(data), file) => (data, file),
+                (Err(error), _) => return Err(service.unreadable(info.id, error).await),
+            };
+            tokio::time::sleep(pace.pause_after(data.len() as u64)).await;
+            let (snapshot, crc32c) = (Some(snapshot_to_wire(info)), crc32c::crc32c(&data));
+            Ok(Some((
+                v1::FetchSnapshotResponse { snapshot, data: data.into(), crc32c },
+                (service, file, pace),
+            )))
+        });
+        Ok(Response::new(chunks.boxed()))
+    }
+}
