@@ -41,6 +41,7 @@ mod parked;
 mod pipeline;
 mod principal;
 mod range;
+mod scrub;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -77,6 +78,7 @@ pub use monitor::{Event, Recording, SAMPLE_INTERVAL_MS, Sample};
 pub use offload::offload;
 pub use principal::Remote;
 pub use range::{Measure, Read, Scan};
+pub use scrub::{Pass, RewriteMeta};
 pub use undo::{Undo, UndoAction, UndoKey, UndoProgress};
 pub use watch::large_revision::{Fragment, MeasureEvent};
 pub use watch::set::{WatchCommand, WatchRefusal, WatchUpdate};
@@ -110,6 +112,7 @@ struct Parts {
     leader_blockers: cluster::LeaderBlockers,
     quota_gauges: metrics::QuotaGauges,
     monitor: monitor::Monitor,
+    scrubber: scrub::Scrubber,
     version: &'static str,
     timing: Timing,
 }
@@ -174,6 +177,7 @@ impl Service {
             leader_blockers: cluster::LeaderBlockers::default(),
             quota_gauges,
             monitor: monitor::Monitor::default(),
+            scrubber: scrub::Scrubber::default(),
             version,
             timing,
         }));

@@ -1,6 +1,7 @@
 //! The metrics that the service adds to those of the node.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use lograft_actor::metrics::Metrics;
 use lograft_kv::HistoryStatus;
@@ -99,6 +100,12 @@ impl Service {
             "lograft_history_oldest_timestamp_seconds",
             help,
             history(|status| status.oldest_time_ms / 1000),
+        );
+        let help = "When the scrubber last checked all files, in Unix time; 0 before the first pass.";
+        gauge(
+            "lograft_scrub_completed_timestamp_seconds",
+            help,
+            Box::new(|parts| parts.scrubber.completed_s.load(Ordering::Relaxed)),
         );
         let denials = |parts: &Parts| parts.audit.denials();
         counter("lograft_denials_total", "Requests denied by authentication or authorization.", denials);

@@ -14,11 +14,13 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
+use lograft_service::RewriteMeta;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::directory::mark_bootstrapped_alone;
+use super::repair::rewrite_meta;
 use crate::peer::Dialer;
 use crate::peer::join::AddressChange;
 use lograft_actor::{NodeHandle, RequestOptions};
@@ -309,12 +311,14 @@ enum Occupant {
     Copy,
 }
 
-/// Persists this member's confirmed peer URL, and the URL at which a peer first reaches it. Never returns.
+/// Persists this member's confirmed peer URL, and the URL at which a peer first reaches it. As the only writer of
+/// the metadata, it also serves `rewrites`. Never returns.
 ///
 /// Each URL is written at most once, and only if it has changed, because the write blocks the actor's thread.
 pub(super) async fn remember(
     moving: &mut JoinSet<String>,
     reached_at: &mut watch::Receiver<Option<String>>,
+    rewrites: &mut mpsc::Receiver<RewriteMeta>,
     directory: &mut Directory,
 ) {
     let mut reached = None;
@@ -327,6 +331,7 @@ pub(super) async fn remember(
                 meta = known_at(announced.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())), meta);
             }
             Ok(()) = reached_at.changed(), if reached.is_none() => reached.clone_from(&reached_at.borrow()),
+            Some(reply) = rewrites.recv() => drop(reply.send(rewrite_meta(directory))),
             else => std::future::pending().await,
         }
         if reached.is_some() && reached != self::reached_at(&meta) {

@@ -26,7 +26,7 @@ use lograft_storage::incidents::Incidents;
 use lograft_storage::{Directory, HostOs, Log, LogReader, LogReport, LogThread, MemberState, Meta};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use tokio::runtime::Runtime;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
@@ -48,7 +48,7 @@ use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
 use lograft_api::FrontEnd;
 use lograft_config::{HttpUrl, ServerConfig, Timings};
 use lograft_service::audit::AuditLog;
-use lograft_service::{Service, ServiceConfig, Timing};
+use lograft_service::{RewriteMeta, Service, ServiceConfig, Timing};
 
 pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
 pub(crate) use directory::{check_backup, check_member_state, new_meta};
@@ -78,6 +78,8 @@ pub struct Server {
     moving: JoinSet<String>,
     /// The URL at which a peer last reached this member.
     reached_at: watch::Receiver<Option<String>>,
+    /// The scrubber's requests to replace corrupt metadata.
+    meta_rewrites: mpsc::Receiver<RewriteMeta>,
     /// The dedicated runtime that serves clients; `None` if clients share the actor's runtime.
     client_runtime: Option<Runtime>,
     stop_timeout: Duration,
@@ -188,6 +190,8 @@ impl Server {
         )
         .serve(listeners, &tls, &stopping);
 
+        let (rewrite_meta, meta_rewrites) = mpsc::channel(1);
+        background.spawn(service.clone().scrub(reader.clone(), rewrite_meta).boxed());
         let silence = Duration::from_millis(config.timings.election_timeout_ms);
         let supervisor = Supervisor {
             peer_queues,
@@ -223,6 +227,7 @@ impl Server {
             background,
             moving,
             reached_at,
+            meta_rewrites,
             client_runtime,
             stop_timeout: STOP_TIMEOUT + 2 * silence,
             peer_url: config.peer_url.to_string(),
@@ -274,7 +279,7 @@ impl Server {
             // Propagate panics of these tasks. Otherwise the node would keep running but be unreachable.
             () = raise_panics(&mut self.background) => unreachable!("raise_panics never returns"),
             () = raise_panics(&mut self.ports) => unreachable!("raise_panics never returns"),
-            () = address::remember(&mut self.moving, &mut self.reached_at, &mut self.directory) => {
+            () = address::remember(&mut self.moving, &mut self.reached_at, &mut self.meta_rewrites, &mut self.directory) => {
                 unreachable!("address::remember never returns")
             }
         };
