@@ -1,6 +1,7 @@
 //! `lograft snapshot`, `lograft backup`, `lograft restore` and `lograft verify`.
 
 mod render;
+mod scrub;
 
 use std::io::{IsTerminal, Write};
 use std::path::Path;
@@ -170,25 +171,34 @@ fn warn_about_import(facts: &EtcdFacts) {
     }
 }
 
-/// Verifies a data directory or a backup.
+/// Verifies running nodes, a data directory or a backup.
 pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
-    refuse_terminal(&args.path)?;
-    check_symlinks(&args.path)?;
+    let Some(path) = &args.path else { return scrub::verify_nodes(&args.nodes) };
+    refuse_terminal(path)?;
+    check_symlinks(path)?;
     let bar = bar("verify");
-    let findings = verify_with_progress(&args.path, |done, total| {
+    let findings = verify_with_progress(path, |done, total| {
         bar.set_length(total);
         bar.set_position(done);
     });
     bar.finish_and_clear();
     let findings = findings.map_err(|error| {
         let code = match &error {
+            VerifyError::Directory(DirectoryError::InUse { .. }) => {
+                let advice =
+                    "to check a running node, run `lograft verify --endpoints HOST:PORT` without a path";
+                return Failure::new(
+                    Code::Error,
+                    format!("{} is in use by another process: {advice}", path.display()),
+                );
+            }
             VerifyError::Neither { .. } | VerifyError::Io { .. } => Code::InvalidInput,
             VerifyError::Directory(_) | VerifyError::Snapshot(_) => Code::Error,
             VerifyError::Source(error) => source_code(error),
         };
         Failure::new(code, error.to_string())
     })?;
-    output::print(&render::findings(args.write_out, &args.path, &findings))?;
+    output::print(&render::findings(args.nodes.client.write_out, path, &findings))?;
     if let Some(etcd) = &findings.etcd {
         let failed = |_| Failure::new(Code::Error, format!("{} cannot be restored", etcd.path.display()));
         return etcd.result.as_ref().map(warn_about_import).map_err(failed);
@@ -197,14 +207,14 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
         (_, 0) if findings.refusal.is_some() => {
             let message = format!(
                 "{}: the files are intact, but a node would refuse to start with them",
-                args.path.display()
+                path.display()
             );
             Err(Failure::new(Code::Error, message))
         }
         (_, 0) => Ok(()),
         (parts, corrupt) => {
             let newer_parts = findings.files.iter().filter(|file| file.is_newer()).count();
-            let mut message = corruption_message(&args.path, parts, corrupt, newer_parts);
+            let mut message = corruption_message(path, parts, corrupt, newer_parts);
             // For a single file, the message already starts with its name.
             if findings.meta.is_some() {
                 let snapshots = findings.files.iter().filter_map(|file| file.result.as_ref().err());

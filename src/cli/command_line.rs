@@ -263,7 +263,7 @@ pub enum CliCommand {
     /// Create a data directory for a new cluster from a backup
     #[command(after_help = format!("{RESTORE_NOTES}\n\n{EXIT_CODES}"))]
     Restore(RestoreArgs),
-    /// Check the integrity of a backup or a stopped node's data directory
+    /// Check the integrity of running nodes, a data directory or a backup
     #[command(after_help = format!("{VERIFY_NOTES}\n\n{EXIT_CODES}"))]
     Verify(VerifyArgs),
     /// Enable, disable or show authentication

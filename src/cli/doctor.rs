@@ -154,9 +154,8 @@ fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
                 }
                 (parts, corrupt) => Finding::error(format!(
                     "{corrupt} of {parts} parts of {shown} are corrupt (each snapshot and the log count as one \
-                     part): run `lograft verify {shown}` for details. Keep the directory, and recover into a new \
-                     one: use `lograft member replace NAME` if the other members are a majority, or else `lograft \
-                     restore` with a backup{}",
+                     part): run `lograft verify {shown}` for details. Keep the directory, and start the node: it \
+                     fetches what it has lost from the other members. Then replace this disk{}",
                     diagnosis::see(diagnosis::LOG_CORRUPT)
                 )),
             };
@@ -169,7 +168,7 @@ fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
             [whole].into_iter().chain(refusal).chain(known).collect()
         }
         Err(VerifyError::Directory(DirectoryError::InUse { .. })) => {
-            vec![Finding::ok(format!("a running node uses {shown}: stop the node to verify its files"))]
+            vec![Finding::ok(format!("a running node uses {shown}: `lograft verify` checks its files"))]
         }
         Err(error) => vec![Finding::error(error.to_string())],
     };

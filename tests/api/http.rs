@@ -41,6 +41,7 @@ fn route(call: &Call) -> &'static str {
         "Cluster/Health" => "GET /health",
         "Cluster/Backup" => "GET /v1/backup",
         "Cluster/Snapshot" => "POST /v1/snapshot",
+        "Cluster/Verify" => "POST /v1/verify",
         "Cluster/TransferLeadership" => "POST /v1/leader",
         "Cluster/MemberChange" => "POST /v1/members",
         "Cluster/MemberList" => "GET /v1/members",

@@ -130,6 +130,7 @@ static ROUTES: &[Route] = &routes! {
     POST "/v1/members": Plain, Users, Document, CHANGE_MEMBERS => cluster::change_members;
     POST "/v1/leader": Plain, Users, Empty, TRANSFER => cluster::transfer_leadership;
     POST "/v1/snapshot": Plain, Users, Empty, SNAPSHOT => cluster::snapshot;
+    POST "/v1/verify": Plain, Users, Empty, VERIFY => cluster::verify;
     GET "/v1/backup": Stream, Users, Empty, BACKUP => cluster::backup;
     GET "/v1/cluster": Plain, Users, Empty, CLUSTER => probes::cluster;
     GET "/v1/samples": Plain, Users, Empty, SAMPLES => cluster::samples;

@@ -76,6 +76,7 @@ pub(crate) static METHODS: &[Method] = methods! {
         "Cluster/MemberChange": Unary, Users, Request, Some(&MEMBER_CHANGES) => unary(Call::member_change);
         "Cluster/TransferLeadership": Unary, Users, Request, None => unary(Call::transfer_leadership);
         "Cluster/Snapshot": Unary, Users, Request, None => unary(snapshot);
+        "Cluster/Verify": Unary, Users, Name, None => unary(Call::verify);
         "Cluster/Backup": ServerStream, Users, Request, None => server_stream(Call::backup_chunks);
     }
     Etcd "etcdserverpb" {

@@ -234,6 +234,14 @@ impl RawClient {
         decode(self.call_once(call, &v1::SnapshotRequest {}).await?.1)
     }
 
+    /// Starts a scrub if `since_time_ms` is 0, and returns its progress. Use a client with a single endpoint.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn verify(&self, since_time_ms: u64) -> Result<v1::VerifyResponse, Error> {
+        self.read("/lograft.v1.Cluster/Verify", &v1::VerifyRequest { since_time_ms }).await
+    }
+
     /// Transfers leadership to the member with the name or id `to`, or to the most up-to-date member if `to` is empty.
     /// The request is never sent to two endpoints concurrently.
     ///

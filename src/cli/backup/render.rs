@@ -93,6 +93,40 @@ pub(super) fn findings(format: Format, path: &Path, findings: &Findings) -> Stri
     }
 }
 
+/// Renders the result of `verify` for running nodes.
+pub(super) fn scrubbed(
+    format: Format,
+    answers: &[(String, Result<v1::VerifyResponse, lograft_client::Error>)],
+) -> String {
+    let (mut parts, mut documents) = (Vec::new(), Vec::new());
+    for (endpoint, answer) in answers {
+        let part = |state, details: &str| Part {
+            kind: "node",
+            path: visible(endpoint, ""),
+            state,
+            details: visible(details, ""),
+        };
+        let pass = answer
+            .clone()
+            .unwrap_or_else(|error| v1::VerifyResponse { error: error.to_string(), ..Default::default() });
+        for incident in &pass.incidents {
+            parts.push(part(if incident.repaired { "REPAIRED" } else { "CORRUPT" }, &incident.detail));
+        }
+        if !pass.error.is_empty() {
+            parts.push(part("UNCHECKED", &pass.error));
+        } else if pass.incidents.is_empty() {
+            parts.push(part("intact", &format!("{} bytes in memory and on disk", pass.checked_bytes)));
+        }
+        let whole = pass.incidents.is_empty() && pass.error.is_empty();
+        documents.push(json!({"endpoint": endpoint, "whole": whole, "pass": pass}));
+    }
+    match format {
+        Format::Simple => parts.iter().map(Part::line).collect(),
+        Format::Json => line(&documents),
+        Format::Table => parts_table(&parts),
+    }
+}
+
 /// The verification result of one snapshot file or of the log.
 struct Part {
     kind: &'static str,

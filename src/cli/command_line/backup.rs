@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use super::{ClientArgs, Format, config_file_flag, flag, given_settings};
-use crate::cli::args::unless_empty;
+use crate::cli::args::{StatusArgs, unless_empty};
 use lograft_config::{SETTINGS, Setting};
 
 pub(super) const BACKUP_NOTES: &str = "\
@@ -35,13 +35,15 @@ values and revisions. The flags have the same meaning as for `serve`.";
 
 pub(super) const VERIFY_NOTES: &str = "\
 Examples:
+  lograft verify --cluster                   the memory and the files of all running members
   lograft verify monday.db
   lograft verify etcd.db                     a file from `etcdctl snapshot save`
   lograft verify /var/lib/lograft            the data directory of a stopped node
   zstd -dc monday.db.zst | lograft verify -
 
-No files are modified. The exit code is 0 if everything is intact, 1 if corruption is found, and 3 if the
-path is neither a data directory nor a backup or snapshot.";
+A running node repairs what it finds; a path is only read. The exit code is 0 if everything is intact, 1 if
+corruption is found, even if it is repaired, and 3 if the path is neither a data directory nor a backup or
+snapshot.";
 
 #[derive(Debug, Args)]
 pub struct BackupArgs {
@@ -71,13 +73,11 @@ pub struct RestoreArgs {
 
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// Data directory, or backup file, plain or gzip ("-" to read a backup from stdin)
-    #[arg(value_name = "DIR|FILE")]
-    pub path: PathBuf,
-    /// Output format
-    #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
-    #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]
-    pub write_out: Format,
+    /// Data directory, or backup file, plain or gzip ("-" for stdin) [default: the running nodes at --endpoints]
+    #[arg(value_name = "DIR|FILE", conflicts_with = "cluster")]
+    pub path: Option<PathBuf>,
+    #[command(flatten)]
+    pub nodes: StatusArgs,
 }
 
 /// The `serve` flags given to `restore`, as (setting, value) pairs. A restore uses only a few of them.

@@ -52,6 +52,11 @@ pub(super) async fn snapshot(call: Call, _: Parts, _: Query, _: Bytes) -> Handle
     Ok(respond::json(StatusCode::OK, &call.snapshot().await?))
 }
 
+pub(super) async fn verify(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let since_time_ms = query.number("since_time_ms")?.unwrap_or_default();
+    Ok(respond::json(StatusCode::OK, &call.verify(v1::VerifyRequest { since_time_ms }).await?))
+}
+
 /// Streams a backup. If it fails midway, the connection is aborted, so the body is shorter than its `Content-Length`.
 pub(super) async fn backup(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let serializable = query.flag("serializable")?;

@@ -210,6 +210,9 @@ pub(super) const BACKUP: Operation =
 
 pub(super) const CLUSTER: Operation = json("getCluster", "Show the status of all members", "Cluster");
 
+pub(super) const VERIFY: Operation = json("verify", "Check and repair this node's data", "VerifyResponse")
+    .request("VerifyRequest", &["since_time_ms"]);
+
 pub(super) const SAMPLES: Operation =
     json("getSamples", "Show the last hour of each member", "SamplesResponse")
         .request("SamplesRequest", &["since_time_ms"]);

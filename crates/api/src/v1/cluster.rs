@@ -77,6 +77,20 @@ impl Call {
         })
     }
 
+    pub(crate) async fn verify(self, request: v1::VerifyRequest) -> Result<v1::VerifyResponse, Error> {
+        let reply = self.service().verify(&self.context, request.since_time_ms).await?;
+        let (pass, incidents) = reply.value;
+        Ok(v1::VerifyResponse {
+            header: header(reply.header),
+            since_time_ms: pass.since_time_ms,
+            checked_bytes: pass.checked_bytes,
+            total_bytes: pass.total_bytes,
+            done: pass.outcome.is_some(),
+            incidents: incidents.iter().map(incident).collect(),
+            error: pass.outcome.and_then(Result::err).unwrap_or_default(),
+        })
+    }
+
     pub(crate) async fn backup_chunks(
         self,
         request: v1::BackupRequest,
