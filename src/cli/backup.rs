@@ -256,6 +256,6 @@ fn corruption_message(path: &Path, parts: usize, corrupt: usize, newer_parts: us
 }
 
 /// A progress bar in bytes.
-fn bar(name: &'static str) -> ProgressBar {
+pub(super) fn bar(name: &'static str) -> ProgressBar {
     output::progress_bar(name, 0, "{prefix:7} [{bar:40}] {percent:>3} %  {bytes} of {total_bytes}")
 }

@@ -19,11 +19,11 @@ use clap::{
 };
 use clap_complete::Shell;
 
-use backup::{BACKUP_NOTES, RESTORE_NOTES, VERIFY_NOTES};
+use backup::{BACKUP_NOTES, RECOVER_NOTES, RESTORE_NOTES, VERIFY_NOTES};
 use bench::BENCH_NOTES;
 use doctor::DOCTOR_NOTES;
 
-pub use backup::{BackupArgs, RestoreArgs, VerifyArgs};
+pub use backup::{BackupArgs, RecoverArgs, RestoreArgs, VerifyArgs};
 pub use bench::BenchArgs;
 pub use doctor::DoctorArgs;
 
@@ -263,6 +263,9 @@ pub enum CliCommand {
     /// Create a data directory for a new cluster from a backup
     #[command(after_help = format!("{RESTORE_NOTES}\n\n{EXIT_CODES}"))]
     Restore(RestoreArgs),
+    /// Turn a survivor's data directory into a new one-member cluster, after the majority is lost
+    #[command(after_help = format!("{RECOVER_NOTES}\n\n{EXIT_CODES}"))]
+    Recover(RecoverArgs),
     /// Check the integrity of running nodes, a data directory or a backup
     #[command(after_help = format!("{VERIFY_NOTES}\n\n{EXIT_CODES}"))]
     Verify(VerifyArgs),

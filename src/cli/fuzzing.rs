@@ -57,7 +57,11 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Backup(args) => client(&args.client),
         CliCommand::Restore(args) => settings(&args.settings.flags),
         CliCommand::Auth(_) | CliCommand::Role(_) | CliCommand::User(_) | CliCommand::Token(_) => "auth",
-        CliCommand::Log(_) | CliCommand::Verify(_) | CliCommand::Cert(_) | CliCommand::Doctor(_) => "log",
+        CliCommand::Log(_)
+        | CliCommand::Verify(_)
+        | CliCommand::Recover(_)
+        | CliCommand::Cert(_)
+        | CliCommand::Doctor(_) => "log",
         CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Version => "help",
     }
 }

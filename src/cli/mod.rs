@@ -45,6 +45,7 @@ pub mod member;
 mod node;
 pub mod output;
 mod parent;
+mod recover;
 pub mod render;
 mod serve;
 mod signals;
@@ -101,6 +102,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Snapshot(args) => backup::snapshot(&args),
         CliCommand::Backup(args) => backup::backup(&args),
         CliCommand::Restore(args) => backup::restore(&args),
+        CliCommand::Recover(args) => recover::run(&args),
         CliCommand::Verify(args) => backup::verify(&args),
         CliCommand::Auth(subcommand) => auth::auth(&subcommand),
         CliCommand::Role(subcommand) => auth::role(&subcommand),

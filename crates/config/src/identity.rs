@@ -180,7 +180,8 @@ impl ServerConfig {
     }
 }
 
-fn node_id(cluster: ClusterId, name: &str) -> NodeId {
+/// The id of the initial member `name`.
+pub fn node_id(cluster: ClusterId, name: &str) -> NodeId {
     // The hashed text must never change, even if ids are displayed in another way.
     let text = format!("lograft node 1\n{:016x}\n{name}", cluster.get());
     NodeId::new(XxHash3_64::oneshot(text.as_bytes()).max(1))

@@ -40,7 +40,7 @@ mod tests;
 
 pub use duration::parse_duration;
 pub use error::ConfigError;
-pub use identity::{NewIdentity, StoredIdentity};
+pub use identity::{NewIdentity, StoredIdentity, node_id};
 pub use layers::{Layers, Origin};
 pub use lograft_types::HttpUrl;
 pub use render::render;

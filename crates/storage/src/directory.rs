@@ -29,8 +29,10 @@ use super::summary::SUMMARY_FILE;
 use lograft_os::{HostOs, Lock, Os, ReadFile, is_unreadable};
 use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 
-const LOCK_FILE: &str = "LOCK";
-const META_FILE: &str = "meta.json";
+/// The file that a process locks while it uses the directory.
+pub const LOCK_FILE: &str = "LOCK";
+/// The file that holds the [`Meta`].
+pub const META_FILE: &str = "meta.json";
 
 /// A second copy of [`META_FILE`], which no peer could replace. It exists once the log does, and is written first.
 const META_COPY_FILE: &str = "meta.copy.json";

@@ -1,4 +1,4 @@
-//! The arguments of `lograft snapshot`, `backup`, `restore` and `verify`.
+//! The arguments of `lograft snapshot`, `backup`, `restore`, `recover` and `verify`.
 
 use std::path::PathBuf;
 
@@ -32,6 +32,16 @@ Restore the same file for every node of the new cluster, with the same --initial
 --initial-cluster-token, then start them with `lograft serve` and these flags. This creates a new
 cluster: nodes of the old cluster, and nodes that did not restore the file, cannot join it. Keys keep their
 values and revisions. The flags have the same meaning as for `serve`.";
+
+pub(super) const RECOVER_NOTES: &str = "\
+Examples:
+  lograft recover /var/lib/lograft           recover a stopped survivor in place
+  lograft recover d1 d2 --data-dir new       recover the most advanced survivor into an empty directory
+
+Use this only if a majority of the members is lost for good, and stop all survivors first. It applies the
+survivor's whole log, shows which writes may be missing, and asks for confirmation. The original files are
+kept. Then start the node with its usual flags, and add members with `lograft member add`. This creates a new
+cluster: members of the old cluster can join it only with an empty data directory.";
 
 pub(super) const VERIFY_NOTES: &str = "\
 Examples:
@@ -69,6 +79,19 @@ pub struct RestoreArgs {
     pub write_out: Format,
     #[command(flatten)]
     pub settings: RestoreSettings,
+}
+
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// Data directories of the stopped survivors
+    #[arg(value_name = "DIR", required = true)]
+    pub dirs: Vec<PathBuf>,
+    /// Empty directory for the result [default: the most advanced DIR, whose files move into a subdirectory]
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 #[derive(Debug, Args)]

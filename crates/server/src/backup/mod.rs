@@ -4,6 +4,7 @@
 pub mod archive;
 pub mod etcd;
 pub mod receiver;
+pub mod recover;
 pub mod restore;
 pub mod source;
 pub mod verify;

@@ -146,46 +146,48 @@ pub fn restore_with(
         if facts.auth_enabled && etcd_auth == EtcdAuth::Refuse {
             return Err(RestoreError::EtcdAuth);
         }
-        Backup::from_etcd(&store, facts)
+        Backup { etcd: Some(facts), ..Backup::from_store(&store, IMPORT_ENTRY, None) }
     } else if source.has_snapshot_prefix {
         Backup::open(&source)?
     } else {
         return Err(RestoreError::UnknownFormat { name: source.name });
     };
     let restored = config.restored(backup.id, rand::random())?;
-    // The new configuration does not inherit the backup's feature level (the cluster version). As in any new cluster,
-    // the members announce the feature levels that they support.
-    let configuration = Membership::first(&restored.members);
-    configuration.check()?;
-    let mut directory = Directory::open_for_restore(&config.data_dir)?;
-    // Remove any snapshot files left by an interrupted restore.
-    snapshot::remove_all(&HostOs, directory.path())?;
-    let Backup { last, revision, state_hash, keys, .. } = backup;
-    let header = SnapshotHeader {
-        cluster: restored.identity.cluster,
-        last,
-        revision,
-        state_hash,
-        configuration,
-        keys,
-    };
-    let writer = lograft_node::snapshot_writer(HostOs, directory.path(), header, backup.lines);
-    let new = drive(writer, |writer, _| {
-        progress(writer.written_bytes(), backup.size_bytes);
-        Ok(())
-    })?;
-    directory.initialize(Meta {
+    let meta = Meta {
         cluster_id: restored.identity.cluster,
         node_id: restored.identity.node,
         member_state: MemberState::Restored,
         members: restored.members,
-        replaces: backup.cluster,
-        restored_from: Some(backup.id),
         cluster_token: Some(config.cluster_token().to_owned()),
-        ..new_meta(config)
+        ..new_meta(&config.name)
+    };
+    write_directory(&config.data_dir, backup, meta, progress)
+}
+
+/// Creates the data directory of the node that `meta` describes, with `backup` as its state.
+pub(super) fn write_directory(
+    dir: &Path,
+    backup: Backup,
+    meta: Meta,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<RestoreReport, RestoreError> {
+    // The new configuration does not inherit the backup's feature level (the cluster version). As in any new cluster,
+    // the members announce the feature levels that they support.
+    let configuration = Membership::first(&meta.members);
+    configuration.check()?;
+    let mut directory = Directory::open_for_restore(dir)?;
+    // Remove any snapshot files left by an interrupted restore.
+    snapshot::remove_all(&HostOs, dir)?;
+    let Backup { last, revision, state_hash, keys, .. } = backup;
+    let header = SnapshotHeader { cluster: meta.cluster_id, last, revision, state_hash, configuration, keys };
+    let new = drive(lograft_node::snapshot_writer(HostOs, dir, header, backup.lines), |writer, _| {
+        progress(writer.written_bytes(), backup.size_bytes);
+        Ok(())
     })?;
+    let meta = Meta { replaces: backup.cluster, restored_from: Some(backup.id), ..meta };
+    directory.initialize(meta.clone())?;
     Ok(RestoreReport {
-        meta: directory.meta().expect("an initialized directory should have metadata").clone(),
+        meta,
         header: new.header().clone(),
         path: new.path().to_owned(),
         size_bytes: new.size_bytes(),
@@ -194,8 +196,8 @@ pub fn restore_with(
     })
 }
 
-/// A verified state that is ready to be written, from either kind of file.
-struct Backup {
+/// A verified state that is ready to be written.
+pub(super) struct Backup {
     /// Determines the new cluster's id, together with the settings.
     id: SnapshotId,
     /// The Lograft cluster that the state comes from.
@@ -234,20 +236,20 @@ impl Backup {
         })
     }
 
-    fn from_etcd(store: &Store, facts: EtcdFacts) -> Self {
+    pub(super) fn from_store(store: &Store, last: EntryId, cluster: Option<ClusterId>) -> Self {
         let state_hash = store.state_hash();
         Self {
             // No Lograft snapshot exists whose checksum could identify the state, so the state hash does.
-            id: SnapshotId { index: IMPORT_ENTRY.index, crc32c: crc32c::crc32c(&state_hash.to_le_bytes()) },
-            cluster: None,
-            last: IMPORT_ENTRY,
+            id: SnapshotId { index: last.index, crc32c: crc32c::crc32c(&state_hash.to_le_bytes()) },
+            cluster,
+            last,
             revision: store.revision(),
             state_hash,
-            keys: facts.keys,
+            keys: store.len() as u64,
             lines: lograft_node::snapshot_lines(store.lines()),
             size_bytes: store.size_bytes(),
             stamp: None,
-            etcd: Some(facts),
+            etcd: None,
         }
     }
 }

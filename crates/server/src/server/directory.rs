@@ -70,7 +70,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
                 warn!("{ignored}");
             }
         }
-        None => directory.initialize(new_meta(config))?,
+        None => directory.initialize(new_meta(&config.name))?,
     }
     Ok(directory)
 }
@@ -301,12 +301,12 @@ pub fn in_memory_warning(dir: &Path) -> Option<String> {
 
 /// Returns the metadata of a new data directory that belongs to no cluster yet. Its incarnation (the id that
 /// distinguishes it from the member's other directories) is random, and never 0.
-pub(crate) fn new_meta(config: &ServerConfig) -> Meta {
+pub(crate) fn new_meta(name: &str) -> Meta {
     Meta {
         format_version: FORMAT_VERSION,
         cluster_id: ClusterId::new(0),
         node_id: NodeId::new(0),
-        name: config.name.clone(),
+        name: name.to_owned(),
         incarnation: rand::random_range(1..=u64::MAX),
         member_state: MemberState::Joining,
         added_index: LogIndex::ZERO,
@@ -387,7 +387,7 @@ mod tests {
     fn recorded_token(config: &ServerConfig, identity: Identity) -> Option<String> {
         let (added_index, members, initial_members) = (LogIndex::ZERO, Vec::new(), Vec::new());
         let joined = JoinResult::Joined(JoinedMember { identity, added_index, members, initial_members });
-        member_meta(config, new_meta(config), joined, Path::new("n1.lograft")).unwrap().cluster_token
+        member_meta(config, new_meta(&config.name), joined, Path::new("n1.lograft")).unwrap().cluster_token
     }
 
     #[test]

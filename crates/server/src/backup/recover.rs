@@ -1,0 +1,253 @@
+//! Turns the data directory of a stopped survivor into a new one-member cluster, after its cluster has lost its majority.
+//!
+//! The new state is the survivor's snapshot with its whole log applied: an entry that is not known to be committed may
+//! still have been acknowledged. It is written as a [restore](super::restore) writes a backup, so the cluster id is new,
+//! old members are refused, and the first start raises the revision above all that the old cluster has used.
+
+use std::fs::{self, File};
+use std::io;
+use std::ops::RangeInclusive;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+
+use lograft_kv::Store;
+use lograft_node::{Repair, RepairError};
+use lograft_os::Os as _;
+use lograft_storage::incidents::{IncidentKind, Incidents};
+use lograft_storage::{Directory, DirectoryError, HostOs, LOCK_FILE, META_FILE, MemberState, Meta, snapshot};
+use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, level};
+
+use super::restore::{Backup, RestoreError, write_directory};
+use crate::server::new_meta;
+
+/// The subdirectory in which the new files are written before they replace the original ones.
+const STAGING_DIR: &str = "recovery.tmp";
+
+/// Why a recovery has failed. The original files are intact.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    /// A directory is in use, or is no data directory.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// A directory's log or snapshot cannot be read.
+    #[error(transparent)]
+    Unreadable(#[from] RepairError),
+    /// The directories have different cluster ids.
+    #[error("{0} and {1} belong to different clusters")]
+    OtherCluster(PathBuf, PathBuf),
+    /// The directory has neither a snapshot nor the first entry.
+    #[error(
+        "{0} has neither an intact snapshot nor the start of the log: use another survivor, or restore a backup"
+    )]
+    NoState(PathBuf),
+    /// The directory has never had a log.
+    #[error("no member has run with {0} yet, so there is nothing to recover: start it with `lograft serve`")]
+    NeverStarted(PathBuf),
+    /// The new directory cannot be written.
+    #[error(transparent)]
+    Write(#[from] RestoreError),
+    /// The files cannot be moved.
+    #[error("cannot replace the files in {dir}: {source}; pass --data-dir with an empty directory")]
+    Replace {
+        /// The data directory.
+        dir: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+}
+
+/// A locked data directory, and what is intact in it.
+#[derive(Debug)]
+struct Survivor {
+    directory: Directory,
+    meta: Meta,
+    repair: Repair<HostOs>,
+    /// Whether its state has differed from a majority's, and was not rebuilt.
+    has_diverged: bool,
+}
+
+impl Survivor {
+    fn open(dir: &Path) -> Result<Self, RecoverError> {
+        let directory = Directory::open_for_inspection(dir)?;
+        let meta = directory.meta().expect("an inspected directory should have metadata").clone();
+        if !meta.has_log {
+            return Err(RecoverError::NeverStarted(dir.to_owned()));
+        }
+        let repair = Repair::open(HostOs, dir, meta.identity(), &meta.members, meta.added_index)?;
+        Ok(Self {
+            directory,
+            meta,
+            repair,
+            has_diverged: Incidents::load(&HostOs, dir).is_open(IncidentKind::Divergence),
+        })
+    }
+
+    /// Fills the first gap from `other`. Returns whether less is missing now.
+    fn take_from(&mut self, other: &Self) -> Result<bool, RepairError> {
+        let Some(range) = self.repair.missing().next() else { return Ok(false) };
+        let offer = other.repair.offer(range);
+        if self.repair.accept(&offer) {
+            return Ok(true);
+        }
+        let Some(file) = offer.snapshot.filter(|_| !other.has_diverged) else { return Ok(false) };
+        self.repair.use_snapshot(snapshot::open_at(
+            &HostOs,
+            other.directory.path(),
+            file.id.index,
+            self.meta.cluster_id,
+        )?);
+        Ok(true)
+    }
+}
+
+/// A planned recovery. It keeps the chosen directory locked.
+#[derive(Debug)]
+pub struct Recovery {
+    directory: Directory,
+    /// The metadata of the new cluster's only member.
+    pub meta: Meta,
+    /// The recovered state.
+    pub store: Store,
+    /// The last entry that the state includes.
+    pub last: EntryId,
+    /// The included entries that are not known to be committed; empty if there are none.
+    pub unconfirmed: RangeInclusive<LogIndex>,
+    /// The entries that a survivor has held, but that cannot be applied; empty if there are none.
+    pub lost: RangeInclusive<LogIndex>,
+    /// The names of the members whose directories were not given, and which may have later entries.
+    pub absent: Vec<String>,
+    /// Whether the state is known to differ from that of the former majority.
+    pub has_diverged: bool,
+}
+
+impl Recovery {
+    /// Picks the most advanced of `dirs` as Raft would (§5.4.1), and fills its gaps from the others. Changes nothing.
+    ///
+    /// # Errors
+    /// See [`RecoverError`].
+    ///
+    /// # Panics
+    /// Panics if `dirs` is empty.
+    pub fn plan(dirs: &[PathBuf]) -> Result<Self, RecoverError> {
+        let mut others = dirs.iter().rev().map(|dir| Survivor::open(dir)).collect::<Result<Vec<_>, _>>()?;
+        others.sort_by_key(|survivor| {
+            (!survivor.has_diverged, survivor.repair.last().term, survivor.repair.last().index)
+        });
+        let mut chosen = others.pop().expect("at least one directory should be given");
+        let dir = chosen.directory.path().to_owned();
+        if let Some(other) = others.iter().find(|other| other.meta.cluster_id != chosen.meta.cluster_id) {
+            return Err(RecoverError::OtherCluster(dir, other.directory.path().to_owned()));
+        }
+        while others.iter().try_fold(false, |took, other| chosen.take_from(other).map(|now| took || now))? {}
+        let (store, last) = chosen.repair.replay(chosen.repair.last().index)?;
+        if last == EntryId::ORIGIN {
+            return Err(RecoverError::NoState(dir));
+        }
+        let all = || others.iter().chain([&chosen]);
+        let committed = all().map(|survivor| survivor.repair.committed().index).max().unwrap_or_default();
+        let newest =
+            all().map(|survivor| survivor.repair.last()).max_by_key(|id| (id.term, id.index)).unwrap_or(last);
+        let members = chosen.repair.members();
+        let absent = members.iter().filter(|member| all().all(|survivor| survivor.meta.node_id != member.id));
+        Ok(Self {
+            absent: absent.map(|member| member.name.clone()).collect(),
+            meta: only_member(&chosen.meta, &members),
+            directory: chosen.directory,
+            store,
+            last,
+            unconfirmed: committed.next()..=last.index,
+            lost: last.index.next()..=newest.index,
+            has_diverged: chosen.has_diverged,
+        })
+    }
+
+    /// The chosen directory.
+    pub fn source(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Writes the new cluster's data directory to `target`, which must be empty, or else in place of the chosen one.
+    /// Returns where the original files are. Calls `progress` with the bytes written and their approximate total.
+    ///
+    /// # Errors
+    /// See [`RecoverError`].
+    pub fn write(
+        &self,
+        target: Option<&Path>,
+        progress: impl FnMut(u64, u64),
+    ) -> Result<PathBuf, RecoverError> {
+        let (dir, staging) = (self.source(), self.source().join(STAGING_DIR));
+        let failed = |source| RecoverError::Replace { dir: dir.to_owned(), source };
+        if target.is_none() && staging.exists() {
+            fs::remove_dir_all(&staging).map_err(failed)?;
+        }
+        let (backup, new) =
+            (Backup::from_store(&self.store, self.last, self.meta.replaces), target.unwrap_or(&staging));
+        write_directory(new, backup, self.meta.clone(), progress)?;
+        copy_owner(dir, new);
+        if target.is_some() {
+            return Ok(dir.to_owned());
+        }
+        let kept = dir.join(format!("before-recovery-{}", self.meta.cluster_id));
+        replace_files(dir, &staging, &kept).map_err(failed)?;
+        Ok(kept)
+    }
+}
+
+/// The metadata of a new cluster whose only member has the name and the address of the old member, so that the node
+/// starts with its old flags.
+fn only_member(old: &Meta, members: &[Member]) -> Meta {
+    let (cluster_id, new) = (ClusterId::new(rand::random_range(1..=u64::MAX)), new_meta(&old.name));
+    let id = lograft_config::node_id(cluster_id, &old.name);
+    let own = members.iter().chain(&old.members).find(|member| member.id == old.node_id);
+    let peer_urls = own.map_or_else(|| old.peer_url.iter().cloned().collect(), |own| own.peer_urls.clone());
+    Meta {
+        cluster_id,
+        node_id: id,
+        member_state: MemberState::Member,
+        members: vec![Member { id, name: old.name.clone(), peer_urls }],
+        initial_members: vec![InitialMember {
+            id,
+            incarnation: new.incarnation,
+            feature_level: level::CURRENT,
+        }],
+        replaces: Some(old.cluster_id),
+        cluster_token: old.cluster_token.clone(),
+        ..new
+    }
+}
+
+/// Replaces the files in `dir` with those in `staging`, and keeps them in `kept`. The directory itself stays, because it
+/// may be a mount point. It has no `meta.json` while its files are mixed, so no node can start from it after a crash.
+fn replace_files(dir: &Path, staging: &Path, kept: &Path) -> io::Result<()> {
+    let data_files = |dir: &Path| {
+        let is_data =
+            |name: &String| ![LOCK_FILE, META_FILE].contains(&name.as_str()) && dir.join(name).is_file();
+        HostOs.list(dir).map(|names| names.into_iter().filter(is_data).collect::<Vec<_>>())
+    };
+    let originals = data_files(dir)?;
+    HostOs.make_dir(kept)?;
+    File::create_new(kept.join(LOCK_FILE))?;
+    copy_owner(dir, kept);
+    for name in originals.iter().map(String::as_str).chain([META_FILE]) {
+        fs::hard_link(dir.join(name), kept.join(name))?;
+    }
+    HostOs.sync_dir(kept)?;
+    fs::remove_file(dir.join(META_FILE))?;
+    HostOs.sync_dir(dir)?;
+    originals.iter().try_for_each(|name| fs::remove_file(dir.join(name)))?;
+    for name in data_files(staging)?.iter().map(String::as_str).chain([META_FILE]) {
+        fs::rename(staging.join(name), dir.join(name))?;
+        HostOs.sync_dir(dir)?;
+    }
+    fs::remove_dir_all(staging)
+}
+
+/// Gives the directory `to` and its files to the owner of `from`, so that the node's user can start from what root has
+/// recovered. Other users cannot, and need not.
+fn copy_owner(from: &Path, to: &Path) {
+    let (Ok(owner), Ok(names)) = (fs::metadata(from.join(LOCK_FILE)), HostOs.list(to)) else { return };
+    for path in names.iter().map(|name| to.join(name)).filter(|path| path.is_file()).chain([to.to_owned()]) {
+        let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
+    }
+}
