@@ -19,7 +19,7 @@ use std::fmt;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
-use lograft_mem_os::{MemOs, Recorded};
+use lograft_mem_os::{MemOs, PowerCut, Recorded};
 use lograft_os::Os as _;
 use lograft_storage::{Log, LogError, LogOptions, record_size_bytes};
 use lograft_types::{
@@ -179,7 +179,9 @@ impl Sample {
             files.push(File { path, first_bit, bits });
             first_bit += bits;
         }
-        Self { os: os.kill(), options, files, ledger: writer.ledger, unproved }
+        // After a power cut, the summary does not prove the last write either.
+        let os = os.cut_power(&PowerCut::lose_all(&os.unflushed()));
+        Self { os, options, files, ledger: writer.ledger, unproved }
     }
 
     fn bits(&self) -> u64 {

@@ -17,6 +17,9 @@ pub(super) struct Totals {
     pub(super) falls: u64,
     pub(super) recoveries: u64,
     pub(super) flips: u64,
+    pub(super) corruptions: u64,
+    pub(super) repairs: u64,
+    pub(super) needing_operator: u64,
     pub(super) faults: u64,
     pub(super) faults_by_kind: [u64; Fault::ALL.len()],
     pub(super) terms_led: u64,
@@ -41,6 +44,9 @@ impl Totals {
         self.falls += run.falls;
         self.recoveries += run.recoveries;
         self.flips += run.flips;
+        self.corruptions += run.corruptions;
+        self.repairs += run.repairs;
+        self.needing_operator += u64::from(run.needs_operator);
         self.faults += run.faults;
         self.terms_led += run.terms_led;
         self.committed += run.committed;

@@ -27,13 +27,14 @@ use super::ledger::Image;
 use super::model::Model;
 use super::past::Reader;
 use super::scenario::Scenario;
+use super::world::Machine;
 use super::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::{Command, KeyRange, Store};
 use lograft_node::{Node, SnapshotOrder};
 use lograft_raft::NoTerm;
 use lograft_storage::snapshot::SnapshotHeader;
-use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Member, NodeId, Term};
+use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Member, Membership, NodeId, Term};
 
 use configurations::Configurations;
 pub(super) use leaving::{Named, Outgoing};
@@ -169,6 +170,17 @@ impl Checks {
         self.committed.len() as u64
     }
 
+    /// The committed entry at this index.
+    pub(super) fn committed_entry(&self, index: LogIndex) -> Option<&Entry> {
+        Some(&self.committed.get(usize::try_from(index.prev()?.get()).ok()?)?.entry)
+    }
+
+    /// The configuration in force before an entry that was written.
+    pub(super) fn configuration_before(&self, id: EntryId) -> &Membership {
+        let before = EntryId::new(self.written[&id].before, id.index.prev().unwrap_or_default());
+        self.configuration_at(before).expect("the preceding entry was written")
+    }
+
     /// The number of terms that had a leader.
     pub(super) fn terms_led(&self) -> u64 {
         self.leaders.len() as u64
@@ -223,7 +235,7 @@ impl Checks {
     /// Checks a node after its turn. `disks` are those of all nodes.
     pub(super) fn after_turn(
         &mut self,
-        generation: u64,
+        &Machine { generation, is_tainted, .. }: &Machine,
         node: &Node,
         disks: &Disks<'_>,
         clients: &mut Clients,
@@ -258,7 +270,7 @@ impl Checks {
             }
         }
         let hash = node.store().state_hash();
-        if node.applied() != was_applied {
+        if node.applied() != was_applied && !is_tainted {
             let known = *self.hashes.entry(node.applied()).or_insert(hash);
             ensure!(known == hash, "the state differs between nodes at applied index {}", node.applied());
         }

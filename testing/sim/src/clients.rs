@@ -49,6 +49,8 @@ pub(super) struct Clients {
     chance: Chance,
     /// The number of keys.
     keys: u64,
+    /// The key whose value has flipped in some node's memory. Views, and writes that return the old value, may show that.
+    pub(super) flipped_key: Option<&'static [u8]>,
     pub(super) history: History,
     /// The newest revision read from each node since its last start.
     read_at: BTreeMap<usize, Revision>,
@@ -80,6 +82,7 @@ impl Clients {
         Self {
             chance: Chance::new(scenario.seed, 3),
             keys: scenario.keys,
+            flipped_key: None,
             history: History::default(),
             read_at: BTreeMap::new(),
             waiting: BTreeMap::new(),
@@ -365,7 +368,8 @@ impl Clients {
                 if !self.is_replayed_outcome(command, outcome)? {
                     self.check_claim(asked, &outcome.effect, at)?;
                 }
-                at == outcome.revision && model.explains(command, outcome)
+                let is_flipped = matches!(command.split_user().1, Command::Set { key, .. } if self.flipped_key == Some(key));
+                at == outcome.revision && (is_flipped || model.explains(command, outcome))
             }
             (ClientRequest::Get { key, .. }, ResponseBody::Got(got)) => {
                 let there = model.get(key, at);
@@ -376,7 +380,9 @@ impl Clients {
                 *page == model.list(selection, at)
             }
             (ClientRequest::View { .. }, ResponseBody::Viewed(store)) => {
-                store.revision() == at && store.page(&everything()) == model.list(&everything(), at)
+                store.revision() == at
+                    && (self.flipped_key.is_some()
+                        || store.page(&everything()) == model.list(&everything(), at))
             }
             // Lease responses are checked by the lease holders.
             (ClientRequest::Barrier, ResponseBody::Reached)

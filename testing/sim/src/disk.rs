@@ -8,7 +8,8 @@
 //! file and are invisible to readers.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use lograft_mem_os::MemOs;
 use lograft_node::StartState;
@@ -21,6 +22,7 @@ use super::scenario::Scenario;
 use super::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 
+mod corruption;
 mod snapshots;
 
 pub(super) use snapshots::Step;
@@ -37,6 +39,8 @@ pub(super) enum Order {
     Commit(LogIndex),
     /// Entries up to this index are covered by a snapshot and can be dropped.
     Compact(LogIndex),
+    /// Later writes go to a new segment.
+    Seal,
 }
 
 #[derive(Debug)]
@@ -60,6 +64,11 @@ pub(super) struct Disk {
     has_rolled: bool,
     /// The log's last index when `drop_entries` emptied it; zero if it never did.
     dropped: LogIndex,
+    /// The bytes that were corrupted.
+    corrupted: Vec<(PathBuf, Range<usize>)>,
+    is_suspect: bool,
+    /// A repair may have replaced the log since it was last opened.
+    is_rewritten: bool,
 }
 
 impl Disk {
@@ -83,6 +92,9 @@ impl Disk {
             cache_survived: false,
             has_rolled: false,
             dropped: LogIndex::ZERO,
+            corrupted: Vec::new(),
+            is_suspect: false,
+            is_rewritten: false,
         }
     }
 
@@ -126,6 +138,10 @@ impl Disk {
         self.log_mut().compact(through);
     }
 
+    pub(super) fn seal(&mut self) {
+        self.log_mut().seal();
+    }
+
     pub(super) fn log(&self) -> &Log<MemOs> {
         self.log.as_ref().expect("the node is up")
     }
@@ -139,10 +155,18 @@ impl Disk {
         let opened = self.open_all(&self.os);
         let (snapshot, Opened { log, recovered }, refused) =
             opened.map_err(|error| Violation::new(format!("recovery failed: {error}")))?;
-        self.verify_snapshot(&snapshot, &refused)?;
+        if !self.is_suspect {
+            self.verify_snapshot(&snapshot, &refused)?;
+        }
         self.ledger.covered(snapshot.last());
-        let found = self.ledger.verify(&log, &recovered)?;
-        if self.cache_survived && !self.ledger.is_all_kept_by(&found) {
+        // What a repair may drop depends on the other nodes, so the world checks that.
+        let is_rewritten = std::mem::take(&mut self.is_rewritten);
+        let found = if is_rewritten {
+            Image::from_log(&log, &recovered)?
+        } else {
+            self.ledger.verify(&log, &recovered)?
+        };
+        if self.cache_survived && !is_rewritten && !self.ledger.is_all_kept_by(&found) {
             return Err(Violation::new(
                 "the log of a killed process has lost writes that were in the page cache",
             ));
@@ -292,6 +316,7 @@ impl Disk {
         self.dropped = self.ledger.durable().last_index();
         let kept = self.ledger.durable().without_entries();
         self.os = MemOs::new();
+        self.corrupted.clear();
         self.ledger = Ledger::default();
         self.files = Files::default();
         self.open()?;

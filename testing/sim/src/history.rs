@@ -131,6 +131,11 @@ impl History {
         self.keys.entry(key.clone()).or_default().push(operation);
     }
 
+    /// Exempts a key from the check.
+    pub(super) fn forget(&mut self, key: &[u8]) {
+        self.keys.remove(key);
+    }
+
     /// Checks all histories. Returns the number of keys for which the search gave up.
     pub(super) fn check(&self) -> Result<u64, Violation> {
         let mut given_up = 0;

@@ -16,8 +16,8 @@
 //! Two modules test the log alone, more thoroughly: [`images`] recovers the disk states that a power cut could leave,
 //! and [`bits`] flips every bit of a log. In all three tests, `ledger` checks what recovery returns.
 //!
-//! A seed replays to the same trace on every machine, with the same [`Trace::hash`]. Caveats: a node's actor and API do
-//! not run here, and the disk of a running node never corrupts flushed data.
+//! A seed replays to the same trace on every machine, with the same [`Trace::hash`]. Caveat: a node's actor and API do
+//! not run here.
 
 #![forbid(unsafe_code)]
 
@@ -102,6 +102,12 @@ pub struct Summary {
     pub unsearched: u64,
     /// Bits flipped in disks at rest.
     pub flips: u64,
+    /// Files and values that were corrupted.
+    pub corruptions: u64,
+    /// Logs that were rewritten before a start.
+    pub repairs: u64,
+    /// Whether all copies of an entry were corrupted, so that nodes rightly stayed down.
+    pub needs_operator: bool,
 }
 
 /// Runs a scenario. `trace` records the events, even if a node panics.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_node::{Envelope, ForwardId, ForwardRequest, ForwardResponse, PeerRequest, RequestError};
 use lograft_raft::Response;
+use lograft_storage::incidents::IndexedHash;
 use lograft_types::NodeId;
 
 use super::scenario::{ELECTION_US, Scenario};
@@ -28,6 +29,7 @@ pub(super) struct Packet {
 pub(super) enum Body {
     Request { envelope: Envelope, request: PeerRequest },
     Response { envelope: Envelope, response: Response },
+    Hashes { envelope: Envelope, hashes: Vec<IndexedHash> },
     Forward { requester: Requester, request: ForwardRequest, timeout_ms: u64 },
     ForwardResponse { requester: Requester, result: Result<ForwardResponse, RequestError> },
 }
@@ -46,7 +48,7 @@ impl Packet {
     pub(super) fn requester(&self) -> Option<Requester> {
         match &self.body {
             Body::Forward { requester, .. } | Body::ForwardResponse { requester, .. } => Some(*requester),
-            Body::Request { .. } | Body::Response { .. } => None,
+            Body::Request { .. } | Body::Response { .. } | Body::Hashes { .. } => None,
         }
     }
 }

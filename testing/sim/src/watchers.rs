@@ -126,7 +126,7 @@ impl Client {
         model: &Model,
     ) -> Result<bool, Violation> {
         let machine = &machines[at];
-        let Some(store) = machine.node.as_ref().and_then(|node| node.loaded_store()) else {
+        let Some(store) = machine.intact_store() else {
             return Ok(false);
         };
         if self.served_by(machines) != Some(at) {

@@ -4,6 +4,7 @@
 //! actor does. The agenda is ordered by time and then by scheduling order, so a seed has exactly one history.
 
 mod agenda;
+mod corruption;
 mod deliver;
 mod disturb;
 mod effects;
@@ -102,6 +103,10 @@ pub(super) struct World<'t> {
     falls: u64,
     recoveries: u64,
     flips: u64,
+    corruptions: u64,
+    repairs: u64,
+    /// Whether the cluster has stopped making progress after the faults.
+    is_stuck: bool,
 }
 
 impl<'t> World<'t> {
@@ -162,6 +167,9 @@ impl<'t> World<'t> {
             falls: 0,
             recoveries: 0,
             flips: 0,
+            corruptions: 0,
+            repairs: 0,
+            is_stuck: false,
             scenario,
         };
         for at in 0..world.scenario.nodes {
@@ -172,6 +180,9 @@ impl<'t> World<'t> {
         if !world.scenario.faults.is_empty() {
             world.plan(ELECTION_US, SimEvent::Fault);
         }
+        if world.scenario.corruption_gap_us > 0 {
+            world.plan(3 * ELECTION_US, SimEvent::Corrupt);
+        }
         Ok(world)
     }
 
@@ -180,8 +191,12 @@ impl<'t> World<'t> {
         while self.now_us < self.scenario.duration_us {
             self.step()?;
         }
-        self.settle()?;
+        let settled = self.settle();
+        if !(self.is_stuck && self.needs_operator()) {
+            settled?;
+        }
         self.clients.give_up();
+        self.clients.flipped_key.into_iter().for_each(|key| self.clients.history.forget(key));
         let unsearched = self.clients.history.check()?;
         Ok(Summary {
             unsearched,
@@ -197,6 +212,9 @@ impl<'t> World<'t> {
             falls: self.falls,
             recoveries: self.recoveries,
             flips: self.flips,
+            corruptions: self.corruptions,
+            repairs: self.repairs,
+            needs_operator: self.is_stuck,
         })
     }
 
@@ -264,6 +282,9 @@ impl<'t> World<'t> {
                 self.prune_files(at, &kept)?
             }
             SimEvent::TransferStep(number) => self.step_transfer(number)?,
+            SimEvent::Repair { at, generation } if self.machines[at].generation == generation => {
+                self.step_repair(at)?
+            }
             // The event was scheduled for a process that has since exited.
             SimEvent::Tick { .. }
             | SimEvent::Turn { .. }
@@ -277,6 +298,7 @@ impl<'t> World<'t> {
             | SimEvent::SnapshotStep { .. }
             | SimEvent::LoadSnapshot { .. }
             | SimEvent::Prune { .. }
+            | SimEvent::Repair { .. }
             | SimEvent::TickBurst { .. }
             | SimEvent::Handshake { .. }
             | SimEvent::Notice { .. } => {}
@@ -294,6 +316,7 @@ impl<'t> World<'t> {
             SimEvent::Overthrow { favourite } => self.overthrow_leader(favourite),
             SimEvent::Ask => self.ask()?,
             SimEvent::Fault => self.fault()?,
+            SimEvent::Corrupt => self.corrupt(),
             SimEvent::DiskFreed { at } => self.free_disk(at),
             SimEvent::DiskFast { at } => self.machines[at].disk_is_slow = false,
             SimEvent::Restart { at } => self.start(at)?,
@@ -319,6 +342,9 @@ impl<'t> World<'t> {
         }
         if self.timing.percent(1) {
             self.step_wall_clock(at);
+        }
+        if self.timing.percent(if self.faults_are_on || self.corruptions == 0 { 1 } else { 10 }) {
+            self.scrub(at).into_iter().for_each(|event| self.post(at, event));
         }
         if self.timing.percent(5) {
             let free_bytes = self.machines[at].disk.free_bytes();
@@ -376,6 +402,15 @@ impl<'t> World<'t> {
         let term_before = node.raft().term();
         node.set_wall_clock(START_TIME_MS + self.now_us / 1000 + machine.wall_clock_offset_ms);
         let mut effects = node.turn(events);
+        if effects.has_new_incidents {
+            ensure!(
+                self.corruptions > 0,
+                "n{} reports corruption, but there is none: {:?}",
+                at + 1,
+                node.incidents()
+            );
+            machine.incidents = node.incidents().clone();
+        }
         match effects.halt.take() {
             // A turn that halts carries out no effects, as in the actor.
             Some(HaltReason::LogFailed(why)) => {
@@ -392,7 +427,19 @@ impl<'t> World<'t> {
                 self.give_up(at);
                 return Ok(());
             }
-            Some(halt) => return Err(Violation::new(format!("n{} halts: {halt}", at + 1))),
+            Some(halt) => {
+                let Machine { incidents, is_tainted, disk, node, .. } = &mut self.machines[at];
+                // A learner follows a single voter even if that is the corrupt one.
+                let has_one_voter =
+                    node.as_ref().is_some_and(|node| node.raft().configuration().voters().len() == 1);
+                let may_differ = *is_tainted || has_one_voter && self.clients.flipped_key.is_some();
+                let has_cause = halt
+                    .record(incidents, 0)
+                    .is_some_and(|kind| if kind.needs_rebuild() { may_differ } else { disk.is_suspect() });
+                ensure!(has_cause, "n{} halts: {halt}", at + 1);
+                self.note(|| format!("n{} halts: {halt}", at + 1));
+                return self.restart_to_repair(at);
+            }
             None => {}
         }
         if self.faults_are_on && self.timing.percent(self.scenario.long_turn_percent) {
@@ -494,7 +541,7 @@ impl<'t> World<'t> {
     fn read_history(&mut self) -> Result<(), Violation> {
         let chance = self.clients.chance();
         let at = chance.index(self.machines.len());
-        let Some(store) = self.machines[at].node.as_ref().and_then(|node| node.loaded_store()) else {
+        let Some(store) = self.machines[at].intact_store() else {
             return Ok(());
         };
         let mut reader = Reader { store, model: &self.checks.model, chance, keys: self.scenario.keys };

@@ -142,6 +142,9 @@ fn table(totals: &Totals, took: Duration, jobs: usize) -> String {
     row("crashes and stops", totals.falls.to_string());
     row("recoveries", totals.recoveries.to_string());
     row("bits flipped at rest", totals.flips.to_string());
+    row("corruptions", totals.corruptions.to_string());
+    row("repairs before a start", totals.repairs.to_string());
+    row("runs that lost every copy", totals.needing_operator.to_string());
     row("faults", totals.faults.to_string());
     for (fault, count) in Fault::ALL.iter().zip(totals.faults_by_kind) {
         row(&format!("  {fault:?}"), count.to_string());

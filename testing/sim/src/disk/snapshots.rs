@@ -69,7 +69,7 @@ impl Disk {
         Ok((state, Opened { log, recovered }, newest.refused))
     }
 
-    fn file(&self, os: &MemOs, index: LogIndex) -> Result<SnapshotFile<MemOs>, SnapshotError> {
+    pub(super) fn file(&self, os: &MemOs, index: LogIndex) -> Result<SnapshotFile<MemOs>, SnapshotError> {
         SnapshotFile::open(os, &snapshot::snapshot_path(Path::new(DIR), index), Some(self.identity.cluster))
     }
 

@@ -38,6 +38,7 @@ numbers!(
     batches_ahead,
     duration_us,
     fault_gap_us,
+    corruption_gap_us,
     downtime_us,
     ambush_percent,
     loss_percent,

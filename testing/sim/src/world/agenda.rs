@@ -120,6 +120,12 @@ pub(super) enum SimEvent {
     },
     Ask,
     Fault,
+    Corrupt,
+    /// The next step of a repair.
+    Repair {
+        at: usize,
+        generation: u64,
+    },
     DiskFreed {
         at: usize,
     },

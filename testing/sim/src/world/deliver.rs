@@ -45,6 +45,7 @@ impl World<'_> {
             Body::Response { envelope, response } => {
                 self.post(to, Event::PeerResponse { envelope, response });
             }
+            Body::Hashes { envelope, hashes } => self.post(to, Event::Hashes { envelope, hashes }),
             Body::Forward { requester, request, timeout_ms } => {
                 let token = ForwardToken(self.number());
                 self.forwarded.insert(token, (to, requester));

@@ -5,7 +5,8 @@ use lograft_node::{
     ForwardToken, Payloads, PeerMessage, PeerRequest, PeerResponse, Refusal, RequestError, ResponseBody,
 };
 use lograft_raft::{AppendEntries, AppendResult, Response};
-use lograft_storage::LogError;
+use lograft_storage::incidents::IndexedHash;
+use lograft_storage::{LogError, ReadError};
 use lograft_types::{Entry, EntryKind, HardState, LogWrite, NodeId, Term, mark};
 
 use super::files::FileEffects;
@@ -31,7 +32,11 @@ impl World<'_> {
             self.hand_in(at, write)?;
         }
         let committed = effects.committed.map(Order::Commit);
-        for order in committed.into_iter().chain(effects.compact.map(Order::Compact)) {
+        for order in committed
+            .into_iter()
+            .chain(effects.seal_log.then_some(Order::Seal))
+            .chain(effects.compact.map(Order::Compact))
+        {
             self.machines[at].disk.hand_in(order);
             self.plan_append(at);
         }
@@ -43,6 +48,7 @@ impl World<'_> {
         if let Some(peers) = effects.peers {
             self.link(at, &peers);
         }
+        effects.hashes.iter().for_each(|hashes| self.send_hashes(at, hashes));
         if let Some(entry) = effects.long_entry {
             let (generation, event) = (self.machines[at].generation, Event::Applied(entry.apply()));
             let in_us = self.timing.below(self.scenario.file_step_us + 1);
@@ -145,6 +151,10 @@ impl World<'_> {
                     }
                 }
                 Order::Commit(committed) => disk.commit(committed),
+                Order::Seal => {
+                    disk.seal();
+                    self.plan_flush(at);
+                }
                 Order::Compact(through) => {
                     disk.compact(through);
                     self.plan_flush(at);
@@ -209,7 +219,7 @@ impl World<'_> {
         let machine = &self.machines[at];
         let node = machine.node.as_ref().expect("only a running node takes a turn");
         let terms_led = self.checks.terms_led();
-        self.checks.after_turn(machine.generation, node, &disks, &mut self.clients)?;
+        self.checks.after_turn(machine, node, &disks, &mut self.clients)?;
         for lease in self.checks.model.take_ended() {
             self.holders.ended(lease, self.now_us)?;
         }
@@ -288,10 +298,28 @@ impl World<'_> {
             mark!(SentBeforeAppended);
         }
         let reader = disk.log().reader();
-        let Ok(entries) = reader.read(first.id.index, last.id.index, usize::MAX) else { return };
+        let entries = match reader.read(first.id.index, last.id.index, usize::MAX) {
+            Ok(entries) => entries,
+            Err(error @ ReadError::Corrupt { index, .. }) => {
+                return self.post(at, Event::EntryCorrupt { index, reason: error.to_string() });
+            }
+            Err(_) => return,
+        };
         if entries.iter().map(|entry| entry.id).eq(request.entries.iter().map(|meta| meta.id)) {
             let request = append_of(self.id(at), request, entries);
             self.send_request(at, to, request);
+        }
+    }
+
+    fn send_hashes(&mut self, at: usize, hashes: &[IndexedHash]) {
+        let Machine { identity, incarnation, ref links, .. } = self.machines[at];
+        let peers: Vec<_> = links.keys().copied().filter(|to| self.is_linked(at, *to)).collect();
+        for to in peers {
+            let body = Body::Hashes {
+                envelope: Envelope::between(identity, incarnation, to),
+                hashes: hashes.to_vec(),
+            };
+            self.send(Packet { from: at, to, body });
         }
     }
 

@@ -395,6 +395,7 @@ impl World<'_> {
         self.set_full(at, None);
         let machine = &mut self.machines[at];
         machine.node = None;
+        machine.is_tainted = false;
         machine.generation += 1;
         machine.links.clear();
         machine.handshakes.clear();

@@ -6,7 +6,7 @@ use lograft_node::{
     ResponseBody, SnapshotInfo, SnapshotOrder, Transfer,
 };
 use lograft_raft::{ReplyTo, Response};
-use lograft_storage::snapshot::{SnapshotFile, SnapshotId};
+use lograft_storage::snapshot::{SnapshotError, SnapshotFile, SnapshotId};
 use lograft_types::{LogIndex, Membership, NodeId, Term};
 
 use super::{Exchange, Sender, SimEvent, World};
@@ -62,7 +62,9 @@ impl World<'_> {
         let generation = self.machines[at].generation;
         if let Some(order) = effects.snapshot {
             self.note(|| format!("n{} writes a snapshot up to {}", at + 1, order.header.last));
-            self.checks.snapshot(&order)?;
+            if !self.machines[at].is_tainted {
+                self.checks.snapshot(&order)?;
+            }
             self.machines[at].disk.begin_snapshot(order);
             self.plan_file_step(SimEvent::SnapshotStep { at, generation });
         }
@@ -85,7 +87,7 @@ impl World<'_> {
     }
 
     /// Whether operations on this disk may fail.
-    fn disk_may_fail(&self, at: usize) -> bool {
+    pub(super) fn disk_may_fail(&self, at: usize) -> bool {
         let machine = &self.machines[at];
         machine.disk_is_full || machine.disk_stops || machine.flush_will_fail
     }
@@ -98,6 +100,7 @@ impl World<'_> {
                 self.note(|| format!("n{} has written a snapshot up to {}", at + 1, info.last));
                 self.post(at, Event::SnapshotWritten(Ok(info)));
             }
+            Err(SnapshotError::WrongState(_)) => self.post(at, Event::StateCorrupt),
             Err(error) => {
                 self.note(|| format!("n{} cannot write a snapshot: {error}", at + 1));
                 ensure!(
@@ -180,7 +183,9 @@ impl World<'_> {
                 self.plan_file_step(SimEvent::TransferStep(number));
             }
             Err(why) => {
-                let may_fail = self.disk_may_fail(from) || self.disk_may_fail(to);
+                let may_fail = self.disk_may_fail(from)
+                    || self.disk_may_fail(to)
+                    || self.machines[from].disk.is_suspect();
                 ensure!(may_fail, "n{} cannot receive a snapshot: {why}", to + 1);
                 self.fail_transfer(number);
             }

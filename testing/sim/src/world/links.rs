@@ -336,7 +336,7 @@ impl World<'_> {
 }
 
 /// Whether `committed` is a final configuration from which `node`, added at `added_index`, has been removed.
-fn excludes_node(committed: &Membership, node: NodeId, added_index: LogIndex) -> bool {
+pub(super) fn excludes_node(committed: &Membership, node: NodeId, added_index: LogIndex) -> bool {
     let is_final = committed.index > LogIndex::ZERO && committed.outgoing.is_empty();
     is_final && added_index <= committed.index && committed.member(node).is_none()
 }

@@ -6,9 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use lograft_kv::Store;
 use lograft_node::{Event, HandshakeInfo, Node};
+use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_types::{Identity, LogIndex, Membership, NodeId, level};
 
+use super::corruption::Repairing;
 use super::{Append, SimEvent, World};
 use crate::Violation;
 use crate::checks::configurations::{is_voter, voter_sets};
@@ -44,6 +47,11 @@ pub(crate) struct Machine {
     pub(crate) generation: u64,
     /// `None` while the node is down.
     pub(crate) node: Option<Node>,
+    /// The repair that precedes the node's start.
+    pub(super) repairing: Option<Repairing>,
+    pub(super) incidents: Incidents,
+    /// A bit has flipped in the memory of the running process.
+    pub(crate) is_tainted: bool,
     /// How far the machine's wall clock is ahead of the slowest possible one.
     pub(super) wall_clock_offset_ms: u64,
     pub(super) mailbox: Vec<Event>,
@@ -95,6 +103,9 @@ impl Machine {
             handshakes: BTreeMap::new(),
             generation: 0,
             node: None,
+            repairing: None,
+            incidents: Incidents::default(),
+            is_tainted: false,
             wall_clock_offset_ms: 0,
             mailbox: Vec::new(),
             turn_planned: false,
@@ -111,6 +122,11 @@ impl Machine {
             report_at_us: 0,
             reports_late_until_us: 0,
         }
+    }
+
+    /// The store of the running node, if its reads must be right.
+    pub(crate) fn intact_store(&self) -> Option<&Store> {
+        self.node.as_ref().filter(|_| !self.is_tainted)?.loaded_store()
     }
 
     /// Returns the information that the node sends about itself in a handshake.
@@ -175,7 +191,7 @@ impl World<'_> {
     /// Recovers a machine's disk and starts its node.
     pub(super) fn start(&mut self, at: usize) -> Result<(), Violation> {
         let machine = &self.machines[at];
-        if machine.node.is_some() || !machine.is_used || machine.is_new {
+        if machine.node.is_some() || machine.repairing.is_some() || !machine.is_used || machine.is_new {
             return Ok(());
         }
         if self.faults_are_on && self.mischief.percent(15) {
@@ -186,10 +202,23 @@ impl World<'_> {
             self.machines[at].disk.interrupt_recovery(changes, seed);
             self.recoveries += 1;
         }
+        if self.begin_repair(at)? { Ok(()) } else { self.open_node(at) }
+    }
+
+    /// Starts a node from files that need no repair.
+    pub(super) fn open_node(&mut self, at: usize) -> Result<(), Violation> {
         self.recoveries += 1;
+        let before = self.machines[at].disk.durable().clone();
         let opened = self.machines[at].disk.open();
-        let (snapshot, recovered, report) =
+        let (mut snapshot, recovered, report) =
             opened.map_err(|violation| Violation::new(format!("n{}: {violation}", at + 1)))?;
+        self.check_nothing_is_forgotten(at, &before)?;
+        let Machine { disk, incidents, .. } = &mut self.machines[at];
+        if disk.quarantine_snapshots(&snapshot.files) {
+            incidents.detected(IncidentKind::Snapshot, String::new(), 0);
+        }
+        incidents.restarted();
+        snapshot.incidents = incidents.clone();
         if self.mischief.percent(self.scenario.bit_flip_percent) && !report.disk_full {
             let seed = self.mischief.seed();
             self.flips += 1;

@@ -15,6 +15,9 @@ use lograft_types::{LeaseId, LogIndex};
 pub(super) const SETTLE_TIMEOUTS: u64 = 30;
 /// After this time without progress, a cluster in which no read waits gets more writes.
 const WRITE_AFTER_US: u64 = 2 * ELECTION_US;
+/// How long a node pauses after a failed snapshot. A repair may have to wait for that.
+const SNAPSHOT_RETRY_US: u64 = 10_000_000;
+
 /// The maximum time to settle, not counting the time for the existing backlog of entries.
 const LONGEST_US: u64 = 600 * ELECTION_US;
 
@@ -84,6 +87,7 @@ impl World<'_> {
         let end_us = self.now_us + LONGEST_US + self.backlog() * ELECTION_US / 2;
         // Requests that will never be answered end with their timeout.
         let timeout_us = SETTLE_TIMEOUTS * ELECTION_US + self.scenario.request_timeout_ms * 1000;
+        let timeout_us = timeout_us + if self.corruptions > 0 { SNAPSHOT_RETRY_US } else { 0 };
         let mut deadline_us = self.now_us + timeout_us;
         let mut write_at_us = self.now_us + WRITE_AFTER_US;
         let mut before = self.progress();
@@ -103,13 +107,16 @@ impl World<'_> {
                 write_at_us = self.now_us + WRITE_AFTER_US;
                 self.keep_writing();
             }
-            ensure!(self.now_us < deadline_us.min(end_us), "the cluster does not settle: {what}");
+            self.is_stuck = self.now_us >= deadline_us.min(end_us);
+            ensure!(!self.is_stuck, "the cluster does not settle: {what}{}", self.describe_repairs());
             // A check at each step would cost more than the run. Heartbeats are in step, so the interval must not match
             // their rhythm; otherwise each check would find the same one in flight.
             for _ in 0..23 {
                 self.step()?;
             }
         }
+        // A snapshot from the leader has replaced any wrong state that is still unnoticed.
+        self.machines.iter_mut().for_each(|machine| machine.is_tainted = false);
         self.check_contents()
     }
 
@@ -181,6 +188,21 @@ impl World<'_> {
             if let Some(what) = self.busy(node) {
                 return Some(format!("n{}: {what}", at + 1));
             }
+        }
+        let is_corrupt = |at: &usize| {
+            let Machine { incidents, is_used, .. } = &self.machines[*at];
+            *is_used
+                && (incidents.all().iter().any(|incident| !incident.is_repaired)
+                    || !self.scrub(*at).is_empty())
+        };
+        if self.corruptions > 0
+            && let Some(at) = self.members().into_iter().find(is_corrupt)
+        {
+            return Some(format!(
+                "n{} is still corrupt: {:?}",
+                at + 1,
+                self.machines[at].incidents.all().last()
+            ));
         }
         // A vote from before this leader's election could still make its candidate campaign. A real link waits for a
         // vote no longer than an election timeout.

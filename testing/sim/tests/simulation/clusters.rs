@@ -84,6 +84,17 @@ fn clusters_of_all_sizes_stay_safe_and_recover_each_from_its_own_faults() {
 }
 
 #[test]
+fn corrupt_nodes_recover_whenever_an_intact_copy_exists() {
+    let play = |seed| {
+        let scenario = Scenario { corruption_gap_us: 400_000, ..Scenario::from_seed(seed) };
+        run(&scenario, &mut Trace::hashed()).unwrap_or_else(|what| panic!("seed {seed}: {what}"))
+    };
+    let recovered =
+        (0..EVERYDAY_SEEDS).map(play).filter(|run| run.repairs > 0 && !run.needs_operator).count();
+    assert!(recovered as u64 > EVERYDAY_SEEDS / 2, "only {recovered} runs have recovered through a repair");
+}
+
+#[test]
 fn spare_machines_do_not_delay_convergence() {
     for seed in 0..16 {
         let scenario = Scenario { spare_machines: 2, ..Scenario::from_seed(seed) };

@@ -1,0 +1,259 @@
+//! Corrupts files and values on any nodes, and runs their scrubs and repairs as the server does.
+//!
+//! Nothing limits how many copies are hit. A run may therefore end with nodes that wait forever, but only if the first
+//! entry that each of them lacks may be committed, and has no intact copy on any member.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, RangeInclusive};
+
+use lograft_mem_os::MemOs;
+use lograft_node::{Event, Offer, Repair, rehash};
+use lograft_types::{LogIndex, Membership, NodeId};
+
+use super::faults::Crash;
+use super::links::excludes_node;
+use super::{Machine, SimEvent, World};
+use crate::ledger::Image;
+use crate::scenario::ELECTION_US;
+use crate::{Violation, ensure};
+
+/// A node's repair, in the middle of a round of requests.
+#[derive(Debug)]
+pub(super) struct Repairing {
+    repair: Repair<MemOs>,
+    unasked: Vec<NodeId>,
+    offers: BTreeMap<NodeId, Offer>,
+}
+
+impl World<'_> {
+    /// Corrupts one node or several at once, and schedules the next corruption.
+    pub(super) fn corrupt(&mut self) {
+        if !self.faults_are_on {
+            return;
+        }
+        let gap_us = self.mischief.between(1, self.scenario.corruption_gap_us);
+        self.plan(gap_us, SimEvent::Corrupt);
+        let (hit_percent, crash_percent) =
+            (self.mischief.pick(&[30, 30, 100]), self.mischief.pick(&[0, 50, 100]));
+        for at in 0..self.machines.len() {
+            if self.machines[at].node.is_none()
+                || self.disk_may_fail(at)
+                || !self.mischief.percent(hit_percent)
+            {
+                continue;
+            }
+            if self.mischief.percent(25) {
+                self.flip_in_memory(at);
+                continue;
+            }
+            // Data decays long after the kernel has written the summary back.
+            let report = self.machines[at].disk.write_sync_marker();
+            self.report_later(at, report);
+            let hit = self.machines[at].disk.corrupt(&mut self.mischief);
+            self.corruptions += u64::from(hit.is_some());
+            self.note(|| format!("n{} is corrupted: {hit:?}", at + 1));
+            if self.mischief.percent(crash_percent) {
+                let crash = self.mischief.pick(&[Crash::Kill, Crash::PowerCut]);
+                self.crash(at, crash);
+            }
+        }
+    }
+
+    /// Changes a value that no client reads, because a node answers wrongly until it notices. Each machine has its own
+    /// byte, so that no two nodes agree on a wrong state. Overwriting the value then spoils the state hash.
+    fn flip_in_memory(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        if machine
+            .node
+            .as_mut()
+            .is_some_and(|node| node.inject_bit_flip(self.clients.flipped_key.insert(b"unread"), at))
+        {
+            machine.is_tainted = true;
+            self.corruptions += 1;
+            self.note(|| format!("a bit flips in the memory of n{}", at + 1));
+        }
+        self.send_large_writes(at, 1);
+    }
+
+    /// What a scrub of this node finds.
+    pub(super) fn scrub(&self, at: usize) -> Vec<Event> {
+        let Machine { node: Some(node), disk, disk_stops: false, .. } = &self.machines[at] else {
+            return Vec::new();
+        };
+        let is_wrong = node
+            .loaded_store()
+            .is_some_and(|store| !rehash(store.clone(), &mut |_| ControlFlow::Continue(())));
+        if is_wrong { vec![Event::StateCorrupt] } else { disk.scrub(&node.status().snapshots) }
+    }
+
+    /// Ends a node that has halted on corruption. Its log shuts down in order.
+    pub(super) fn restart_to_repair(&mut self, at: usize) -> Result<(), Violation> {
+        if self.append(at)? {
+            self.machines[at].disk.write_sync_marker();
+            self.crash(at, Crash::Kill);
+        }
+        Ok(())
+    }
+
+    /// Begins the repair of a starting node. Returns false if it needs none.
+    pub(super) fn begin_repair(&mut self, at: usize) -> Result<bool, Violation> {
+        let machine = &mut self.machines[at];
+        let opened = machine.disk.open_repair(machine.added_index, machine.incidents.expected);
+        let Some(repair) =
+            opened.map_err(|error| Violation::new(format!("n{} cannot begin a repair: {error}", at + 1)))?
+        else {
+            return Ok(false);
+        };
+        self.note(|| format!("n{} repairs {:?}", at + 1, repair.missing().collect::<Vec<_>>()));
+        self.continue_repair(at, Repairing { repair, unasked: Vec::new(), offers: BTreeMap::new() });
+        Ok(true)
+    }
+
+    fn continue_repair(&mut self, at: usize, repairing: Repairing) {
+        self.machines[at].repairing = Some(repairing);
+        let (generation, in_us) = (self.machines[at].generation, self.timing.below(ELECTION_US / 4));
+        self.plan(in_us, SimEvent::Repair { at, generation });
+    }
+
+    /// Asks one peer, ends a round, or finishes the repair. Anything can happen between two steps.
+    pub(super) fn step_repair(&mut self, at: usize) -> Result<(), Violation> {
+        let Some(mut state) = self.machines[at].repairing.take().filter(|_| self.machines[at].is_used) else {
+            return Ok(());
+        };
+        let Repairing { repair, unasked, offers } = &mut state;
+        let missing = repair.missing().next();
+        if self.faults_are_on && self.mischief.percent(if missing.is_some() { 3 } else { 30 }) {
+            self.machines[at].disk.stop_after(self.mischief.below(60));
+            // The power fails before the result is used.
+            drop(self.machines[at].disk.finish_repair(repair));
+            self.crash(at, Crash::PowerCut);
+            return Ok(());
+        }
+        match (missing, unasked.pop()) {
+            (None, _) => {
+                let finished = self.machines[at].disk.finish_repair(repair);
+                if finished.map_err(|error| {
+                    Violation::new(format!("n{} cannot finish its repair: {error}", at + 1))
+                })? {
+                    self.repairs += 1;
+                    return self.open_node(at);
+                }
+            }
+            (Some(range), Some(peer)) => match self.fetch(at, peer, range) {
+                Some(offer) if repair.accept(&offer) => {
+                    (*unasked, *offers) = (self.peers_to_ask(at, repair, false), BTreeMap::new())
+                }
+                offer => offers.extend(offer.map(|offer| (peer, offer))),
+            },
+            (Some(_), None) => {
+                let copy = |(peer, offer): (&NodeId, &Offer)| {
+                    self.machines[at]
+                        .disk
+                        .copy_snapshot(&self.machines[self.machine_of(*peer)?].disk, offer.snapshot?.id.index)
+                };
+                match offers.iter().find_map(copy) {
+                    Some(file) => repair.use_snapshot(file),
+                    None => drop(repair.drop_uncommitted(offers)),
+                }
+                *unasked = self.peers_to_ask(at, repair, std::mem::take(offers).is_empty());
+            }
+        }
+        self.continue_repair(at, state);
+        Ok(())
+    }
+
+    /// The members that a node knows and, if none of them has answered, those that dial it.
+    fn peers_to_ask(&self, at: usize, repair: &Repair<MemOs>, is_isolated: bool) -> Vec<NodeId> {
+        let callers =
+            self.machines.iter().filter(|machine| is_isolated && machine.links.contains_key(&self.id(at)));
+        let peers = repair
+            .members()
+            .into_iter()
+            .map(|member| member.id)
+            .chain(callers.map(|machine| machine.identity.node));
+        peers.filter(|peer| *peer != self.id(at)).collect()
+    }
+
+    fn fetch(&mut self, at: usize, peer: NodeId, range: RangeInclusive<LogIndex>) -> Option<Offer> {
+        let far = self
+            .machine_of(peer)
+            .filter(|&far| !self.is_partitioned(at, far) && !self.machines[far].disk_stops)?;
+        let Machine { node, repairing, disk, .. } = &self.machines[far];
+        let Some(node) = node else { return Some(repairing.as_ref()?.repair.offer(range)) };
+        if excludes_node(node.committed_members(), self.id(at), self.machines[at].added_index) {
+            self.machines[at].is_used = false;
+            return None;
+        }
+        let (mut offer, unread) = node.offer(range);
+        offer.read_entries(&disk.log().reader(), unread).into_iter().for_each(|event| self.post(far, event));
+        Some(offer)
+    }
+
+    /// Checks that a node starts with the vote and all committed entries that were durable `before`.
+    pub(super) fn check_nothing_is_forgotten(&self, at: usize, before: &Image) -> Result<(), Violation> {
+        let now = self.machines[at].disk.durable();
+        let (old, new) = (before.hard_state, now.hard_state);
+        ensure!(
+            new.term > old.term || new.term == old.term && old.vote.is_none_or(|vote| new.vote == Some(vote)),
+            "n{} had {old:?}, but starts with {new:?}",
+            at + 1
+        );
+        let mut held = before.entries().iter().map(|entry| entry.id).chain([before.log_start()]);
+        let lost = held.find(|id| {
+            !now.has(*id) && self.checks.committed_entry(id.index).is_some_and(|entry| entry.id == *id)
+        });
+        ensure!(lost.is_none(), "n{} starts without the committed entry {lost:?}", at + 1);
+        Ok(())
+    }
+
+    /// Whether some members are in repair, and each of them is right to wait for an operator.
+    pub(super) fn needs_operator(&self) -> bool {
+        let members: Vec<_> = self
+            .members()
+            .into_iter()
+            .map(|at| &self.machines[at])
+            .filter(|machine| machine.is_used)
+            .collect();
+        let must_wait = |(machine, repairing): (&&Machine, &Repairing)| {
+            let Some(index) = repairing.repair.missing().next().map(|range| *range.start()) else {
+                return false;
+            };
+            let (own, committed) = (machine.disk.written().entry(index), self.checks.committed_entry(index));
+            let Some(entry) = own.or(committed) else { return false };
+            let has_copy = |other: &&Machine| {
+                other.disk.has_record(entry)
+                    || other.disk.has_snapshot(index)
+                    || other.node.as_ref().is_some_and(|node| node.applied() >= index)
+            };
+            let Membership { voters, outgoing, .. } = self.checks.configuration_before(entry.id);
+            let disk_of = |voter| {
+                self.machine_of(voter)
+                    .filter(|&at| self.machines[at].is_used)
+                    .map(|at| &self.machines[at].disk)
+            };
+            let holders = voters
+                .iter()
+                .filter(|voter| disk_of(**voter).is_some_and(|disk| disk.written().has(entry.id)))
+                .count();
+            let may_be_committed = committed.is_some()
+                || 2 * holders > voters.len()
+                || voters.iter().chain(outgoing).any(|voter| disk_of(*voter).is_none());
+            may_be_committed && !members.iter().any(has_copy)
+        };
+        let mut waiting =
+            members.iter().filter_map(|machine| Some((machine, machine.repairing.as_ref()?))).peekable();
+        waiting.peek().is_some() && waiting.all(must_wait)
+    }
+
+    /// Lists what the nodes in repair lack.
+    pub(super) fn describe_repairs(&self) -> String {
+        let describe = |machine: &Machine| {
+            Some(format!(
+                "; {} lacks {:?}",
+                machine.name,
+                machine.repairing.as_ref()?.repair.missing().collect::<Vec<_>>()
+            ))
+        };
+        self.machines.iter().filter_map(describe).collect()
+    }
+}
