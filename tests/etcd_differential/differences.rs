@@ -122,7 +122,7 @@ differences! {
             "Both APIs share one set of permissions.";
         MEMBER_URLS: "MemberList has no client URLs for a member that has been down since the responding node started.",
             "Members announce their client URLs when they connect.";
-        ALARMS: "NOSPACE is reported while the responding node's disk is full, and clears itself.",
+        ALARMS: "NOSPACE is reported while the responding node's disk is full, and CORRUPT while no majority confirms its state. Both clear themselves.",
             "Writes resume as soon as there is space, without an operator.";
         MOVE_LEADER: "Any member accepts MoveLeader, not only the leader.",
             "Lograft forwards the request.";

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::query::Query;
 use super::respond;
 use lograft_diagnosis::{Finding, Grade, Health, Inquiry, diagnose, leader};
-use lograft_node::Status;
+use lograft_node::{Status, WriteBlocker};
 use lograft_proto::v1;
 use lograft_service::{Error, Reason, quote};
 
@@ -145,17 +145,17 @@ pub(super) async fn check(mut call: Call, parts: Parts, query: Query, _: Bytes) 
     let (probe, name) = path.rsplit_once('/').unwrap_or_default();
     call.context.shorten_timeout(READY_WITHIN);
     let result = match (probe, name) {
-        // A node that finds corruption stops, so there is no alarm to check.
-        ("/livez" | "/readyz", "serializable_read") | ("/readyz", "data_corruption") => {
-            check_alive(&call).await
-        }
-        ("/readyz", "linearizable_read" | "non_learner") if query.has("exclude", name) => {
+        ("/livez" | "/readyz", "serializable_read") => check_alive(&call).await,
+        ("/readyz", "linearizable_read" | "non_learner" | "data_corruption")
+            if query.has("exclude", name) =>
+        {
             check_alive(&call).await
         }
         ("/readyz", "linearizable_read") => {
             call.service().ready(&call.context).await.map_err(|error| error.to_string())
         }
         ("/readyz", "non_learner") => check_voter(&call).await,
+        ("/readyz", "data_corruption") => check_no_alarm(&call).await,
         _ => return Err(Error::new(Reason::NotFound, format!("no such check: {}", quote(path)))),
     };
     Ok(match result {
@@ -165,6 +165,11 @@ pub(super) async fn check(mut call: Call, parts: Parts, query: Query, _: Bytes) 
             respond::text(StatusCode::SERVICE_UNAVAILABLE, format!("[-]{name} failed: {reason}\n"))
         }
     })
+}
+
+async fn check_no_alarm(call: &Call) -> Result<(), String> {
+    let has_alarm = local_status(call).await?.write_blockers.contains(&WriteBlocker::Corrupt);
+    if has_alarm { Err(WriteBlocker::Corrupt.to_string()) } else { Ok(()) }
 }
 
 async fn check_voter(call: &Call) -> Result<(), String> {
