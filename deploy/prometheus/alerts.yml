@@ -26,6 +26,22 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.member }} has lost acknowledged data"
           description: "Replace the disk, then run: lograft member replace {{ $labels.member }}"
+      - alert: LograftCorruption
+        expr: increase(lograft_corruptions_total{kind!="disagreement"}[1d]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} has detected corruption ({{ $labels.kind }})"
+          description: "The node repairs itself, but its disk or memory may be failing. Run: lograft doctor"
+      - alert: LograftCorruptionNotRepaired
+        expr: lograft_corruptions_total{kind!="disagreement"} > lograft_repairs_total
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot repair its corruption ({{ $labels.kind }})"
+      - alert: LograftMembersDisagree
+        expr: lograft_corruptions_total{kind="disagreement"} > lograft_repairs_total
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, because the members' states differ"
       - alert: LograftSlowFlushes
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(lograft_stage_seconds_bucket{stage="flush"}[5m]))) > 0.1
         for: 10m

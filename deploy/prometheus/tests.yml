@@ -43,3 +43,30 @@ tests:
             exp_annotations:
               summary: "A CA of n2 expires in 19d 23h 59m 0s"
               description: "See 'Rotate the CA' in docs/guide/tls.md."
+  - interval: 1m
+    input_series:
+      - {series: 'lograft_corruptions_total{instance="n1", kind="log"}', values: "0x4 1x30"}
+      - {series: 'lograft_repairs_total{instance="n1", kind="log"}', values: "0x20 1x14"}
+      - {series: 'lograft_corruptions_total{instance="n2", kind="disagreement"}', values: "0x4 1x30"}
+      - {series: 'lograft_repairs_total{instance="n2", kind="disagreement"}', values: "0x20 1x14"}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: LograftCorruption}
+      - eval_time: 30m
+        alertname: LograftCorruption
+        exp_alerts:
+          - exp_labels: {instance: n1, kind: log}
+            exp_annotations:
+              summary: "n1 has detected corruption (log)"
+              description: "The node repairs itself, but its disk or memory may be failing. Run: lograft doctor"
+      - eval_time: 18m
+        alertname: LograftCorruptionNotRepaired
+        exp_alerts:
+          - exp_labels: {instance: n1, kind: log, severity: critical}
+            exp_annotations: {summary: "n1 cannot repair its corruption (log)"}
+      - eval_time: 6m
+        alertname: LograftMembersDisagree
+        exp_alerts:
+          - exp_labels: {instance: n2, kind: disagreement, severity: critical}
+            exp_annotations: {summary: "n2 refuses writes, because the members' states differ"}
+      - {eval_time: 30m, alertname: LograftCorruptionNotRepaired}
+      - {eval_time: 30m, alertname: LograftMembersDisagree}
