@@ -121,7 +121,7 @@ impl Bench {
     /// client may be writing.
     pub(crate) async fn settle(&mut self, name: &str, mut operations: Vec<Operation>) -> Verdict {
         self.cluster.converge().await;
-        self.assert_no_panics();
+        self.assert_no_panics_or_repairs();
         self.watchers.agree(&self.cluster.nodes[0]).await;
         let prefix = format!("{name}/");
         let read = self.read_back(&prefix, &operations).await;
@@ -137,18 +137,20 @@ impl Bench {
     /// Reads all keys back, and checks the history of the whole run.
     pub(crate) async fn conclude(&mut self) -> Verdict {
         self.cluster.converge().await;
+        self.assert_no_panics_or_repairs();
         let read = self.read_back("", &self.history).await;
         self.history.extend(read);
         check(&self.history)
     }
 
     /// Searches the logs for panics: a node that panicked may have been killed before its exit was noticed.
-    fn assert_no_panics(&self) {
+    fn assert_no_panics_or_repairs(&self) {
         for node in &self.cluster.nodes {
             let log = std::fs::read_to_string(node.log_path()).expect("a log");
             let panic = log.lines().skip_while(|line| !line.contains("panicked at")).take(MAX_PANIC_LINES);
             let panic: Vec<_> = panic.collect();
             assert!(panic.is_empty(), "{} panicked:\n{}", node.name, panic.join("\n"));
+            assert_eq!(node.logged("detected corruption"), [""; 0], "no fault corrupts data");
         }
     }
 

@@ -454,3 +454,14 @@ fn members_that_trust_different_cas_are_named() {
         assert_eq!(found(&answers(["a", "b", ""])).lines().count(), 2);
     }
 }
+
+#[test]
+fn corruption_is_an_error_until_it_is_repaired_and_then_a_warning_for_a_week() {
+    let after = |days: u64, kind: &str, repaired| {
+        let incidents = vec![v1::Incident { kind: kind.to_owned(), repaired, ..Default::default() }];
+        [at_home(v1::StatusResponse { incidents, clock_ms: days * 86_400_000, ..node(1) })]
+    };
+    assert_found(&after(8, "log", false), &["Error", "n1 is repairing", "replace this disk"]);
+    assert_found(&after(6, "divergence", true), &["Warning", "n1 has repaired", "memory"]);
+    assert!(!found(&after(8, "log", true)).contains("corruption"));
+}

@@ -135,3 +135,63 @@ impl Comparison {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use lograft_types::{ClusterId, Identity};
+
+    use super::*;
+
+    /// Node 1, after it has applied this many entries in batches of five.
+    fn after(entries: u64) -> Comparison {
+        let config = NodeConfig::new(Identity { cluster: ClusterId::new(1), node: NodeId::new(1) }, 1, "n1");
+        let mut store = Store::new();
+        let mut comparison = Comparison::new(&config, &store, None);
+        for index in 1..=entries {
+            store.skip(LogIndex::new(index));
+            comparison.applied(&store, LogIndex::new(index.next_multiple_of(5).min(entries)));
+        }
+        comparison
+    }
+
+    /// The report of a peer after this many entries, whose hashes are off by `error`.
+    fn report(entries: u64, error: u128) -> Vec<IndexedHash> {
+        let hashes = after(entries).take_report(INTERVAL_MS).unwrap();
+        hashes.into_iter().map(|own| IndexedHash { hash: own.hash ^ error, ..own }).collect()
+    }
+
+    fn judge(comparison: &mut Comparison, reports: &[(u64, u64, u128)], now_ms: u64) -> Verdict {
+        for &(peer, entries, error) in reports {
+            comparison.received(NodeId::new(peer), report(entries, error), now_ms);
+        }
+        let voters = Configuration::new([1, 2, 3].map(NodeId::new)).with_learners([NodeId::new(4)]);
+        comparison.judge(&voters, LogIndex::new(u64::MAX), now_ms)
+    }
+
+    #[test]
+    fn members_at_different_indexes_compare_a_recent_one() {
+        for (own, lag) in (1000..1040).flat_map(|own| [0, 1, 7, 100].map(|lag| (own, lag))) {
+            let verdict = judge(&mut after(own), &[(2, own - lag, 1), (3, own - lag / 2, 1)], 0);
+            assert!(
+                matches!(verdict, Verdict::Diverged(at) if at.index.get() >= own - 4 * lag),
+                "{own}, {lag}: {verdict:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_majority_of_the_voters_decides() {
+        assert_eq!(judge(&mut after(8), &[(2, 8, 1), (3, 8, 0)], 0), Verdict::Undisputed);
+        assert_eq!(judge(&mut after(8), &[(4, 8, 1)], 0), Verdict::Undisputed);
+        assert_eq!(judge(&mut after(8), &[(2, 8, 1), (4, 8, 1)], 0), Verdict::Pending);
+        assert_eq!(judge(&mut after(8), &[(2, 8, 1), (3, 8, 2)], 0), Verdict::Pending);
+    }
+
+    #[test]
+    fn a_dispute_outlasts_the_peer_that_differs() {
+        let (mut comparison, later_ms) = (after(8), GRACE_INTERVALS * INTERVAL_MS);
+        assert_eq!(judge(&mut comparison, &[(2, 8, 1)], 0), Verdict::Pending);
+        assert!(matches!(judge(&mut comparison, &[], later_ms), Verdict::NoMajority(_)));
+        assert_eq!(judge(&mut comparison, &[(3, 8, 0)], later_ms), Verdict::Undisputed);
+    }
+}

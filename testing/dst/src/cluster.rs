@@ -126,6 +126,12 @@ impl Seen {
                     .violate(format!("{leader} and {node} both lead term {term} of cluster {cluster}"));
             }
         }
+        if let Some(incident) =
+            status.incidents.all().iter().find(|incident| !incident.detail.contains(DISK_STOPPED))
+        {
+            self.verdict
+                .violate(format!("{} reports corruption, but there is none: {incident:?}", status.name));
+        }
         let hash = *self.hashes.entry((cluster, status.applied_index)).or_insert(status.state_hash);
         if hash != status.state_hash {
             let (name, index) = (&status.name, status.applied_index);

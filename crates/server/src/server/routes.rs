@@ -63,7 +63,7 @@ pub(super) fn unavailable_client_router(error: impl Fn() -> Error + Clone + Send
 }
 
 /// The peer port of a corrupt node. Every Raft call fails with `state`, but a handshake shows where a member is.
-pub(super) fn repair_peer_router(
+pub(crate) fn repair_peer_router(
     state: watch::Receiver<String>,
     fetcher: Option<Arc<Fetcher>>,
     files: SnapshotFiles,

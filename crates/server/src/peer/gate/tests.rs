@@ -8,7 +8,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use lograft_node::limits::Limits;
 use lograft_node::{Event, Refusal};
-use lograft_types::{ClusterId, LogIndex, Member, NodeId};
+use lograft_storage::{HostOs, Log, LogOptions, Meta};
+use lograft_types::{ClusterId, EntryId, LogIndex, Member, NodeId};
 use prost::Message;
 use rcgen::SanType;
 use tokio::sync::{mpsc, watch};
@@ -20,12 +21,13 @@ use tonic::{Code, Status};
 use super::*;
 use crate::ca::{CertificateAuthority, Pair, params};
 use crate::peer::join::{Caller, JoiningNode, JoiningNodeService};
+use crate::peer::repair::{Fetcher, RepairService, Source};
 use crate::peer::testing::{self, IDENTITY, TIMEOUT};
 use crate::peer::wire::PROTOCOL;
 use crate::peer::{Dialer, wire};
 use crate::port::{Audience, Grace, Port, Routes, serve};
 use crate::scripted_node;
-use crate::server::routes::{bootstrap_peer_router, peer_router};
+use crate::server::routes::{bootstrap_peer_router, peer_router, repair_peer_router};
 use crate::tls::{Tls, Verifier};
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::{ClientMessage, PeerEvent, PeerHandle};
@@ -44,6 +46,8 @@ const NON_MEMBERS: [&str; 3] = ["web1", "removed", "other-cluster"];
 
 /// The other callers that are not n2. `plaintext` has no certificate.
 const OTHER_IMPOSTORS: [&str; 5] = ["n3", "client", "expired", "other-ca", "plaintext"];
+
+const REPAIR_METHODS: [&str; 2] = ["Fetch", "FetchSnapshot"];
 
 /// One valid request from n2 for each method.
 fn requests() -> Vec<(&'static str, Vec<u8>)> {
@@ -68,6 +72,7 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
         ("InstallSnapshot", from_n2!(InstallSnapshotRequest { term: 1, leader_id: from })),
         ("Join", join.encode_to_vec()),
         ("Status", from_n2!(MemberStatusRequest {})),
+        ("CompareHashes", from_n2!(CompareHashesRequest {})),
     ]
 }
 
@@ -144,8 +149,10 @@ impl PeerPort {
             dialer.connect("n1", &format!("https://{}", self.address)).await.ok()
         };
         let mut channel = channel.ok_or_else(|| Status::unavailable("no connection"))?;
+        let service =
+            if REPAIR_METHODS.contains(&method) { v1::repair_server::SERVICE_NAME } else { SERVICE_NAME };
         let request =
-            Request::post(format!("/{SERVICE_NAME}/{method}")).header("content-type", "application/grpc");
+            Request::post(format!("/{service}/{method}")).header("content-type", "application/grpc");
         let request = request.body(Body::new(body)).unwrap();
         let call = async {
             let broken = |error| Status::from_error(Box::new(error));
@@ -197,11 +204,21 @@ impl Node {
         let (stop, stopping) = watch::channel(false);
         let files = SnapshotFiles::new(Path::new("unused"), IDENTITY.cluster);
         let api = lograft_service::Service::new(lograft_api::testing::config(handle.clone()));
-        let service =
-            RaftService::new(actor.clone(), handle.clone(), testing::local_handshake_info(), files, stopping);
-        let port =
-            PeerPort::open(peer_router(handle, Gate::new(service.with_status_source(Arc::new(api))), None))
-                .await;
+        let service = RaftService::new(
+            actor.clone(),
+            handle.clone(),
+            testing::local_handshake_info(),
+            files.clone(),
+            stopping,
+        );
+        let reader = empty_log(tempfile::tempdir().unwrap().path()).reader();
+        let repair = RepairService::server(Source::Node(Arc::new(service.clone()), reader), files);
+        let port = PeerPort::open(peer_router(
+            handle,
+            Gate::new(service.with_status_source(Arc::new(api))),
+            Some(repair),
+        ))
+        .await;
         Self { port, actor, lane, mailbox, removal: None, _stop: stop }
     }
 
@@ -269,6 +286,44 @@ async fn every_method_refuses_every_wrong_identity() {
         }
         let outcome = node.call("n2", method, framed(&request)).await;
         assert!(matches!(outcome, Outcome::Served), "{method} must serve n2: {outcome:?}");
+    }
+}
+
+fn empty_log(dir: &Path) -> Log<HostOs> {
+    Log::open(HostOs, dir, IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap().0
+}
+
+#[tokio::test]
+async fn only_a_member_can_fetch_data_from_a_running_or_a_repairing_node() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(empty_log(dir.path()));
+    testing::write(dir.path(), 3).await;
+    let repair = lograft_node::Repair::open(
+        HostOs,
+        dir.path(),
+        IDENTITY,
+        &[Member { id: N2, name: "n2".to_owned(), peer_urls: Vec::new() }],
+        LogIndex::ZERO,
+    )
+    .unwrap();
+    let meta = Meta { cluster_id: IDENTITY.cluster, node_id: IDENTITY.node, ..crate::server::new_meta("n1") };
+    let files = SnapshotFiles::new(dir.path(), IDENTITY.cluster);
+    let fetcher = Fetcher::new(repair, meta, Dialer::new(None, None), files.clone(), Vec::new());
+    let repairing =
+        PeerPort::open(repair_peer_router(watch::channel(String::new()).1, Some(Arc::new(fetcher)), files))
+            .await;
+    let (cluster_id, from, to) = (IDENTITY.cluster.get(), N2.get(), IDENTITY.node.get());
+    let request =
+        v1::FetchRequest { cluster_id, from, to, first_index: 1, last_index: 1, ..Default::default() }
+            .encode_to_vec();
+    for method in REPAIR_METHODS {
+        let mut running = Node::start().await;
+        for identity in NON_MEMBERS.into_iter().chain(OTHER_IMPOSTORS).chain(["n4", "n2"]) {
+            let by_running =
+                matches!(running.call(identity, method, framed(&request)).await, Outcome::Served);
+            let by_repairing = repairing.call(identity, method, framed(&request).into()).await.is_ok();
+            assert_eq!([by_running, by_repairing], [identity == "n2"; 2], "{method} for {identity}");
+        }
     }
 }
 

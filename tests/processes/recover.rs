@@ -1,0 +1,92 @@
+//! `lograft recover`.
+
+use std::fs;
+
+use lograft_harness::process::{Cluster, Node, run};
+
+use super::repair::{assert_intact, corrupt_entry, filled};
+
+fn recover<'a>(nodes: impl IntoIterator<Item = &'a Node>, flags: &[&'a str]) -> (i32, String) {
+    let dirs = nodes.into_iter().map(|node| node.data_dir.to_str().unwrap());
+    let (code, output, errors) = run(&[&["recover"], &dirs.collect::<Vec<_>>()[..], flags].concat());
+    (code, output + &errors)
+}
+
+#[track_caller]
+fn assert_says((code, text): (i32, String), expected_code: i32, fragment: &str) {
+    assert!(code == expected_code && text.contains(fragment), "{code}: {text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_becomes_a_new_cluster_that_old_members_join_only_without_their_data() {
+    let mut cluster = filled(3).await;
+    let old = cluster.nodes[0].eventually_status().await.header.unwrap();
+    assert_says(recover(&cluster.nodes[..1], &["--yes"]), 1, "in use");
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    let warning = format!("Writes after revision {} may be missing", old.revision);
+    assert_says(recover(&cluster.nodes[..1], &[]), 3, &warning);
+    let segment = cluster.nodes[0].files("log").remove(0);
+    let original = fs::read(&segment).unwrap();
+    assert_says(recover(&cluster.nodes[..1], &["--yes"]), 0, "n1 is now the only member");
+    assert_says(recover(&cluster.nodes[..1], &["--yes"]), 3, "nothing to recover");
+
+    let [survivor, other, _] = &mut cluster.nodes[..] else { unreachable!() };
+    survivor.start();
+    other.start();
+    assert_intact(survivor).await;
+    let new = survivor.eventually_status().await.header.unwrap();
+    assert!(new.cluster_id != old.cluster_id && new.revision > old.revision + 1_000_000, "{new:?}");
+    let kept =
+        survivor.data_dir.join(format!("before-recovery-{}", lograft_types::ClusterId::new(new.cluster_id)));
+    assert!(fs::read(kept.join(segment.file_name().unwrap())).unwrap() == original);
+    assert_eq!(run(&["verify", kept.to_str().unwrap()]).0, 0);
+
+    let url = format!("http://127.0.0.1:{}", other.peer_port);
+    assert_eq!(run(&["member", "add", "n2", &url, "--endpoints", &survivor.endpoint()]).0, 0);
+    other.eventually_status().await;
+    other.get("k0").await.expect_err("the old data directory belongs to the old cluster");
+    other.kill();
+    fs::remove_dir_all(&other.data_dir).unwrap();
+    other.add_flags(&[("initial-cluster-state", "existing")]);
+    other.start();
+    other.eventually_gets("probe", |value| value.is_some()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_most_advanced_directory_is_chosen_and_completed_from_the_others() {
+    let (mut cluster, mut foreign) = (filled(3).await, Cluster::start(1).await);
+    cluster.nodes[0].terminate();
+    cluster.nodes[1].eventually_sets("last", "kept").await;
+    cluster.nodes[1..].iter_mut().chain(&mut foreign.nodes).for_each(Node::kill);
+    assert_says(recover([&cluster.nodes[0], &foreign.nodes[0]], &["--yes"]), 3, "different clusters");
+    corrupt_entry(&cluster.nodes[1], 1);
+    let target = cluster.nodes[1].data_dir.with_extension("new");
+    assert_says(
+        recover(&cluster.nodes[..2], &["--yes", "--data-dir", target.to_str().unwrap()]),
+        0,
+        "reached only n3.",
+    );
+
+    let node = &mut cluster.nodes[1];
+    node.data_dir = target;
+    node.start();
+    assert_intact(node).await;
+    assert_eq!(node.get("last").await.unwrap().as_deref(), Some("kept"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_entry_without_any_copy_keeps_the_cluster_down_until_an_operator_accepts_the_loss() {
+    let mut cluster = filled(3).await;
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    for node in &mut cluster.nodes {
+        corrupt_entry(node, 2);
+        node.start();
+    }
+    for node in &cluster.nodes {
+        node.eventually_logs("no member has offered an intact copy of entry").await;
+    }
+    cluster.nodes.iter_mut().for_each(|node| assert!(node.terminate().success()));
+    assert_says(recover(&cluster.nodes[..1], &["--yes"]), 0, "are lost: entr");
+    cluster.nodes[0].start();
+    assert_eq!(cluster.nodes[0].contents("k").await.into_keys().collect::<Vec<_>>(), ["k0", "k1"]);
+}
