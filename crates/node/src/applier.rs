@@ -209,7 +209,7 @@ impl Applier {
     }
 
     /// Returns the next entry to apply, if it is in memory: among the entries recovered at startup, or in `cache`.
-    pub(crate) fn next_entry(&mut self, raft: &Raft, cache: &EntryCache) -> Option<Entry> {
+    pub(crate) fn next_entry(&mut self, raft: &Raft, cache: &mut EntryCache) -> Option<Entry> {
         let index = self.store.applied().next();
         while self.replay.front().is_some_and(|entry| entry.id.index < index || !holds(raft, entry.id)) {
             self.replay.pop_front();
@@ -224,7 +224,7 @@ impl Applier {
         let count = self.due().min(PREFETCHED_ENTRIES) as u64;
         // Prefetching pays off by overlapping the cache misses of several entries, so skip it for a single entry.
         if count > 1 {
-            let entries = (1..=count).map_while(|ahead| cache.get(applied.plus(ahead)));
+            let entries = (1..=count).map_while(|ahead| cache.peek(applied.plus(ahead)));
             self.store.prefetch(entries.map(|entry| &*entry.payload));
         }
         applied.plus(count)

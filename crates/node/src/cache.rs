@@ -3,6 +3,9 @@
 //! An entry is evicted once it is applied and replicated to all peers. The cache of a healthy cluster is therefore
 //! almost empty, and its memory is reused while it is still in the CPU cache.
 //!
+//! An entry that is still here at a tick gets a checksum, because it may wait for a peer for a long time. A flipped bit
+//! in it would otherwise reach the peers' logs as a valid entry.
+//!
 //! # Invariants
 //! - The entries have consecutive indexes.
 //! - Entries that are not durable yet are never evicted, because reading them back from the log may fail. The limits on
@@ -19,13 +22,22 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 #[derive(Debug)]
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
+    /// The checksums of the first entries.
+    checksums: VecDeque<u32>,
+    is_corrupt: bool,
     size_bytes: usize,
     capacity_bytes: usize,
 }
 
 impl EntryCache {
     pub(crate) fn new(capacity_bytes: usize) -> Self {
-        Self { entries: VecDeque::new(), size_bytes: 0, capacity_bytes }
+        Self {
+            entries: VecDeque::new(),
+            checksums: VecDeque::new(),
+            is_corrupt: false,
+            size_bytes: 0,
+            capacity_bytes,
+        }
     }
 
     /// Inserts `entries`, replacing all cached entries at or after their first index. Then evicts the oldest durable
@@ -36,6 +48,7 @@ impl EntryCache {
             let dropped = self.entries.pop_back();
             self.size_bytes -= dropped.as_ref().map_or(0, weight);
         }
+        self.checksums.truncate(self.entries.len());
         if self.entries.back().is_some_and(|last| last.id.index.next() != first.id.index) {
             self.clear();
         }
@@ -47,6 +60,7 @@ impl EntryCache {
     /// Drops all entries.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
+        self.checksums.clear();
         self.size_bytes = 0;
     }
 
@@ -64,18 +78,41 @@ impl EntryCache {
     /// Evicts the oldest entry if its index is at most `through`. Returns whether an entry was evicted.
     fn evict_oldest(&mut self, through: LogIndex) -> bool {
         let oldest = self.entries.pop_front_if(|oldest| oldest.id.index <= through);
+        self.checksums.pop_front_if(|_| oldest.is_some());
         oldest.map(|oldest| self.size_bytes -= weight(&oldest)).is_some()
     }
 
-    /// Returns the entry at `index`, if it is cached.
-    pub(crate) fn get(&self, index: LogIndex) -> Option<&Entry> {
-        let first = self.entries.front()?.id.index;
-        let offset = usize::try_from(index.distance_from(first)?).ok()?;
-        self.entries.get(offset)
+    /// Computes the checksums of the entries that have none.
+    pub(crate) fn tick(&mut self) {
+        let new = self.entries.range(self.checksums.len()..);
+        self.checksums.extend(new.map(|entry| crc32c::crc32c(&entry.payload)));
+    }
+
+    /// Whether an entry was withheld because it has changed in memory.
+    pub(crate) const fn is_corrupt(&self) -> bool {
+        self.is_corrupt
+    }
+
+    fn offset(&self, index: LogIndex) -> Option<usize> {
+        usize::try_from(index.distance_from(self.entries.front()?.id.index)?).ok()
+    }
+
+    /// Returns the entry at `index` without checking it.
+    pub(crate) fn peek(&self, index: LogIndex) -> Option<&Entry> {
+        self.entries.get(self.offset(index)?)
+    }
+
+    /// Returns the entry at `index`, if it is cached and intact.
+    pub(crate) fn get(&mut self, index: LogIndex) -> Option<&Entry> {
+        let offset = self.offset(index)?;
+        let entry = self.entries.get(offset)?;
+        self.is_corrupt |=
+            self.checksums.get(offset).is_some_and(|sum| *sum != crc32c::crc32c(&entry.payload));
+        (!self.is_corrupt).then_some(entry)
     }
 
     /// Returns the entries listed in `wanted`, or `None` unless all of them are cached.
-    pub(crate) fn payloads(&self, wanted: &[EntryMeta]) -> Option<Vec<Entry>> {
+    pub(crate) fn payloads(&mut self, wanted: &[EntryMeta]) -> Option<Vec<Entry>> {
         wanted
             .iter()
             .map(|meta| self.get(meta.id.index).filter(|entry| entry.id == meta.id).cloned())
@@ -124,6 +161,20 @@ mod tests {
         assert_eq!(ids(&cache), [(1, 1), (2, 2)]);
         let old = EntryMeta { id: EntryId::new(Term::new(1), LogIndex::new(2)), size_bytes: 36 };
         assert_eq!(cache.payloads(&[old]), None, "an entry that was replaced is not handed out");
+    }
+
+    #[test]
+    fn an_entry_that_changes_while_it_waits_is_withheld() {
+        let mut cache = EntryCache::new(10_000);
+        let with =
+            |term, index, payload: &'static str| Entry { payload: payload.into(), ..entry(term, index) };
+        cache.replace(&[with(1, 1, "a"), with(1, 2, "b"), with(1, 3, "c")], LogIndex::ZERO);
+        cache.tick();
+        cache.release(LogIndex::new(1));
+        cache.replace(&[with(2, 3, "d")], LogIndex::ZERO);
+        assert!([2, 3].into_iter().all(|index| cache.get(LogIndex::new(index)).is_some()));
+        cache.entries[0].payload = "c".into();
+        assert!(cache.get(LogIndex::new(2)).is_none() && cache.is_corrupt());
     }
 
     #[test]

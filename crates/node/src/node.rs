@@ -193,6 +193,9 @@ impl Node {
         self.check_removal(effects);
         self.advance_snapshots(effects);
         self.advance_repairs(effects);
+        if self.cache.is_corrupt() {
+            effects.halt = Some(HaltReason::CorruptState);
+        }
         effects.peers = self.peers.changed_links(
             &self.config,
             &self.memberships,
@@ -303,6 +306,7 @@ impl Node {
         effects.committed = self.applier.record_commit().or(effects.committed);
         self.expire_tombstones(effects);
         self.expire_history(effects);
+        self.cache.tick();
         self.report_hashes(effects);
         self.operator_log.tick(view!(self));
     }

@@ -39,7 +39,7 @@ impl Node {
             if self.applied() >= prefetched {
                 prefetched = self.applier.prefetch(&self.cache);
             }
-            let Some(entry) = self.applier.next_entry(&self.raft, &self.cache) else {
+            let Some(entry) = self.applier.next_entry(&self.raft, &mut self.cache) else {
                 effects.load = Some(self.applier.load(&self.raft, self.config.limits.max_turn_bytes));
                 break;
             };
