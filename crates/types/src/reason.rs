@@ -128,7 +128,7 @@ reasons! {
     Bootstrapping = "BOOTSTRAPPING",
     /// The node has found corruption in its own data, and serves nothing until it is repaired.
     Repairing = "REPAIRING",
-    /// The members' states differ, and no majority agrees. Writes are refused until an operator has decided.
+    /// The members' states differ, and no majority agrees. Writes are refused until a majority does.
     Corrupt = "CORRUPT",
     /// The node is shutting down.
     ShuttingDown = "SHUTTING_DOWN",

@@ -294,7 +294,9 @@ impl Node {
                 || command.only_deletes()
                 || matches!(command, Command::Bump { .. })
                 || matches!(&command, Command::Checkpoint(checkpoint) if checkpoint.is_renewal());
-            if !is_free || self.credit.admit(cost, left_bytes) != Admission::Now {
+            // A state that is in dispute must not decide which leases expire.
+            let is_held = self.has_alarm() && matches!(command, Command::Revoke { .. });
+            if is_held || !is_free || self.credit.admit(cost, left_bytes) != Admission::Now {
                 break;
             }
             left_bytes -= cost;
