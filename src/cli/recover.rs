@@ -28,6 +28,7 @@ impl From<RecoverError> for Failure {
             RecoverError::Directory(_)
             | RecoverError::Unreadable(_)
             | RecoverError::NoState(_)
+            | RecoverError::UnknownLog { .. }
             | RecoverError::Write(_)
             | RecoverError::Replace { .. } => Code::Error,
         };
@@ -75,7 +76,7 @@ fn describe(recovery: &Recovery) -> String {
     )];
     if !lost.is_empty() {
         let entries = name_entries(std::slice::from_ref(lost));
-        lines.push(format!("The writes after revision {revision} are lost: {entries} cannot be applied because of corruption."));
+        lines.push(format!("The writes after revision {revision} are lost: {entries} cannot be applied, because the first is corrupt."));
     }
     if !absent.is_empty() {
         lines.push(format!(
@@ -93,7 +94,7 @@ fn describe(recovery: &Recovery) -> String {
     }
     if *has_diverged {
         lines
-            .push("This member's state has differed from the majority's, so values may be wrong.".to_owned());
+            .push("This member's state has differed from the majority's, so values may be wrong. Consider leaving it out.".to_owned());
     }
     lines.join("\n") + "\n"
 }

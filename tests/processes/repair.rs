@@ -143,6 +143,30 @@ async fn a_node_without_peers_starts_if_a_snapshot_covers_the_corruption() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_copy_of_the_metadata_or_a_lost_summary_is_reported_and_rewritten() {
+    let mut cluster = filled(1).await;
+    let node = &mut cluster.nodes[0];
+    for (name, kind, times) in
+        [("meta.json", "metadata", 1), ("meta.copy.json", "metadata", 2), ("log.summary", "log", 1)]
+    {
+        node.kill();
+        fs::remove_file(node.data_dir.join(name)).unwrap();
+        let (code, output, _) = run(&["verify", node.data_dir.to_str().unwrap()]);
+        assert!(code == 1 && output.contains(name), "{output}");
+        node.start();
+        repaired(node, kind, times).await;
+    }
+    assert_intact(node).await;
+
+    node.kill();
+    fs::remove_file(node.data_dir.join("meta.json")).unwrap();
+    flip_bit(&node.data_dir.join("meta.copy.json"), 30);
+    node.start();
+    assert_eq!(node.wait().code(), Some(1));
+    assert!(!node.data_dir.join("meta.json").exists(), "the directory must not be taken for a new one");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn verify_heals_every_file_of_a_running_node() {
     let mut cluster = filled(1).await;
     let node = &mut cluster.nodes[0];

@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::incidents::INCIDENTS_FILE;
 use super::segment::{FORMAT_VERSION, segment_id};
 use super::snapshot::{SnapshotId, is_temporary, snapshot_index, snapshot_path};
 use super::summary::SUMMARY_FILE;
@@ -31,15 +32,15 @@ use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId
 
 /// The file that a process locks while it uses the directory.
 pub const LOCK_FILE: &str = "LOCK";
-/// The file that holds the [`Meta`].
-pub const META_FILE: &str = "meta.json";
+const META_FILE: &str = "meta.json";
 
 /// A second copy of [`META_FILE`], which no peer could replace. It exists once the log does, and is written first.
 const META_COPY_FILE: &str = "meta.copy.json";
 const RESTORE_FILE: &str = "restore.started";
 /// Safe advice for a missing or corrupt meta file. An empty directory instead would lose acknowledged writes.
 const RESTORE_META: &str = "restore only meta.json from the newest copy of the directory. Leave all other files \
-    unchanged, because restoring older versions of them can lose acknowledged writes";
+    unchanged, because restoring older versions of them can lose acknowledged writes. \
+                            Without a copy, run `lograft member replace`";
 /// The text that precedes the checksum value in `meta.json`.
 const CHECKSUM_FIELD: &str = ",\n  \"crc32c\": ";
 /// The size limit for `meta.json`, which is read into memory.
@@ -423,8 +424,8 @@ impl Directory {
         }
     }
 
-    /// Rereads `meta.json` and its copy in `dir`, past the page cache. Returns the path of one that is corrupt.
-    /// [`Self::update`] rewrites both.
+    /// Rereads `meta.json` and its copy in `dir`, past the page cache. Returns the path of one that is corrupt or
+    /// missing. The log must have begun. [`Self::update`] rewrites both.
     pub fn scrub(dir: &Path) -> Option<PathBuf> {
         let read = |path: &Path| {
             let file = HostOs.open_uncached(path)?;
@@ -434,12 +435,29 @@ impl Directory {
         [META_FILE, META_COPY_FILE]
             .into_iter()
             .map(|name| dir.join(name))
-            .find(|path| is_corrupt(&read(path)))
+            .find(|path| is_lost(&read(path)) && HostOs.exists(&dir.join(LOCK_FILE)))
     }
 
     /// Whether the directory has a `meta.json`, and thus belongs to a node.
     pub fn is_initialized(path: &Path) -> bool {
-        HostOs.exists(&path.join(META_FILE))
+        [META_FILE, META_COPY_FILE].iter().any(|name| HostOs.exists(&path.join(name)))
+    }
+
+    /// The names of the files in `dir` that hold a node's data, with the metadata last.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be listed.
+    pub fn data_files(dir: &Path) -> io::Result<Vec<String>> {
+        let (mut names, is_meta) =
+            (HostOs.list(dir)?, |name: &str| [META_FILE, META_COPY_FILE].contains(&name));
+        names.retain(|name| {
+            is_meta(name)
+                || [SUMMARY_FILE, INCIDENTS_FILE].contains(&name.as_str())
+                || segment_id(name).is_some()
+                || snapshot_index(name).is_some()
+        });
+        names.sort_by_key(|name| is_meta(name));
+        Ok(names)
     }
 
     /// Returns the path that the directory was opened with.
@@ -511,7 +529,7 @@ impl Directory {
 fn check_content(path: &Path) -> Result<(), DirectoryError> {
     let not_readable = |source| DirectoryError::Io { action: "list", path: path.to_owned(), source };
     let names = HostOs.list(path).map_err(not_readable)?;
-    if names.iter().any(|name| name == META_FILE) {
+    if Directory::is_initialized(path) {
         return Ok(());
     }
     let is_data = |name: &String| segment_id(name).is_some() || name == SUMMARY_FILE;
@@ -538,11 +556,11 @@ fn is_restore_leftover(name: &str) -> bool {
     [RESTORE_FILE, META_FILE].contains(&name) || snapshot_index(name).is_some() || is_temporary(name)
 }
 
-/// Reads `meta.json`, or its copy if it is corrupt.
+/// Reads `meta.json`, or its copy if it is corrupt or missing.
 fn read_meta(dir: &Path) -> Result<Option<Meta>, DirectoryError> {
     let path = dir.join(META_FILE);
     let mut read = HostOs.read_file(&path, MAX_META_BYTES + 1);
-    if is_corrupt(&read)
+    if is_lost(&read)
         && let Ok(copy) = HostOs.read_file(&dir.join(META_COPY_FILE), MAX_META_BYTES)
         && is_whole(&copy)
     {
@@ -553,13 +571,19 @@ fn read_meta(dir: &Path) -> Result<Option<Meta>, DirectoryError> {
             Err(DirectoryError::BrokenMeta { path, reason: "the file is too large".to_owned() })
         }
         Ok(bytes) => parse_meta(dir, &bytes).map(Some),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => match Directory::is_initialized(dir) {
+            true => Err(DirectoryError::MetaLost { path: dir.to_owned() }),
+            false => Ok(None),
+        },
         Err(source) => Err(DirectoryError::Io { action: "read", path, source }),
     }
 }
 
-fn is_corrupt(read: &io::Result<Vec<u8>>) -> bool {
-    read.as_ref().map_or_else(is_unreadable, |bytes| !is_whole(bytes))
+fn is_lost(read: &io::Result<Vec<u8>>) -> bool {
+    read.as_ref().map_or_else(
+        |error| is_unreadable(error) || error.kind() == io::ErrorKind::NotFound,
+        |bytes| !is_whole(bytes),
+    )
 }
 
 /// Appends a last JSON field that holds the checksum of all preceding bytes.

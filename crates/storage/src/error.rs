@@ -7,8 +7,8 @@ use lograft_types::{EntryId, Identity, LogIndex};
 
 /// Safe advice for a corrupt directory. A member that starts with less than it acknowledged can take part in an
 /// election that drops acknowledged writes, so advice to wipe or to replace the directory would lose data.
-const KEEP: &str = "Keep this data directory: replacing it with an empty one, an older one or a copy can lose \
-                    acknowledged writes. A node that starts with it fetches what it has lost from the other \
+const KEEP: &str = "Keep this data directory: replacing it with an empty one or an older copy can lose \
+                    acknowledged writes. A node that starts with it tries to fetch what it has lost from the other \
                     members";
 
 /// Why the log cannot be opened or written.

@@ -197,6 +197,13 @@ pub(super) fn examine<O: Os>(
             reason,
         ));
     }
+    if let Some(Tail { header, offset, cut: Some(_), .. }) = found.tail
+        && found.summaries.newest().is_none()
+    {
+        let reason =
+            "the last record is broken, and without the log's summary it cannot be told from a torn write";
+        return Err(corrupt(segment_path(dir, header.id), offset, found.state.last().index, reason));
+    }
     found.recorded_committed = found.state.committed;
     fit::fit(&mut found, dir, snapshot)?;
     Ok(found)

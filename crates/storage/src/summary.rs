@@ -56,6 +56,14 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// Returns the path of the summary of a log that has begun, if it has lost a copy. Opening the log rewrites it.
+    pub fn find_corruption<O: Os>(os: &O, dir: &Path, identity: Identity) -> Option<PathBuf> {
+        let (copies, mut intact) = (Copies::read(dir, identity, |path| os.open(path)).ok()?, Vec::new());
+        copies.newest().into_iter().for_each(|copy| copy.encode(0, &mut intact));
+        // A power failure can tear a copy that exceeds a sector.
+        (!copies.are_intact() && intact.len() < SECTOR_BYTES).then(|| summary_path(dir))
+    }
+
     /// The id of the log's entry at `index`; `None` past the end, and for a committed entry that is too old.
     pub fn id_at(&self, index: LogIndex) -> Option<EntryId> {
         let position = self.terms.partition_point(|first| first.index <= index).checked_sub(1)?;

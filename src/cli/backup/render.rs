@@ -158,6 +158,12 @@ fn parts(path: &Path, findings: &Findings) -> Vec<Part> {
     };
     let mut parts: Vec<Part> = findings.files.iter().map(render_file).collect();
     parts.extend(findings.etcd.as_ref().map(etcd_part));
+    parts.extend(
+        findings
+            .corrupt_copies
+            .iter()
+            .map(|file| part("metadata", file, Err("at least one of two copies is lost".to_owned()))),
+    );
     parts.extend(findings.log.as_ref().map(|log| part("log", path, log_summary(log))));
     parts.extend(
         findings.refusal.as_ref().map(|error| Part {
@@ -258,6 +264,9 @@ fn document(path: &Path, findings: &Findings) -> Value {
     });
     if let Some(meta) = &findings.meta {
         document["name"] = json!(meta.name);
+        if !findings.corrupt_copies.is_empty() {
+            document["corrupt_metadata"] = findings.corrupt_copies.iter().map(|file| shown(file)).collect();
+        }
         document["cluster_id"] = json!(id_text(meta.cluster_id.get()));
         document["node_id"] = json!(id_text(meta.node_id.get()));
     }

@@ -37,10 +37,7 @@ pub(super) fn verify_nodes(args: &StatusArgs) -> Result<(), Failure> {
     for (endpoint, answer) in answers {
         let v1::VerifyResponse { incidents, error, .. } = answer?;
         if !incidents.is_empty() {
-            return Err(Failure::new(
-                Code::Error,
-                format!("{endpoint} has found corruption: run `lograft doctor`"),
-            ));
+            return Err(Failure::new(Code::Error, "corruption was found: run `lograft doctor`"));
         } else if !error.is_empty() {
             return Err(Failure::new(Code::Error, format!("{endpoint} was not checked completely")));
         }

@@ -38,10 +38,11 @@ Examples:
   lograft recover /var/lib/lograft           recover a stopped survivor in place
   lograft recover d1 d2 --data-dir new       recover the most advanced survivor into an empty directory
 
-Use this only if a majority of the members is lost for good, and stop all survivors first. It applies the
-survivor's whole log, shows which writes may be missing, and asks for confirmation. The original files are
-kept. Then start the node with its usual flags, and add members with `lograft member add`. This creates a new
-cluster: members of the old cluster can join it only with an empty data directory.";
+Use this only if a majority of the members is lost for good, and stop all survivors first. It
+applies the survivor's whole log, shows which writes may be missing, and asks for confirmation.
+The original files are kept. Then start the node with its usual flags, and add members with
+`lograft member add`. This creates a new cluster: members of the old cluster can join it only with
+an empty data directory.";
 
 pub(super) const VERIFY_NOTES: &str = "\
 Examples:
@@ -51,9 +52,9 @@ Examples:
   lograft verify /var/lib/lograft            the data directory of a stopped node
   zstd -dc monday.db.zst | lograft verify -
 
-A running node repairs what it finds; a path is only read. The exit code is 0 if everything is intact, 1 if
-corruption is found, even if it is repaired, and 3 if the path is neither a data directory nor a backup or
-snapshot.";
+A running node repairs what it finds; a path is only read. The exit code is 0 if everything is
+intact, 1 if corruption is found, even if it is repaired, and 3 if the path is neither a data
+directory nor a backup or snapshot.";
 
 #[derive(Debug, Args)]
 pub struct BackupArgs {

@@ -14,7 +14,7 @@ use lograft_kv::Store;
 use lograft_node::{Repair, RepairError};
 use lograft_os::Os as _;
 use lograft_storage::incidents::{IncidentKind, Incidents};
-use lograft_storage::{Directory, DirectoryError, HostOs, LOCK_FILE, META_FILE, MemberState, Meta, snapshot};
+use lograft_storage::{Directory, DirectoryError, HostOs, LOCK_FILE, LogError, MemberState, Meta, snapshot};
 use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, level};
 
 use super::restore::{Backup, RestoreError, write_directory};
@@ -32,6 +32,17 @@ pub enum RecoverError {
     /// A directory's log or snapshot cannot be read.
     #[error(transparent)]
     Unreadable(#[from] RepairError),
+    /// It is unknown which entries a log has held.
+    #[error(
+        "{file}: {reason}. Leave this directory out, or start and stop its node once, which rebuilds the summary \
+         of an intact log. Otherwise pass its newest snapshot to `lograft restore`"
+    )]
+    UnknownLog {
+        /// The corrupt file.
+        file: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
     /// The directories have different cluster ids.
     #[error("{0} and {1} belong to different clusters")]
     OtherCluster(PathBuf, PathBuf),
@@ -73,7 +84,17 @@ impl Survivor {
         if !meta.has_log {
             return Err(RecoverError::NeverStarted(dir.to_owned()));
         }
-        let repair = Repair::open(HostOs, dir, meta.identity(), &meta.members, meta.added_index)?;
+        let repair =
+            Repair::open(HostOs, dir, meta.identity(), &meta.members, meta.added_index).map_err(|error| {
+                match error {
+                    RepairError::Log(LogError::Corrupt { file, reason, .. }) => {
+                        RecoverError::UnknownLog { file, reason }
+                    }
+                    error @ (RepairError::Log(_)
+                    | RepairError::Snapshot(_)
+                    | RepairError::UnknownCommand(..)) => error.into(),
+                }
+            })?;
         Ok(Self {
             directory,
             meta,
@@ -131,7 +152,7 @@ impl Recovery {
     pub fn plan(dirs: &[PathBuf]) -> Result<Self, RecoverError> {
         let mut others = dirs.iter().rev().map(|dir| Survivor::open(dir)).collect::<Result<Vec<_>, _>>()?;
         others.sort_by_key(|survivor| {
-            (!survivor.has_diverged, survivor.repair.last().term, survivor.repair.last().index)
+            (survivor.repair.last().term, survivor.repair.last().index, !survivor.has_diverged)
         });
         let mut chosen = others.pop().expect("at least one directory should be given");
         let dir = chosen.directory.path().to_owned();
@@ -220,24 +241,18 @@ fn only_member(old: &Meta, members: &[Member]) -> Meta {
 /// Replaces the files in `dir` with those in `staging`, and keeps them in `kept`. The directory itself stays, because it
 /// may be a mount point. It has no `meta.json` while its files are mixed, so no node can start from it after a crash.
 fn replace_files(dir: &Path, staging: &Path, kept: &Path) -> io::Result<()> {
-    let data_files = |dir: &Path| {
-        let is_data =
-            |name: &String| ![LOCK_FILE, META_FILE].contains(&name.as_str()) && dir.join(name).is_file();
-        HostOs.list(dir).map(|names| names.into_iter().filter(is_data).collect::<Vec<_>>())
-    };
-    let originals = data_files(dir)?;
+    let originals = Directory::data_files(dir)?;
     HostOs.make_dir(kept)?;
     File::create_new(kept.join(LOCK_FILE))?;
     copy_owner(dir, kept);
-    for name in originals.iter().map(String::as_str).chain([META_FILE]) {
-        fs::hard_link(dir.join(name), kept.join(name))?;
-    }
+    originals.iter().try_for_each(|name| fs::hard_link(dir.join(name), kept.join(name)))?;
     HostOs.sync_dir(kept)?;
-    fs::remove_file(dir.join(META_FILE))?;
-    HostOs.sync_dir(dir)?;
-    originals.iter().try_for_each(|name| fs::remove_file(dir.join(name)))?;
-    for name in data_files(staging)?.iter().map(String::as_str).chain([META_FILE]) {
-        fs::rename(staging.join(name), dir.join(name))?;
+    for name in originals.iter().rev() {
+        fs::remove_file(dir.join(name))?;
+        HostOs.sync_dir(dir)?;
+    }
+    for name in Directory::data_files(staging)? {
+        fs::rename(staging.join(&name), dir.join(name))?;
         HostOs.sync_dir(dir)?;
     }
     fs::remove_dir_all(staging)

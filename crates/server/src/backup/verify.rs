@@ -18,7 +18,7 @@ use lograft_storage::inspect::{InspectedRecord, Problem, records};
 use lograft_storage::snapshot::{
     self, BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, snapshot_path,
 };
-use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind};
+use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind, Summary};
 use lograft_types::{EntryId, LogIndex};
 
 use crate::backup::etcd::{self, EtcdError, EtcdFacts};
@@ -63,6 +63,8 @@ pub struct Findings {
     pub files: Vec<FileFindings>,
     /// The result for the log; `None` when verifying a single file.
     pub log: Option<LogFindings>,
+    /// The files that have lost a copy of the metadata or of the log's summary.
+    pub corrupt_copies: Vec<PathBuf>,
     /// Why a node would refuse to start with this directory, even if its files are intact.
     pub refusal: Option<StartError>,
     /// The result for a snapshot of etcd. If it is present, there are no other results.
@@ -158,8 +160,8 @@ impl Findings {
         let corrupt_logs = self.log.iter().filter(|log| log.is_corrupt()).count();
         let corrupt_etcd = self.etcd.iter().filter(|etcd| matches!(etcd.result, Err(EtcdError::Corrupt(_))));
         (
-            self.files.len() + log + self.etcd.iter().count(),
-            corrupt_files + corrupt_logs + corrupt_etcd.count(),
+            self.files.len() + log + self.etcd.iter().count() + self.corrupt_copies.len(),
+            corrupt_files + corrupt_logs + corrupt_etcd.count() + self.corrupt_copies.len(),
         )
     }
 }
@@ -200,13 +202,27 @@ pub fn verify_with_progress(
             result => result.map(|(_, facts)| facts),
         };
         let etcd = Some(EtcdFindings { path: source.name, result });
-        return Ok(Findings { meta: None, files: Vec::new(), log: None, refusal: None, etcd });
+        return Ok(Findings {
+            meta: None,
+            files: Vec::new(),
+            log: None,
+            corrupt_copies: Vec::new(),
+            refusal: None,
+            etcd,
+        });
     }
     if !source.has_snapshot_prefix {
         return Err(VerifyError::Neither { path: source.name });
     }
     let file = file(source.name.clone(), source.open());
-    Ok(Findings { meta: None, files: vec![file], log: None, refusal: None, etcd: None })
+    Ok(Findings {
+        meta: None,
+        files: vec![file],
+        log: None,
+        corrupt_copies: Vec::new(),
+        refusal: None,
+        etcd: None,
+    })
 }
 
 fn file(path: PathBuf, opened: Result<SnapshotFile<HostOs>, SnapshotError>) -> FileFindings {
@@ -239,7 +255,9 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
     }
     let usable = check_member_state(path, &meta).and_then(|()| Ok(directory.check_log()?));
     let refusal = usable.and_then(|()| check_backup(&directory)).err();
-    Ok(Findings { meta: Some(meta), files, log: Some(log), refusal, etcd: None })
+    let copies = [Directory::scrub(path), Summary::find_corruption(&HostOs, path, meta.identity())];
+    let corrupt_copies = copies.into_iter().flatten().filter(|_| meta.has_log && refusal.is_none()).collect();
+    Ok(Findings { meta: Some(meta), corrupt_copies, files, log: Some(log), refusal, etcd: None })
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The network side of a [`Repair`](lograft_node::Repair): the `Repair` service of every member, and the rounds in which a corrupt node asks
 //! its peers (`fetch`).
 //!
-//! The service returns any of the cluster's data, so only a member may call it, with the data directory that the
-//! configuration records for it.
+//! The service returns any of the cluster's data, so with TLS only a member may call it. Without TLS, the peer port
+//! trusts every caller.
 
 mod fetch;
 

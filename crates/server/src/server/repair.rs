@@ -16,7 +16,7 @@ use lograft_node::Repair;
 use lograft_os::clock::unix_time_ms;
 use lograft_service::{Error, Reason};
 use lograft_storage::incidents::{INCIDENTS_FILE, IncidentKind, Incidents, IndexedHash, MAX_REBUILDS};
-use lograft_storage::{Directory, HostOs, LogError, Meta};
+use lograft_storage::{Directory, HostOs, LogError, Meta, Summary};
 use lograft_types::LogIndex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -53,7 +53,13 @@ pub(super) async fn open_repaired(
     if incidents.is_recurring() {
         return Err(startup.stay_out_of_service().await);
     }
-    if let Some(path) = Directory::scrub(directory.path()) {
+    let has_log = startup.meta.has_log;
+    if has_log
+        && let Some(path) = Summary::find_corruption(&HostOs, directory.path(), startup.meta.identity())
+    {
+        incidents.detected(IncidentKind::Log, format!("{} is corrupt", path.display()), unix_time_ms());
+    }
+    if has_log && let Some(path) = Directory::scrub(directory.path()) {
         incidents.detected(IncidentKind::Metadata, format!("{} is corrupt", path.display()), unix_time_ms());
         if rewrite_meta(directory) {
             incidents.repaired(IncidentKind::Metadata);

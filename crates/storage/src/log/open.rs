@@ -140,6 +140,7 @@ impl<O: Os> Log<O> {
             Some(tail) => Self::resume(os, dir, identity, options, found, tail)?,
             None => Self::begin(os, dir, identity, options, &found)?,
         };
+        log.open_summary(&summaries)?;
         if is_superseded {
             log.reset_to_snapshot(snapshot)?;
         }
@@ -158,10 +159,6 @@ impl<O: Os> Log<O> {
             next_write: WriteSeq::ZERO.next(),
             repaired,
         };
-        if !summaries.are_intact() && log.os.exists(&summary_path(dir)) {
-            tracing::warn!(dir = %dir.display(), "a copy of the log's summary is torn or corrupt; rewriting it");
-        }
-        log.open_summary(&summaries)?;
         log.write_sync_marker()?;
         Ok((log, recovered))
     }
