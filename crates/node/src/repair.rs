@@ -264,6 +264,8 @@ impl<O: Os> Repair<O> {
             self.newest = offer.membership.clone();
         }
         self.drop_conflicts_with(offer.committed);
+        // Two logs that share an entry share all earlier ones (Raft §5.3).
+        let shared = offer.entries.iter().rfind(|entry| self.salvage.summary.has_held(entry.id));
         for entry in offer.entries.iter().filter(|entry| check_payload(entry).is_ok()) {
             let is_committed = entry.id.index <= offer.committed.index;
             if is_committed {
@@ -271,7 +273,7 @@ impl<O: Os> Repair<O> {
             }
             let summary = &self.salvage.summary;
             if entry.id.index <= summary.last_index
-                && (is_committed || summary.id_at(entry.id.index) == Some(entry.id))
+                && (is_committed || shared.is_some_and(|shared| entry.id.index <= shared.id.index))
             {
                 self.salvage.entries.entry(entry.id.index).or_insert_with(|| entry.clone());
             }

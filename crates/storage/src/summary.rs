@@ -70,6 +70,13 @@ impl Summary {
         (index <= self.last_index).then(|| EntryId::new(self.terms[position].term, index))
     }
 
+    /// Whether the log has certainly held this entry. That includes compacted entries of its first known term, because
+    /// one leader has written all entries of a term.
+    pub fn has_held(&self, id: EntryId) -> bool {
+        let first = self.terms.first().map_or(id.index, |first| first.index);
+        self.id_at(id.index.max(first)).is_some_and(|own| own.term == id.term)
+    }
+
     /// The term of the last entry when the summary was written.
     pub(super) fn last_term(&self) -> Option<Term> {
         self.terms.last().map(|first| first.term)
