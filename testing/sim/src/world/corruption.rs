@@ -8,6 +8,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 use lograft_mem_os::MemOs;
 use lograft_node::{Event, Offer, Repair, rehash};
+use lograft_storage::incidents::IncidentKind;
 use lograft_types::{LogIndex, Membership, NodeId};
 
 use super::faults::Crash;
@@ -221,9 +222,14 @@ impl World<'_> {
             let (own, committed) = (machine.disk.written().entry(index), self.checks.committed_entry(index));
             let Some(entry) = own.or(committed) else { return false };
             let has_copy = |other: &&Machine| {
+                let node = other.node.as_ref();
+                // Without a majority, no member can tell that this state is the intact one, so only the log is offered.
+                if let Some(node) = node.filter(|node| node.incidents().is_open(IncidentKind::Disagreement)) {
+                    return index >= node.raft().first_index() && other.disk.has_record(entry);
+                }
                 other.disk.has_record(entry)
                     || other.disk.has_snapshot(index)
-                    || other.node.as_ref().is_some_and(|node| node.applied() >= index)
+                    || node.is_some_and(|node| node.applied() >= index)
             };
             let Membership { voters, outgoing, .. } = self.checks.configuration_before(entry.id);
             let disk_of = |voter| {
