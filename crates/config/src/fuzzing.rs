@@ -111,7 +111,7 @@ fn normalize(kind: Kind, text: &str) -> Vec<String> {
 /// would refuse a larger message, and the sender would repeat it forever.
 pub(super) fn assert_limits_fit(limits: &Limits) {
     let set = limits.max_key_bytes + limits.max_value_bytes;
-    assert!(set <= limits.max_request_bytes && set <= limits.max_pending_bytes);
+    assert!(limits.max_value_bytes <= limits.max_request_bytes && set <= limits.max_pending_bytes);
     assert!(limits.min_segment_bytes <= limits.max_segment_bytes);
     let entry = Command::max_encoded_bytes(limits.max_key_bytes, limits.max_value_bytes);
     assert!(entry <= LARGEST_COMMAND_BYTES && LARGEST_COMMAND_BYTES < MAX_PEER_MESSAGE_BYTES);

@@ -24,7 +24,7 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         let message = format!("{max_segment_bytes} is not a power of two: use {next}");
         return Err(layers.invalid("max-segment-bytes", message));
     }
-    let limits = Limits {
+    let mut limits = Limits {
         max_key_bytes: bytes("max-key-bytes", 1, LARGEST_KEY_BYTES)?,
         max_value_bytes: bytes("max-value-bytes", 1, LARGEST_VALUE_BYTES)?,
         max_request_bytes: bytes("max-request-bytes", 1, 512 * MIB)?,
@@ -38,8 +38,17 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         min_segment_bytes: defaults.min_segment_bytes.min(max_segment_bytes),
         ..defaults
     };
+    // As in etcd, the limit for requests is then the only one.
+    let is_derived = layers.given("max-request-bytes").is_some() && layers.given("max-value-bytes").is_none();
+    if is_derived {
+        limits.max_value_bytes = limits.max_request_bytes.min(LARGEST_VALUE_BYTES);
+    }
     let set = limits.max_key_bytes + limits.max_value_bytes;
-    check_set_fits("max-request-bytes", limits.max_request_bytes, set)?;
+    if !is_derived {
+        check_set_fits("max-request-bytes", limits.max_request_bytes, set)?;
+    } else if layers.given("max-pending-bytes").is_none() {
+        limits.max_pending_bytes = limits.max_pending_bytes.max(set.next_multiple_of(KIB));
+    }
     // Pending bytes are counted in whole KiB.
     check_set_fits("max-pending-bytes", limits.max_pending_bytes / KIB * KIB, set)?;
     Ok(limits)

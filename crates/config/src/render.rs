@@ -31,20 +31,21 @@ fn line(layers: &Layers, config: Option<&ServerConfig>, setting: &Setting) -> St
     if let Some(given) = layers.given(name) {
         return format!("{name} = {}  # {}", value(setting.kind, &given.text), given.origin);
     }
-    if let Some(default) = setting.default {
-        return format!("{name} = {}  # default", value(setting.kind, default));
-    }
-    match config.and_then(|config| derived(config, name)) {
-        Some(text) => {
+    match (config.and_then(|config| derived(layers, config, name)), setting.default) {
+        (Some(text), _) => {
             format!("# {name} = {}  # default, derived from other settings", value(setting.kind, &text))
         }
-        None => format!("# {name} is not set"),
+        (None, Some(default)) => format!("{name} = {}  # default", value(setting.kind, default)),
+        (None, None) => format!("# {name} is not set"),
     }
 }
 
 /// The value of a setting whose default depends on other settings.
-fn derived(config: &ServerConfig, name: &str) -> Option<String> {
+fn derived(layers: &Layers, config: &ServerConfig, name: &str) -> Option<String> {
+    let from_request_limit = |bytes: usize| layers.given("max-request-bytes").map(|_| bytes.to_string());
     match name {
+        "max-value-bytes" => from_request_limit(config.limits.max_value_bytes),
+        "max-pending-bytes" => from_request_limit(config.limits.max_pending_bytes),
         "data-dir" => Some(config.data_dir.display().to_string()),
         "advertise-client-urls" => {
             let urls: Vec<String> = config.advertise_client_urls.iter().map(ToString::to_string).collect();

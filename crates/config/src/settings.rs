@@ -306,7 +306,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "BYTES",
         kind: Kind::Number,
         default: Some("2MiB"),
-        help: "Maximum encoded size of a client request",
+        help: "Maximum encoded size of a client request. If given, it also sets --max-value-bytes, unless that is given too",
     },
     Setting {
         group: LIMITS,

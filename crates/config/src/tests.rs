@@ -621,3 +621,13 @@ proptest! {
         fuzzing::read_back(&merged, None);
     }
 }
+
+#[test]
+fn the_request_limit_also_limits_values_unless_they_have_their_own() {
+    for bytes in [1000, 1_572_864, 100 << 20] {
+        let limits = config(&[("max-request-bytes", &bytes.to_string())]).unwrap().limits;
+        assert_eq!(limits.max_value_bytes, lograft_types::LARGEST_VALUE_BYTES.min(bytes));
+    }
+    let both = config(&[("max-request-bytes", "8MiB"), ("max-value-bytes", "100")]).unwrap();
+    assert_eq!(both.limits.max_value_bytes, 100);
+}
