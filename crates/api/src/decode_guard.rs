@@ -3,14 +3,23 @@
 //! An empty list element takes two bytes on the wire but hundreds in memory. With only a size limit, even an
 //! unauthenticated client could keep a node decoding for longer than the election timeout.
 
+use lograft_node::Limits;
 use lograft_proto::pipeline::MAX_OPERATIONS;
 use lograft_service::{Error, Reason};
 
-/// The maximum number of fields and list elements in a request.
+/// The maximum number of fields and list elements in a request, unless `--max-txn-ops` needs more.
 ///
 /// 16,384 is far more than the largest transaction needs. Decoding that many fields takes about as long as receiving a
 /// request of the maximum size.
 const MAX_FIELDS: usize = 16_384;
+
+/// The most fields that one operation of a transaction needs.
+const OPERATION_FIELDS: usize = 16;
+
+/// The maximum number of fields and list elements in a request.
+pub(crate) fn max_fields(limits: &Limits) -> usize {
+    MAX_FIELDS.max(OPERATION_FIELDS * limits.max_total_txn_ops())
+}
 
 /// Describes which fields of a protobuf message are nested messages whose fields must be counted too. The function
 /// takes a field number, and returns the description of the nested message, or `None` if the field's content is not
@@ -18,7 +27,7 @@ const MAX_FIELDS: usize = 16_384;
 #[derive(Debug)]
 pub(crate) struct Nesting(fn(usize) -> Option<&'static Nesting>);
 
-static FLAT: Nesting = Nesting(|_| None);
+pub(crate) static FLAT: Nesting = Nesting(|_| None);
 pub(crate) static TXN: Nesting = Nesting(|field| matches!(field, 2 | 3).then_some(&OP));
 static OP: Nesting = Nesting(|field| (field == 6).then_some(&TXN));
 pub(crate) static ETCD_TXN: Nesting = Nesting(|field| matches!(field, 2 | 3).then_some(&ETCD_OP));
@@ -33,8 +42,8 @@ impl Nesting {
     /// # Errors
     /// Fails if the message has too many fields. Also fails if the message is long enough to be checked and is
     /// malformed: the fields after the malformed part cannot be counted, but the decoder might still parse them.
-    pub(crate) fn check(&'static self, message: &[u8]) -> Result<(), Error> {
-        if message.len() <= MAX_FIELDS {
+    pub(crate) fn check(&'static self, message: &[u8], max_fields: usize) -> Result<(), Error> {
+        if message.len() <= max_fields {
             return Ok(());
         }
         let (mut unread, mut fields) = (vec![(self, message)], 0);
@@ -43,7 +52,7 @@ impl Nesting {
                 let (number, content) = next_field(&mut rest).ok_or_else(malformed)?;
                 unread.extend((nesting.0)(number).map(|inner| (inner, content)));
                 fields += 1;
-                check_count(fields)?;
+                check_count(fields, max_fields)?;
             }
         }
         Ok(())
@@ -92,8 +101,8 @@ fn next_field<'m>(message: &mut &'m [u8]) -> Option<(usize, &'m [u8])> {
 ///
 /// # Errors
 /// Fails if the document has too many fields.
-pub(crate) fn check_json(document: &[u8]) -> Result<(), Error> {
-    if document.len() <= MAX_FIELDS {
+pub(crate) fn check_json(document: &[u8], max_fields: usize) -> Result<(), Error> {
+    if document.len() <= max_fields {
         return Ok(());
     }
     let (mut bytes, mut is_in_text, mut fields) = (document.iter(), false, 0);
@@ -103,7 +112,7 @@ pub(crate) fn check_json(document: &[u8]) -> Result<(), Error> {
             b'\\' => _ = bytes.next(),
             b',' | b'{' if !is_in_text => {
                 fields += 1;
-                check_count(fields)?;
+                check_count(fields, max_fields)?;
             }
             _ => {}
         }
@@ -111,10 +120,10 @@ pub(crate) fn check_json(document: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-fn check_count(fields: usize) -> Result<(), Error> {
-    if fields > MAX_FIELDS {
+fn check_count(fields: usize, max_fields: usize) -> Result<(), Error> {
+    if fields > max_fields {
         let why = format!(
-            "the request has more than {MAX_FIELDS} fields and list elements: split it into smaller requests"
+            "the request has more than {max_fields} fields and list elements: split it into smaller requests"
         );
         return Err(Error::invalid(why));
     }
@@ -137,14 +146,14 @@ mod tests {
     #[test]
     fn the_decode_guard_counts_nested_elements_but_not_the_bytes_of_values() {
         let many = nested(vec![v1::Op::default(); MAX_FIELDS]);
-        assert!(TXN.check(&many).is_err());
+        assert!(TXN.check(&many, MAX_FIELDS).is_err());
         let set = v1::SetRequest { value_bytes: many.into(), ..Default::default() };
         let long = nested(vec![v1::Op { op: Some(v1::op::Op::Set(set)) }]);
-        assert!(TXN.check(&long).is_ok());
-        assert!(TXN.check(&long[..long.len() - 20]).is_err(), "the message is truncated");
+        assert!(TXN.check(&long, MAX_FIELDS).is_ok());
+        assert!(TXN.check(&long[..long.len() - 20], MAX_FIELDS).is_err(), "the message is truncated");
 
         let elements = "{},".repeat(MAX_FIELDS);
-        assert!(check_json(format!(r#"{{"a\\":[{elements}{{}}]}}"#).as_bytes()).is_err());
-        assert!(check_json(format!(r#"{{"value":"\"{elements}"}}"#).as_bytes()).is_ok());
+        assert!(check_json(format!(r#"{{"a\\":[{elements}{{}}]}}"#).as_bytes(), MAX_FIELDS).is_err());
+        assert!(check_json(format!(r#"{{"value":"\"{elements}"}}"#).as_bytes(), MAX_FIELDS).is_ok());
     }
 }

@@ -10,7 +10,7 @@ use lograft_node::limits::{KIB, Limits};
 use lograft_os::RealOs;
 use lograft_os::host::{DynOs, Host, simulate};
 use lograft_proto::v1;
-use lograft_service::validate::{MAX_MEMBER_CHANGES, MAX_REQUEST_ID_BYTES, MAX_TOTAL_OPERATIONS};
+use lograft_service::validate::{MAX_MEMBER_CHANGES, MAX_REQUEST_ID_BYTES};
 use lograft_service::{Error, MIN_HISTORY_BYTES, Remote};
 use lograft_types::{HttpUrl, MAX_LEASE_NAME_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES, MemberChange};
 use tokio::runtime::{Builder, Runtime};
@@ -194,7 +194,7 @@ pub fn txn(message: v1::TxnRequest) -> &'static str {
         Some(ClientRequest::Write(command)) => {
             let encoded = command.encode();
             assert!(
-                encoded.len() <= largest_encoded(command.size_bytes(), MAX_TOTAL_OPERATIONS),
+                encoded.len() <= largest_encoded(command.size_bytes(), limits().max_total_txn_ops()),
                 "{} bytes",
                 encoded.len()
             );

@@ -29,6 +29,7 @@ use tonic::codegen::Service as _;
 use tonic::service::Routes;
 
 use crate::call::{Call, Messages};
+use crate::decode_guard::max_fields;
 use crate::error::ToStatus;
 use crate::etcd::error::Failure;
 use crate::method::{Api, Handler, Kind, Method};
@@ -85,15 +86,15 @@ async fn run(
     parts: Parts,
     body: Body,
 ) -> Result<Response<Body>, Error> {
-    let (method, headers) = (method?, &parts.headers);
+    let (method, headers, max_fields) = (method?, &parts.headers, max_fields(call.limits()));
     let running = match method.handler {
         Handler::Single(handler) => {
             let message = read_message(&mut call, method.limit, headers, body).await?;
-            handler(call, &method.check(message)?)?
+            handler(call, &method.check(message, max_fields)?)?
         }
         Handler::Stream(handler) => {
             let messages = read_messages(&call, method.limit, headers, body)?;
-            handler(call, messages.map(|message| method.check(message?)).boxed())
+            handler(call, messages.map(move |message| method.check(message?, max_fields)).boxed())
         }
         Handler::Pipeline => {
             let messages = read_pipeline(&call, method.limit, headers, body)?;

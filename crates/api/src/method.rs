@@ -108,8 +108,8 @@ impl Method {
     }
 
     /// Returns a request message if it passes the decode guard.
-    pub(crate) fn check(&self, message: Bytes) -> Result<Bytes, Error> {
-        self.nesting.map_or(Ok(()), |nesting| nesting.check(&message)).map(|()| message)
+    pub(crate) fn check(&self, message: Bytes, max_fields: usize) -> Result<Bytes, Error> {
+        self.nesting.map_or(Ok(()), |nesting| nesting.check(&message, max_fields)).map(|()| message)
     }
 }
 

@@ -14,6 +14,8 @@ const SMALLEST_SEGMENT: u64 = 128 * KIB as u64;
 /// The upper bound of `--max-lease-ttl`: about 285 years, as in etcd.
 const LONGEST_LEASE: Duration = Duration::from_secs(9_000_000_000);
 
+const YEAR: Duration = Duration::from_hours(365 * 24);
+
 /// Parses the limits and checks that they are consistent.
 pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
     let defaults = Limits::default();
@@ -28,6 +30,9 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         max_key_bytes: bytes("max-key-bytes", 1, LARGEST_KEY_BYTES)?,
         max_value_bytes: bytes("max-value-bytes", 1, LARGEST_VALUE_BYTES)?,
         max_request_bytes: bytes("max-request-bytes", 1, 512 * MIB)?,
+        max_txn_ops: layers.number("max-txn-ops", 1, u32::MAX.into())?,
+        progress_notify_ms: layers
+            .milliseconds("watch-progress-notify-interval", Duration::from_millis(10)..=YEAR)?,
         max_pending_requests: bytes("max-pending-requests", 1, 1 << 20)?,
         max_pending_bytes: bytes("max-pending-bytes", KIB, 64 * GIB)?,
         request_timeout_ms: layers

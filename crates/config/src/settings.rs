@@ -49,6 +49,7 @@ const PEER_TLS: &str = "TLS between nodes (https:// in --listen-peer-urls and --
 const TIMING: &str = "Timing";
 const LOGGING: &str = "Logging";
 const LIMITS: &str = "Limits";
+const ETCD_API: &str = "etcd's API";
 
 /// All settings, in the order of the help.
 pub const SETTINGS: &[Setting] = &[
@@ -310,6 +311,14 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: LIMITS,
+        name: "max-txn-ops",
+        value_name: "OPERATIONS",
+        kind: Kind::Number,
+        default: Some("128"),
+        help: "Maximum number of comparisons in a transaction, and of operations in each of its branches",
+    },
+    Setting {
+        group: LIMITS,
         name: "max-pending-requests",
         value_name: "REQUESTS",
         kind: Kind::Number,
@@ -363,5 +372,13 @@ pub const SETTINGS: &[Setting] = &[
         kind: Kind::Number,
         default: Some("64MiB"),
         help: "Maximum size of a log segment, a power of two (128KiB to 1GiB). Each new segment is twice as large as the previous one, up to this size. The disk needs space for three segments. An entry that exceeds this size gets a larger segment",
+    },
+    Setting {
+        group: ETCD_API,
+        name: "watch-progress-notify-interval",
+        value_name: "DURATION",
+        kind: Kind::Duration,
+        default: Some("10s"),
+        help: "How often an idle watch with progress_notify receives the current revision",
     },
 ];

@@ -16,6 +16,9 @@ pub struct Limits {
     pub max_value_bytes: usize,
     /// The largest client request, in bytes on the wire.
     pub max_request_bytes: usize,
+    /// The most comparisons of a transaction, and the most operations in each of its branches. As in etcd, a nested
+    /// transaction gets this limit minus the longest list of each transaction around it.
+    pub max_txn_ops: usize,
     /// How many client requests may wait for a response at a time.
     pub max_pending_requests: usize,
     /// The most bytes of keys and values in all pending client requests together.
@@ -30,6 +33,8 @@ pub struct Limits {
 
     /// The minimum number of entries between two snapshots, unless `max_log_growth_bytes` is reached first. At least 1.
     pub snapshot_count: u64,
+    /// How often an idle watch of etcd's API reports progress if its client has asked for that, in milliseconds.
+    pub progress_notify_ms: u64,
 
     // Constants that no operator needs to change.
     /// An entry that changes or compares more keys than this is applied on another thread.
@@ -110,18 +115,28 @@ pub struct Limits {
     pub clock_drift_percent: u64,
 }
 
+impl Limits {
+    /// The most comparisons and operations in a transaction, including nested ones. It bounds the time to validate,
+    /// authorize and apply one.
+    pub const fn max_total_txn_ops(&self) -> usize {
+        4 * self.max_txn_ops
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {
             max_key_bytes: 4 * KIB,
             max_value_bytes: MIB + MIB / 2,
             max_request_bytes: 2 * MIB,
+            max_txn_ops: 128,
             max_pending_requests: 4096,
             max_pending_bytes: 64 * MIB,
             request_timeout_ms: 5000,
             max_lease_ttl_ms: 9_000_000_000_000,
             max_segment_bytes: 64 * MIB as u64,
             snapshot_count: 100_000,
+            progress_notify_ms: 10_000,
             long_entry_keys: 5_000,
             max_leases: 200_000,
             watch_response_bytes: 64 * KIB,

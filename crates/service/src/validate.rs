@@ -9,13 +9,8 @@ use lograft_types::{LeaseId, MemberChange, Reason, check_name, check_peer_urls};
 
 use crate::{Error, MAX_QUOTED_BYTES, quote};
 
-/// The maximum length of each list of a transaction: its comparisons and its two branches. As in etcd, a nested
-/// transaction gets this limit minus the longest list of each transaction around it.
-pub const MAX_OPERATIONS: usize = 128;
-
-/// The maximum number of comparisons and operations in a transaction, including nested ones. It bounds the time to
-/// validate, authorize and apply one.
-pub const MAX_TOTAL_OPERATIONS: usize = 512;
+/// A log entry has room for the default number of operations. Each further one counts as this many bytes of values.
+const OPERATION_BYTES: usize = 384;
 
 /// How deeply transactions may be nested, including the outermost. Far below what the JSON parser of the log accepts.
 const MAX_DEPTH: usize = 16;
@@ -159,10 +154,12 @@ pub(crate) fn selection(selection: &mut Selection, max_bytes: usize, limits: &Li
 /// Checks a transaction, and divides the byte limit of one page among its List operations.
 pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
     let (mut operations, mut lists) = (0, 0);
-    count(txn, 1, MAX_OPERATIONS, &mut operations, &mut lists)?;
-    if operations > MAX_TOTAL_OPERATIONS {
-        let message =
-            format!("the transaction has more than {MAX_TOTAL_OPERATIONS} comparisons and operations");
+    count(txn, 1, limits.max_txn_ops, &mut operations, &mut lists)?;
+    if operations > limits.max_total_txn_ops() {
+        let message = format!(
+            "the transaction has more than {} comparisons and operations",
+            limits.max_total_txn_ops()
+        );
         return Err(Error::rejected(Reason::TooManyOperations, message));
     }
     txn.if_lease.map_or(Ok(()), lease)?;
@@ -172,7 +169,9 @@ pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
         Error::rejected(Reason::DuplicateKey, message)
     })?;
     // Followers reject a larger log entry, even if `--max-request-bytes` allows the request.
-    match txn.size_bytes() {
+    match txn.size_bytes()
+        + operations.saturating_sub(Limits::default().max_total_txn_ops()) * OPERATION_BYTES
+    {
         ..=LARGEST_VALUE_BYTES => Ok(()),
         bytes => Err(Error::rejected(
             Reason::RequestTooLarge,

@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 use super::error::status;
 use super::{gateway_path, not_offered};
 use crate::call::Call;
+use crate::decode_guard::max_fields;
 use crate::grpc::transport::{PREFIX_BYTES, read_ahead};
 use crate::http::body::{self, BodyLimit};
 use crate::http::{foreign_origin, is_foreign, protect_from_browsers, respond};
@@ -101,10 +102,10 @@ async fn run(
 ) -> Result<Response<Body>, Error> {
     let method = method?;
     let (descriptor, max_bytes) = (json::descriptor(method), method.limit.bytes(call.limits()));
-    let input = descriptor.input();
+    let (input, max_fields) = (descriptor.input(), max_fields(call.limits()));
     // The encoded message has the same size limit as over gRPC.
-    let parse = move |text: &[u8]| match json::parse(input.clone(), text)? {
-        message if message.len() <= max_bytes => method.check(message),
+    let parse = move |text: &[u8]| match json::parse(input.clone(), text, max_fields)? {
+        message if message.len() <= max_bytes => method.check(message, max_fields),
         message => Err(Error::rejected(
             Reason::RequestTooLarge,
             format!("request is {} bytes, the limit is {max_bytes}", message.len()),

@@ -36,7 +36,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use super::deadline;
 use super::transport::{PREFIX_BYTES, SizeLimit};
 use crate::call::{Call, Messages};
-use crate::decode_guard::{self, Nesting};
+use crate::decode_guard::{self, Nesting, max_fields};
 use crate::error::{code, code_name, pipeline_error, unreadable};
 use crate::method;
 
@@ -400,7 +400,7 @@ fn decode<Req: Message + Default>(
     nesting: Option<&'static Nesting>,
 ) -> Result<Req, Error> {
     SizeLimit::Request.check(encoded.len(), SizeLimit::Request.bytes(call.limits()))?;
-    nesting.map_or(Ok(()), |nesting| nesting.check(encoded))?;
+    nesting.map_or(Ok(()), |nesting| nesting.check(encoded, max_fields(call.limits())))?;
     method::decode(encoded)
 }
 

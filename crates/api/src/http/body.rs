@@ -108,8 +108,9 @@ pub(super) async fn decode<T: Send + 'static>(
     body: Bytes,
     parse: impl FnOnce(&str) -> Result<T, String> + Send + 'static,
 ) -> Result<T, Error> {
+    let max_fields = decode_guard::max_fields(call.limits());
     call.offload(body.len(), move || {
-        decode_guard::check_json(&body)?;
+        decode_guard::check_json(&body, max_fields)?;
         let text = str::from_utf8(&body).map_err(|error| super::query::not_utf8("the body", &error))?;
         parse(text).map_err(Error::invalid)
     })

@@ -10,7 +10,9 @@ use lograft_node::limits::MIB;
 use super::*;
 
 fn with_frequent_progress() -> Client {
-    Client::configured(Limits::default(), |config| config.timing.watch_progress = Duration::from_millis(20))
+    Client::configured(Limits { progress_notify_ms: 20, ..Limits::default() }, |config| {
+        config.timing.watch_progress = Duration::from_millis(20)
+    })
 }
 
 async fn set(api: &Client, key: &str, value: impl Into<Bytes>) {

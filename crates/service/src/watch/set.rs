@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::change_feed::{ChangeFeed, FeedError, WakeGroup};
@@ -42,7 +43,7 @@ pub enum WatchCommand<T> {
         start: Option<Revision>,
         /// Which changes to report.
         filter: EventFilter,
-        /// Whether to report progress whenever the watch had no event for [`crate::Timing::watch_progress`].
+        /// Whether to report progress whenever the watch had no event for `--watch-progress-notify-interval`.
         progress: bool,
         /// The front end's own data about the watch.
         tag: T,
@@ -154,7 +155,7 @@ impl Service {
             large: None,
             spare: ResponsePermit::default(),
             is_progress_wanted: false,
-            next_periodic_progress: Instant::now() + self.0.timing.watch_progress,
+            next_periodic_progress: Instant::now() + Duration::from_millis(self.limits().progress_notify_ms),
         };
         let updates =
             stream::try_unfold(Box::new(set), |mut set| async { Ok(Some((set.next().await?, set))) });
@@ -450,7 +451,8 @@ impl<T: Clone + Send> WatchSet<T> {
     }
 
     fn queue_periodic_progress(&mut self) {
-        self.next_periodic_progress = Instant::now() + self.service.0.timing.watch_progress;
+        self.next_periodic_progress =
+            Instant::now() + Duration::from_millis(self.service.limits().progress_notify_ms);
         let present = self.collect_woken();
         for (subscription, member) in &mut self.members {
             let is_quiet = !std::mem::take(&mut member.had_events) && member.watch.options.progress;
