@@ -246,6 +246,7 @@ impl State {
             snapshot_index: self.file.map_or(LogIndex::ZERO, |file| file.last.index),
             snapshots: Vec::new(),
             state_bytes: self.store.size_bytes(),
+            used_bytes: 0,
             incidents: Default::default(),
             snapshot_size_bytes: self.file.map_or(0, |file| file.size_bytes),
             pending_requests: self.held.len() as u64,

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use lograft_node::limits::{KIB, LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES, Limits, MIB};
+use lograft_node::limits::{AutoCompaction, KIB, LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES, Limits, MIB};
 
 use super::error::ConfigError;
 use super::layers::Layers;
+use super::server::one_of;
 
 const GIB: usize = MIB << 10;
 /// A segment reserves 64 KiB for terms and votes, so this is the smallest power of two with space for entries.
@@ -40,6 +41,8 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         max_lease_ttl_ms: layers.milliseconds("max-lease-ttl", Duration::from_millis(1)..=LONGEST_LEASE)?,
         max_segment_bytes,
         snapshot_count: layers.number("snapshot-count", 1, 1 << 40)?,
+        quota_bytes: layers.number("quota-backend-bytes", 0, i64::MAX.cast_unsigned())?,
+        auto_compaction: auto_compaction(layers)?,
         min_segment_bytes: defaults.min_segment_bytes.min(max_segment_bytes),
         ..defaults
     };
@@ -57,6 +60,18 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
     // Pending bytes are counted in whole KiB.
     check_set_fits("max-pending-bytes", limits.max_pending_bytes / KIB * KIB, set)?;
     Ok(limits)
+}
+
+fn auto_compaction(layers: &Layers) -> Result<Option<AutoCompaction>, ConfigError> {
+    const NAME: &str = "auto-compaction-retention";
+    let is_periodic = one_of(layers, "auto-compaction-mode", &[("periodic", true), ("revision", false)])?;
+    let kept = match layers.text(NAME).parse::<u64>() {
+        _ if !is_periodic => layers.number(NAME, 0, u64::MAX)?,
+        Ok(hours) => hours.saturating_mul(3_600_000),
+        Err(_) => layers.milliseconds(NAME, Duration::ZERO..=100 * YEAR)?,
+    };
+    let mode = if is_periodic { AutoCompaction::Periodic } else { AutoCompaction::Revisions };
+    Ok((kept > 0).then(|| mode(kept)))
 }
 
 /// Parses `--max-connections`. Returns `None` for `auto`.

@@ -254,7 +254,11 @@ const LEVELS: [(&str, LogLevel); 5] = [
 
 const FORMATS: [(&str, LogFormat); 2] = [("console", LogFormat::Console), ("json", LogFormat::Json)];
 
-fn one_of<T: Copy>(layers: &Layers, name: &'static str, choices: &[(&str, T)]) -> Result<T, ConfigError> {
+pub(super) fn one_of<T: Copy>(
+    layers: &Layers,
+    name: &'static str,
+    choices: &[(&str, T)],
+) -> Result<T, ConfigError> {
     let text = layers.text(name);
     let found = choices.iter().find(|(word, _)| *word == text);
     found.map(|(_, choice)| *choice).ok_or_else(|| {

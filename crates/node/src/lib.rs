@@ -72,6 +72,7 @@ mod pending;
 mod reconfiguration;
 mod repair;
 mod request;
+mod retention;
 mod snapshot_file;
 mod snapshots;
 mod stale_directory;

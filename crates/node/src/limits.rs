@@ -33,6 +33,10 @@ pub struct Limits {
 
     /// The minimum number of entries between two snapshots, unless `max_log_growth_bytes` is reached first. At least 1.
     pub snapshot_count: u64,
+    /// The size of the data from which on the leader accepts only deletions, in bytes; 0 for no quota.
+    pub quota_bytes: u64,
+    /// How much history the leader keeps when it compacts; `None` if it never does.
+    pub auto_compaction: Option<AutoCompaction>,
     /// How often an idle watch of etcd's API reports progress if its client has asked for that, in milliseconds.
     pub progress_notify_ms: u64,
 
@@ -115,6 +119,15 @@ pub struct Limits {
     pub clock_drift_percent: u64,
 }
 
+/// The history that automatic compaction keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AutoCompaction {
+    /// The revisions of this many milliseconds.
+    Periodic(u64),
+    /// This many revisions before the current one.
+    Revisions(u64),
+}
+
 impl Limits {
     /// The most comparisons and operations in a transaction, including nested ones. It bounds the time to validate,
     /// authorize and apply one.
@@ -136,6 +149,8 @@ impl Default for Limits {
             max_lease_ttl_ms: 9_000_000_000_000,
             max_segment_bytes: 64 * MIB as u64,
             snapshot_count: 100_000,
+            quota_bytes: 0,
+            auto_compaction: None,
             progress_notify_ms: 10_000,
             long_entry_keys: 5_000,
             max_leases: 200_000,
@@ -177,3 +192,6 @@ pub const MAX_PEER_MESSAGE_BYTES: usize = LARGEST_ENTRY_BYTES + MIB;
 pub const KIB: usize = 1 << 10;
 /// 2^20 bytes.
 pub const MIB: usize = 1 << 20;
+
+/// The lowest limit that can be set for the history. Watches read the history, so even one that keeps up needs some.
+pub const MIN_HISTORY_BYTES: u64 = MIB as u64;

@@ -58,6 +58,7 @@ use crate::peers::{HandshakeInfo, Peers};
 use crate::pending::Pending;
 use crate::reconfiguration::Reconfiguration;
 use crate::request::{ClientToken, Header, Status};
+use crate::retention::{self, Retention};
 use crate::snapshots::Snapshots;
 use crate::stale_directory::DiskWatermark;
 use crate::status::{is_pinned, member_status};
@@ -85,6 +86,7 @@ pub struct Node {
     lease_clock: LeaseClock,
     tombstone_expiry: TombstoneExpiry,
     history_eviction: HistoryEviction,
+    retention: Retention,
     operator_log: OperatorLog,
     comparison: Comparison,
     incidents: Incidents,
@@ -135,6 +137,7 @@ impl Node {
             lease_clock: LeaseClock::default(),
             tombstone_expiry: TombstoneExpiry::default(),
             history_eviction: HistoryEviction::default(),
+            retention: Retention::default(),
             operator_log: OperatorLog::new(&raft),
             wall_clock_ms: 0,
             config,
@@ -306,6 +309,7 @@ impl Node {
         effects.committed = self.applier.record_commit().or(effects.committed);
         self.expire_tombstones(effects);
         self.expire_history(effects);
+        self.apply_retention(effects);
         self.cache.tick();
         self.report_hashes(effects);
         self.operator_log.tick(view!(self));
@@ -453,6 +457,7 @@ impl Node {
             snapshot_size_bytes: self.snapshots.newest().map_or(0, |file| file.size_bytes),
             snapshots: self.snapshots.files().to_vec(),
             state_bytes: self.store().size_bytes(),
+            used_bytes: retention::data_bytes(self.store()) + self.store().history_status().size_bytes,
             incidents: self.incidents.clone(),
             pending_requests: self.pending.len() as u64,
             refused_messages: self.peers.refused_messages(),

@@ -215,6 +215,9 @@ pub enum RequestError {
         /// The names of the nodes whose disks are full, separated by commas.
         node: String,
     },
+    /// The data has reached the leader's space quota, or the write alone is larger.
+    #[error("not applied: the write exceeds the space quota: delete keys, or raise --quota-backend-bytes")]
+    QuotaExceeded,
     /// The members' states differ, and no majority agrees.
     #[error("not applied: {}: run `lograft doctor`", WriteBlocker::Corrupt)]
     Corrupt,
@@ -332,6 +335,8 @@ pub struct Status {
     pub snapshots: Vec<SnapshotInfo>,
     /// The size of the state, as a snapshot would have it.
     pub state_bytes: u64,
+    /// The size of the data and the history, as the space quota counts it.
+    pub used_bytes: u64,
     /// The corruption that the node has detected.
     pub incidents: Incidents,
     /// The number of requests waiting for a response.

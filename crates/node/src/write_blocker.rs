@@ -2,7 +2,7 @@
 //!
 //! The node's status, the health checks and `lograft doctor` report these conditions. [`RequestError::write_blocker`]
 //! maps every request error to a condition or to `None`. Its match is exhaustive, so a new error cannot be added
-//! without deciding how it is reported. Errors that depend on the client or the request, such as quotas and overload,
+//! without deciding how it is reported. Errors that depend on the client or the request, such as overload,
 //! map to `None`.
 //!
 //! `Node::write_blockers` detects the conditions within the node. The server adds `ShuttingDown` and `AuditLog`.
@@ -28,6 +28,9 @@ pub enum WriteBlocker {
         /// The names of the voters whose disks are full.
         nodes: String,
     },
+    /// The leader accepts only deletes, because the data has reached the space quota.
+    #[error("the data has reached the space quota")]
+    QuotaExceeded,
     /// A flush of the log has not finished within an election timeout.
     #[error("the disk is stalled: a log flush has not completed")]
     DiskStuck,
@@ -53,6 +56,7 @@ impl RequestError {
             Self::NoLeader { .. } => Some(WriteBlocker::NoLeader),
             Self::ShuttingDown => Some(WriteBlocker::ShuttingDown),
             Self::Corrupt => Some(WriteBlocker::Corrupt),
+            Self::QuotaExceeded => Some(WriteBlocker::QuotaExceeded),
             // The cause may also be `QuorumDiskFull`: the error does not distinguish a full local disk from full peers.
             Self::DiskFull { .. } => Some(WriteBlocker::DiskFull),
             // These errors depend on the load, the request or the timing, so they indicate no lasting condition. No

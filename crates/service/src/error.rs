@@ -207,6 +207,7 @@ impl From<RequestError> for Error {
             }
             RequestError::DiskFull { .. } => (Reason::DiskFull, Some(NotApplied)),
             RequestError::Corrupt => (Reason::Corrupt, Some(NotApplied)),
+            RequestError::QuotaExceeded => (Reason::QuotaExceeded, Some(NotApplied)),
             RequestError::NoLeader { .. } => (Reason::NoLeader, Some(NotApplied)),
             RequestError::NotLeader { .. } | RequestError::Replaced | RequestError::Refused(_) => {
                 (Reason::LeaderChanged, Some(NotApplied))

@@ -10,7 +10,7 @@ use lograft_kv::{
     ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
     Selection, Store, Usage,
 };
-use lograft_node::limits::MIB;
+use lograft_node::limits::MIN_HISTORY_BYTES;
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
@@ -21,9 +21,6 @@ use crate::authorizer::{Freshness, Permission};
 use crate::kv::PAIR_OVERHEAD_BYTES;
 use crate::offload::{past_cost_bytes, scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, validate};
-
-/// The lowest limit that can be set for the history. Watches read the history, so even one that keeps up needs some.
-pub const MIN_HISTORY_BYTES: u64 = MIB as u64;
 
 /// The overhead of a change or a diff in a response: two versions, the time, the user and JSON field names.
 const DIFF_OVERHEAD_BYTES: usize = 4 * PAIR_OVERHEAD_BYTES;
@@ -390,8 +387,15 @@ impl Service {
     /// Sets the limit of the history for the whole cluster, in bytes; 0 restores the default.
     ///
     /// # Errors
-    /// Fails if the limit is below [`MIN_HISTORY_BYTES`], or the write is denied or not committed in time.
+    /// Fails if the limit is below [`MIN_HISTORY_BYTES`], a quota sets it, or the write is denied or not committed in
+    /// time.
     pub async fn limit_history(&self, context: &RequestContext, limit_bytes: u64) -> Result<Header, Error> {
+        if self.limits().quota_bytes > 0 {
+            self.deny_unauthenticated(context)?;
+            return Err(Error::invalid(
+                "the history's limit follows from --quota-backend-bytes: change that flag, or compact the history",
+            ));
+        }
         if (1..MIN_HISTORY_BYTES).contains(&limit_bytes) {
             return Err(Error::invalid(format!(
                 "the history limit is {limit_bytes} bytes, the minimum is {MIN_HISTORY_BYTES} (1 MiB)"

@@ -69,7 +69,7 @@ pub use cluster::{Environment, Members, NodeStatus, PortStatus};
 pub use context::{MethodPolicy, RequestContext, RequestHead};
 pub use election::Candidate;
 pub use error::{Detail, Error, MAX_QUOTED_BYTES, WriteOutcome, quote};
-pub use history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, MIN_HISTORY_BYTES, Since};
+pub use history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, Since};
 pub use keep_alive::KeptAlive;
 pub use kv::{DeleteRange, RangeDeleted, WriteOptions};
 pub use lease::{LeaseInfo, LeaseStatus, Listed};

@@ -22,8 +22,8 @@ pub struct NodeSummary {
     pub applied_index: LogIndex,
     /// Whether the node is a learner.
     pub is_learner: bool,
-    /// The size of the state, as a snapshot would have it.
-    pub state_bytes: u64,
+    /// The size of the data and the history, as the space quota counts it.
+    pub used_bytes: u64,
     /// The reasons for which the node rejects writes.
     pub write_blockers: Vec<WriteBlocker>,
 }
@@ -47,7 +47,7 @@ impl Service {
     pub async fn summary(&self, context: &RequestContext) -> Result<NodeSummary, Error> {
         self.0.authorizer.authorize(context, Permission::Authenticated, Freshness::Local).await?;
         let Status {
-            header, leader, commit_index, applied_index, state_bytes, write_blockers, members, ..
+            header, leader, commit_index, applied_index, used_bytes, write_blockers, members, ..
         } = self.status_with_blockers().await?;
         Ok(NodeSummary {
             header,
@@ -55,7 +55,7 @@ impl Service {
             commit_index,
             applied_index,
             is_learner: members.iter().any(|member| member.id == header.node && member.learner),
-            state_bytes,
+            used_bytes,
             write_blockers,
         })
     }

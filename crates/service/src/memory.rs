@@ -21,7 +21,8 @@ pub(crate) fn warning(limit_bytes: u64, data: Usage, history_limit_bytes: u64) -
     (limit_bytes < needed_bytes).then(|| {
         format!(
             "the memory limit of the cgroup is {limit} MiB, but {data} MiB of data and up to {history} MiB of history \
-             need at least {needed} MiB: raise the limit, or keep less history with `lograft history keep`"
+             need at least {needed} MiB: raise the limit, or keep less history with `lograft history keep` or a lower \
+             --quota-backend-bytes"
         )
     })
 }

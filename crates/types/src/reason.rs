@@ -84,7 +84,7 @@ reasons! {
     LeaseExists = "LEASE_EXISTS",
     /// The lease has the maximum number of keys.
     LeaseFull = "LEASE_FULL",
-    /// The write would exceed a quota of one of the user's roles.
+    /// The write would exceed `--quota-backend-bytes`, or a quota of one of the user's roles.
     QuotaExceeded = "QUOTA_EXCEEDED",
 
     /// The role does not exist.

@@ -38,7 +38,7 @@ pub(crate) async fn member_list(
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
     let summary = call.service().summary(&call.context).await?;
     // etcdctl divides by the size.
-    let size = summary.state_bytes.max(1).cast_signed();
+    let size = summary.used_bytes.max(1).cast_signed();
     let error = |blocker: &WriteBlocker| match blocker {
         WriteBlocker::NoLeader => NO_LEADER.to_owned(),
         blocker => blocker.to_string(),
@@ -48,6 +48,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
         version: call.front_end.etcd_version.clone(),
         db_size: size,
         db_size_in_use: size,
+        db_size_quota: call.limits().quota_bytes.cast_signed(),
         leader: summary.leader.map_or(0, NodeId::get),
         raft_index: summary.commit_index.get(),
         raft_term: summary.header.term.get(),
@@ -58,7 +59,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     })
 }
 
-/// Reports NOSPACE while this node rejects writes for lack of disk space, and CORRUPT while the members' states differ
+/// Reports NOSPACE while this node rejects writes for lack of space, and CORRUPT while the members' states differ
 /// without a majority. Both alarms clear themselves.
 pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Failure> {
     let summary = call.service().summary(&call.context).await?;
@@ -85,7 +86,9 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
 
 const fn alarm_for(blocker: &WriteBlocker) -> Option<pb::AlarmType> {
     match blocker {
-        WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. } => Some(pb::AlarmType::Nospace),
+        WriteBlocker::DiskFull | WriteBlocker::QuorumDiskFull { .. } | WriteBlocker::QuotaExceeded => {
+            Some(pb::AlarmType::Nospace)
+        }
         WriteBlocker::Corrupt => Some(pb::AlarmType::Corrupt),
         WriteBlocker::NoLeader
         | WriteBlocker::ShuttingDown

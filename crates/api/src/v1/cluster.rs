@@ -229,6 +229,7 @@ fn write_blocker(blocker: &WriteBlocker) -> v1::WriteBlocker {
         WriteBlocker::DiskStuck => Reason::DiskStuck,
         WriteBlocker::CommitStalled => Reason::CommitStalled,
         WriteBlocker::Corrupt => Reason::Corrupt,
+        WriteBlocker::QuotaExceeded => Reason::QuotaExceeded,
         WriteBlocker::AuditLog { .. } => Reason::AuditLog,
     };
     v1::WriteBlocker { reason: reason.into(), message: blocker.to_string() }

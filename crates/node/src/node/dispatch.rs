@@ -20,6 +20,7 @@ use crate::feature_level::check_level;
 use crate::memberships::names;
 use crate::pending::{Kind, Operation, Origin, Read};
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
+use crate::retention::{exceeds_quota, is_quota_reached};
 use crate::write_blocker::WriteBlocker;
 
 /// The maximum number of ReadIndex rounds (leadership confirmations) in flight. No round completes until the leader has
@@ -158,6 +159,7 @@ impl Node {
             self.change_parked(effects);
             // During a handover, writes wait for the next leader.
             if self.raft.takes_proposals() && self.raise_revision(effects) {
+                self.refuse_over_quota(effects);
                 self.propose_parked(effects);
             }
             self.confirm_parked(effects);
@@ -196,6 +198,7 @@ impl Node {
             self.has_alarm().then_some(WriteBlocker::Corrupt),
             self.space_blocker().filter(|blocker| *blocker != WriteBlocker::DiskFull),
             self.credit.disk_full().then_some(WriteBlocker::DiskFull),
+            is_quota_reached(&self.config.limits, self.store()).then_some(WriteBlocker::QuotaExceeded),
             self.raft.is_stuck().then_some(WriteBlocker::DiskStuck),
             self.raft.leader().is_none().then_some(WriteBlocker::NoLeader),
         ];
@@ -216,6 +219,21 @@ impl Node {
         let full = self.raft.full_majority();
         (!full.is_empty())
             .then(|| WriteBlocker::QuorumDiskFull { nodes: names(self.memberships.latest(), &full) })
+    }
+
+    fn refuse_over_quota(&mut self, effects: &mut Effects) {
+        let limits = &self.config.limits;
+        if limits.quota_bytes == 0 {
+            return;
+        }
+        let is_reached = is_quota_reached(limits, self.store());
+        let refused = self.pending.parked(Kind::Write).filter(|(_, waiter)| {
+            let Operation::Write { payload, .. } = &waiter.operation else { return false };
+            exceeds_quota(limits, is_reached, payload)
+        });
+        for waiter in refused.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.fail(waiter, RequestError::QuotaExceeded, effects);
+        }
     }
 
     /// Proposes the queued writes as one batch, as many as fit in the log's available space.

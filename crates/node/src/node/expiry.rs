@@ -83,6 +83,22 @@ impl Node {
         }
     }
 
+    /// Called every tick: proposes to limit or compact the history, as the quota and automatic compaction require.
+    pub(super) fn apply_retention(&mut self, effects: &mut Effects) {
+        if self.raft.takes_changes()
+            && !self.has_alarm()
+            && !self.is_lagging()
+            && let Some(command) = self.retention.tick(
+                &self.config.limits,
+                self.applier.store(),
+                self.pending.now_ms(),
+                self.wall_clock_ms,
+            )
+        {
+            self.propose_own([command], effects);
+        }
+    }
+
     /// Called every tick: proposes to compact the tombstones that are past their retention period.
     pub(super) fn expire_tombstones(&mut self, effects: &mut Effects) {
         let (now_ms, age_ms) = (self.pending.now_ms(), self.config.limits.tombstone_retention_ms);

@@ -48,7 +48,11 @@ impl Environment for ServerEnvironment {
 /// Whether a leader that rejects its own clients' writes for `reason` also rejects writes forwarded by followers.
 const fn rejects_forwarded_writes(reason: Reason) -> bool {
     match reason {
-        Reason::DiskFull | Reason::QuorumDiskFull | Reason::CommitStalled | Reason::Corrupt => true,
+        Reason::DiskFull
+        | Reason::QuorumDiskFull
+        | Reason::CommitStalled
+        | Reason::Corrupt
+        | Reason::QuotaExceeded => true,
         // A leader still accepts forwarded writes in these cases. If its disk is stuck, the followers can commit
         // without it. If its audit log fails, only its own clients are affected, because each node audits its own. If
         // it is shutting down, it transfers leadership first.

@@ -85,6 +85,7 @@ fn as_failure(error: RequestError) -> ForwardFailure {
         RequestError::NotLeader { .. } => ForwardFailure::NotTaken,
         RequestError::DiskFull { .. }
         | RequestError::Corrupt
+        | RequestError::QuotaExceeded
         | RequestError::Replaced
         | RequestError::NotHandedOver(_)
         | RequestError::NotChanged(_) => ForwardFailure::Refused(error),

@@ -87,6 +87,7 @@ fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
         RequestError::Overloaded { .. } | RequestError::LeaderOverloaded(_) => Reason::Overloaded,
         RequestError::DiskFull { .. } => Reason::DiskFull,
         RequestError::Corrupt => Reason::Corrupt,
+        RequestError::QuotaExceeded => Reason::QuotaExceeded,
         RequestError::Replaced => Reason::Replaced,
         RequestError::NotChanged(reason) => return not_changed(reason.clone()),
         RequestError::NotHandedOver(reason) => {
@@ -147,6 +148,7 @@ fn forward_failure(error: &v1::ForwardError, leader: &str) -> ForwardFailure {
         Ok(Reason::NotLeader | Reason::ShuttingDown) => ForwardFailure::NotTaken,
         Ok(Reason::DiskFull) => ForwardFailure::Refused(RequestError::DiskFull { node: leader.to_owned() }),
         Ok(Reason::Corrupt) => ForwardFailure::Refused(RequestError::Corrupt),
+        Ok(Reason::QuotaExceeded) => ForwardFailure::Refused(RequestError::QuotaExceeded),
         Ok(Reason::Replaced) => ForwardFailure::Refused(RequestError::Replaced),
         Ok(Reason::NotHandedOver) => {
             ForwardFailure::Refused(RequestError::NotHandedOver(error.message.clone()))

@@ -1,0 +1,162 @@
+//! Applies the space quota and automatic compaction. The leader's settings decide, and reach the others as commands.
+//!
+//! Only the data can exceed the quota. The history gets what the data leaves, so it never blocks a write.
+
+use lograft_kv::{Command, KeyRange, Store, UserRef};
+use lograft_types::Revision;
+
+use crate::limits::{AutoCompaction, Limits, MIN_HISTORY_BYTES};
+
+/// What each key counts towards the quota, besides its name and value.
+const KEY_OVERHEAD_BYTES: u64 = 64;
+
+/// The history's limit follows the data in steps of this fraction of the quota.
+const QUOTA_STEPS: u64 = 32;
+
+/// The steps that data and history fill together, give or take one. etcd's standard alert fires at 95% of the quota.
+const FILLED_STEPS: u64 = 29;
+
+/// The shortest time between two changes of the history's limit.
+const LIMIT_INTERVAL_MS: u64 = 1000;
+
+/// The longest time between two periodic compactions, as in etcd.
+const MAX_PERIOD_MS: u64 = 3_600_000;
+
+/// The time between two compactions by revision, as in etcd.
+const REVISIONS_PERIOD_MS: u64 = 300_000;
+
+/// The size of the data, as the quota counts it.
+pub(crate) fn data_bytes(store: &Store) -> u64 {
+    let usage = store.usage(&KeyRange::default());
+    usage.bytes + usage.keys * KEY_OVERHEAD_BYTES
+}
+
+pub(crate) fn is_quota_reached(limits: &Limits, store: &Store) -> bool {
+    limits.quota_bytes > 0 && data_bytes(store) >= limits.quota_bytes
+}
+
+/// Whether the quota forbids an encoded command. The write that reaches the quota is accepted, so that refusals and the
+/// alarm begin together.
+pub(crate) fn exceeds_quota(limits: &Limits, is_reached: bool, payload: &[u8]) -> bool {
+    let exceeds = |bytes: usize| is_reached || (1..bytes as u64).contains(&limits.quota_bytes);
+    exceeds(payload.len())
+        && Command::decode(payload).is_ok_and(|command| {
+            exceeds(command.size_bytes())
+                && !command.only_deletes()
+                && !matches!(command.split_user().1, Command::Access(_))
+        })
+}
+
+/// When the leader next examines the history.
+#[derive(Debug, Default)]
+pub(crate) struct Retention {
+    limit_due_ms: u64,
+    compaction_due_ms: u64,
+}
+
+impl Retention {
+    /// Called every tick on the leader. Returns the command to propose, if one is due.
+    pub(crate) fn tick(
+        &mut self,
+        limits: &Limits,
+        store: &Store,
+        now_ms: u64,
+        wall_clock_ms: u64,
+    ) -> Option<Command> {
+        let command = self
+            .limit(limits.quota_bytes, store, now_ms)
+            .or_else(|| self.compaction(limits.auto_compaction?, store, now_ms, wall_clock_ms))?;
+        // Clients send these commands too, so the store accepts them only from an operator.
+        Some(match store.enabled_access().and_then(|access| access.operators().next()) {
+            Some((operator, _)) => Command::Authenticated(UserRef::User(operator.clone()), Box::new(command)),
+            None => command,
+        })
+    }
+
+    fn limit(&mut self, quota_bytes: u64, store: &Store, now_ms: u64) -> Option<Command> {
+        if quota_bytes == 0 || now_ms < self.limit_due_ms {
+            return None;
+        }
+        self.limit_due_ms = now_ms + LIMIT_INTERVAL_MS;
+        let (step_bytes, history) = (quota_bytes / QUOTA_STEPS, store.history_status());
+        let limit_bytes =
+            (FILLED_STEPS * step_bytes).saturating_sub(data_bytes(store)).max(MIN_HISTORY_BYTES);
+        (history.is_default_limit || history.limit_bytes.abs_diff(limit_bytes) > step_bytes)
+            .then_some(Command::LimitHistory { limit_bytes })
+    }
+
+    fn compaction(
+        &mut self,
+        kept: AutoCompaction,
+        store: &Store,
+        now_ms: u64,
+        wall_clock_ms: u64,
+    ) -> Option<Command> {
+        if now_ms < self.compaction_due_ms {
+            return None;
+        }
+        let (period_ms, revision) = match kept {
+            AutoCompaction::Periodic(kept_ms) => (
+                kept_ms.min(MAX_PERIOD_MS),
+                store.revision_before(wall_clock_ms.saturating_sub(kept_ms)).ok(),
+            ),
+            AutoCompaction::Revisions(kept) => {
+                (REVISIONS_PERIOD_MS, store.revision().get().checked_sub(kept).map(Revision::new))
+            }
+        };
+        self.compaction_due_ms = now_ms + period_ms;
+        let history = store.history_status();
+        let done = history.compacted.max(history.restored).max(Revision::EMPTY_STORE);
+        revision.filter(|revision| *revision > done).map(|revision| Command::Compact { revision })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_kv::with_time;
+
+    use super::*;
+
+    fn set(value_bytes: usize) -> Command {
+        Command::Set { key: "k".into(), value: vec![b'v'; value_bytes].into(), if_mod_revision: None }
+    }
+
+    fn apply(store: &mut Store, command: &Command, time_ms: u64) {
+        store.apply(store.applied().next(), &with_time(&command.encode(), time_ms)).unwrap();
+    }
+
+    #[test]
+    fn compaction_keeps_the_retention_in_both_modes() {
+        let mut store = Store::new();
+        (2..=10).for_each(|revision| apply(&mut store, &set(1), revision * 1000));
+        let compact = |revision| Some(Command::Compact { revision: Revision::new(revision) });
+        for (kept, period_ms, expected) in [
+            (AutoCompaction::Revisions(3), REVISIONS_PERIOD_MS, compact(7)),
+            (AutoCompaction::Revisions(30), REVISIONS_PERIOD_MS, None),
+            (AutoCompaction::Periodic(4500), 4500, compact(5)),
+            (AutoCompaction::Periodic(9000), 9000, None),
+        ] {
+            let (limits, mut retention) =
+                (Limits { auto_compaction: Some(kept), ..Limits::default() }, Retention::default());
+            let ticks =
+                [0, period_ms - 1, period_ms].map(|now_ms| retention.tick(&limits, &store, now_ms, 10_000));
+            assert_eq!(ticks, [expected.clone(), None, expected], "{kept:?}");
+        }
+    }
+
+    #[test]
+    fn the_history_gets_what_the_data_leaves_of_the_quota() {
+        let (limits, mut store) = (Limits { quota_bytes: 8 << 20, ..Limits::default() }, Store::new());
+        let tick = |store: &Store| Retention::default().tick(&limits, store, 0, 0);
+        for value_bytes in [1, 4 << 20, 1] {
+            apply(&mut store, &set(value_bytes), 1);
+            let limit = tick(&store).unwrap();
+            apply(&mut store, &limit, 1);
+            assert_eq!(
+                100 * (data_bytes(&store) + store.history_status().limit_bytes) / limits.quota_bytes,
+                90
+            );
+            assert_eq!(tick(&store), None);
+        }
+    }
+}
