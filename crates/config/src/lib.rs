@@ -37,6 +37,7 @@ mod size;
 
 #[cfg(test)]
 mod tests;
+mod tls_policy;
 
 pub use duration::parse_duration;
 pub use error::ConfigError;
@@ -47,3 +48,4 @@ pub use render::render;
 pub use server::{LogFormat, LogLevel, PortTls, ServerConfig, Timings};
 pub use settings::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
 pub use size::parse_size;
+pub use tls_policy::TlsPolicy;

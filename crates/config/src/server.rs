@@ -13,6 +13,7 @@ use super::error::ConfigError;
 use super::layers::Layers;
 use super::limits;
 use super::settings::SETTINGS;
+use super::tls_policy::TlsPolicy;
 use lograft_types::{check_name, parse_advertised_url};
 
 /// The validated settings that a node starts with.
@@ -87,6 +88,8 @@ pub struct PortTls {
     pub key: PathBuf,
     /// The CAs for verifying client certificates. `None` means that no client certificate is required.
     pub trusted_ca: Option<PathBuf>,
+    /// The allowed versions, cipher suites and names.
+    pub policy: TlsPolicy,
 }
 
 impl PortTls {
@@ -341,6 +344,7 @@ fn client_tls<'a>(
 ) -> Result<Option<PortTls>, ConfigError> {
     let trusted_ca = file(layers, "trusted-ca-file");
     let requires_client_cert = layers.is_on("client-cert-auth")?;
+    let policy = TlsPolicy::for_clients(layers)?;
     let uses_tls = listen.any(HttpUrl::is_tls);
     let wrong = match (file(layers, "cert-file"), file(layers, "key-file")) {
         (Some(_), Some(_)) if !uses_tls => {
@@ -350,7 +354,7 @@ fn client_tls<'a>(
         (Some(_), Some(_)) if requires_client_cert && trusted_ca.is_none() => {
             "--client-cert-auth needs --trusted-ca-file: the CAs that verify client certificates"
         }
-        (Some(cert), Some(key)) => return Ok(Some(PortTls { cert, key, trusted_ca })),
+        (Some(cert), Some(key)) => return Ok(Some(PortTls { cert, key, trusted_ca, policy })),
         (None, None) if uses_tls => {
             "a URL in --listen-client-urls or --listen-metrics-urls is https://, and TLS needs a certificate: give --cert-file and --key-file"
         }
@@ -371,8 +375,9 @@ fn peer_tls<'a>(
 ) -> Result<Option<PortTls>, ConfigError> {
     let needed = urls.any(HttpUrl::is_tls) || layers.is_on("peer-client-cert-auth")?;
     let files = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"].map(|name| file(layers, name));
+    let policy = TlsPolicy::for_peers(layers)?;
     match files {
-        [Some(cert), Some(key), trusted_ca @ Some(_)] => Ok(Some(PortTls { cert, key, trusted_ca })),
+        [Some(cert), Some(key), trusted_ca @ Some(_)] => Ok(Some(PortTls { cert, key, trusted_ca, policy })),
         [None, None, None] if !needed => Ok(None),
         _ => Err(ConfigError::Contradiction(
             "TLS between nodes (https://) needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file: give all \

@@ -46,6 +46,7 @@ const NODE: &str = "Node";
 const CLUSTER: &str = "Cluster bootstrap (with an existing data directory, only the URLs are used)";
 const TLS: &str = "TLS for clients (--listen-client-urls https://…)";
 const PEER_TLS: &str = "TLS between nodes (https:// in --listen-peer-urls and --initial-cluster)";
+const ALL_TLS: &str = "TLS on all ports";
 const TIMING: &str = "Timing";
 const LOGGING: &str = "Logging";
 const LIMITS: &str = "Limits";
@@ -190,6 +191,14 @@ pub const SETTINGS: &[Setting] = &[
         help: "Require client certificates. Needs --trusted-ca-file, which makes them required even without this flag",
     },
     Setting {
+        group: TLS,
+        name: "client-cert-allowed-hostname",
+        value_name: "HOSTS",
+        kind: Kind::List,
+        default: None,
+        help: "Accept only client certificates that are valid for one of these host names or addresses",
+    },
+    Setting {
         group: PEER_TLS,
         name: "peer-cert-file",
         value_name: "FILE",
@@ -220,6 +229,46 @@ pub const SETTINGS: &[Setting] = &[
         kind: Kind::Switch,
         default: None,
         help: "Require peer certificates; always on when peers use TLS",
+    },
+    Setting {
+        group: PEER_TLS,
+        name: "peer-cert-allowed-cn",
+        value_name: "NAMES",
+        kind: Kind::List,
+        default: None,
+        help: "Accept only peer certificates with one of these common names",
+    },
+    Setting {
+        group: PEER_TLS,
+        name: "peer-cert-allowed-hostname",
+        value_name: "HOSTS",
+        kind: Kind::List,
+        default: None,
+        help: "Accept only peer certificates that are valid for one of these host names or addresses",
+    },
+    Setting {
+        group: ALL_TLS,
+        name: "tls-min-version",
+        value_name: "VERSION",
+        kind: Kind::Text,
+        default: Some("TLS1.2"),
+        help: "Oldest accepted version: TLS1.2 or TLS1.3",
+    },
+    Setting {
+        group: ALL_TLS,
+        name: "tls-max-version",
+        value_name: "VERSION",
+        kind: Kind::Text,
+        default: Some("TLS1.3"),
+        help: "Newest accepted version: TLS1.2 or TLS1.3",
+    },
+    Setting {
+        group: ALL_TLS,
+        name: "cipher-suites",
+        value_name: "SUITES",
+        kind: Kind::List,
+        default: None,
+        help: "Allowed cipher suites of TLS 1.2, by their IANA names. Only those with ECDHE and either GCM or ChaCha20 are ever offered [default: all of those]",
     },
     Setting {
         group: TIMING,

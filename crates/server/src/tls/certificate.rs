@@ -1,8 +1,10 @@
 //! Parses X.509 certificates, and checks which member they identify.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use lograft_config::TlsPolicy;
 use lograft_types::ClusterId;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate};
@@ -18,7 +20,7 @@ const MEMBER_SCHEME: &str = "lograft://";
 /// The parsed fields of an X.509 certificate. Parsing does not verify its signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Certificate {
-    common_name: Option<String>,
+    pub(super) common_name: Option<String>,
     /// The subject's distinguished name.
     pub(super) subject: String,
     /// The SubjectPublicKeyInfo, in DER.
@@ -29,6 +31,8 @@ pub(crate) struct Certificate {
     serial: String,
     /// The DNS names and URIs among the subject alternative names.
     names: Vec<String>,
+    /// The IP addresses among the subject alternative names.
+    addresses: Vec<IpAddr>,
     /// Whether the extended key usage allows serverAuth, which a node's certificate needs.
     pub(super) has_server_auth: bool,
     /// Whether the extended key usage allows clientAuth, which a peer certificate needs.
@@ -49,6 +53,13 @@ impl Certificate {
         let common_name = read.subject().iter_common_name().find_map(|name| name.as_str().ok());
         let alternatives = read.subject_alternative_name().map_err(|error| unreadable(&error))?;
         let alternatives = alternatives.iter().flat_map(|extension| &extension.value.general_names);
+        let addresses = alternatives.clone().filter_map(|name| match *name {
+            GeneralName::IPAddress(&[a, b, c, d]) => Some(IpAddr::from([a, b, c, d])),
+            GeneralName::IPAddress(bytes) => {
+                Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical())
+            }
+            _ => None,
+        });
         let names = alternatives.filter_map(|name| match name {
             GeneralName::DNSName(name) | GeneralName::URI(name) => Some((*name).to_owned()),
             _ => None,
@@ -63,6 +74,7 @@ impl Certificate {
             issuer: read.issuer().to_string(),
             serial: read.raw_serial_as_string(),
             names: names.collect(),
+            addresses: addresses.collect(),
             has_server_auth: usage.as_ref().is_none_or(|usage| usage.value.server_auth || usage.value.any),
             has_client_auth: usage.is_none_or(|usage| usage.value.client_auth),
             is_ca: read.is_ca(),
@@ -87,6 +99,32 @@ impl Certificate {
     /// A unique id for the certificate: its serial number and its issuer.
     pub(crate) fn id(&self) -> String {
         format!("{} of {}", self.serial, self.issuer)
+    }
+
+    /// Whether the certificate is valid for a host name or an IP address. A wildcard matches one label (RFC 9525, §6.3).
+    pub(super) fn is_valid_for(&self, host: &str) -> bool {
+        if let Ok(address) = host.parse::<IpAddr>() {
+            return self.addresses.contains(&address.to_canonical());
+        }
+        let host = host.trim_end_matches('.');
+        self.names.iter().any(|name| match name.strip_prefix("*.").zip(host.split_once('.')) {
+            Some((domain, (_, parent))) => domain.eq_ignore_ascii_case(parent),
+            None => name.eq_ignore_ascii_case(host),
+        })
+    }
+
+    /// Checks that the certificate has the names that `policy` requires.
+    pub(super) fn check_allowed(&self, policy: &TlsPolicy) -> Result<(), String> {
+        let TlsPolicy { allowed_common_names: names, allowed_hosts: hosts, .. } = policy;
+        if !names.is_empty() && self.common_name.as_ref().is_none_or(|name| !names.contains(name)) {
+            return Err(format!("the certificate of {self} has none of the allowed common names {names:?}"));
+        }
+        if !hosts.is_empty() && !hosts.iter().any(|host| self.is_valid_for(host)) {
+            return Err(format!(
+                "the certificate of {self} is valid for none of the allowed hosts {hosts:?}"
+            ));
+        }
+        Ok(())
     }
 
     /// Whether the certificate identifies `member`: it allows serverAuth, and has the URI `lograft://CLUSTER/NAME` or,

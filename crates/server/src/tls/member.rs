@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lograft_config::TlsPolicy;
 use lograft_net::tls;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
@@ -16,12 +17,10 @@ pub(super) fn client(
     ca_roots: Arc<RootCertStore>,
     cert: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
+    policy: &TlsPolicy,
 ) -> Result<ClientConfig, Error> {
-    let provider = tls::provider();
-    let verifier = Arc::new(CaVerifier { ca_roots, provider: Arc::clone(&provider) });
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config
-        .expect("the crypto provider should support the default TLS versions")
+    let verifier = Arc::new(CaVerifier { ca_roots, provider: tls::provider() });
+    let config = super::with_policy(ClientConfig::builder_with_provider, policy)
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let mut config = config.with_client_auth_cert(cert, key)?;

@@ -35,9 +35,12 @@ use ring::digest;
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio_rustls::rustls::{
+    ClientConfig, ConfigBuilder, ConfigSide, RootCertStore, ServerConfig, WantsVerifier, WantsVersions,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tracing::{info, warn};
 
@@ -47,7 +50,7 @@ pub(crate) use verify::Verifier;
 use certificate::date;
 
 use lograft_actor::tasks::blocking;
-use lograft_config::PortTls;
+use lograft_config::{PortTls, TlsPolicy};
 use lograft_net::Stream;
 
 /// How often the TLS files are checked for changes.
@@ -187,7 +190,11 @@ impl Tls {
             .await
             .map_err(tls::explain_io_error)?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let shown = PeerCertificate::read(chain, loaded.ca_roots.clone()).map_err(io::Error::other)?;
+        let mut shown = PeerCertificate::read(chain, loaded.ca_roots.clone()).map_err(io::Error::other)?;
+        if let Some(PeerCertificate { certificate, .. }) = &mut shown {
+            certificate.check_allowed(&self.files.policy).map_err(io::Error::other)?;
+            Arc::make_mut(certificate).common_name.take_if(|_| !self.files.policy.names_users);
+        }
         Ok(AcceptedStream::Tls(Box::new(stream), shown))
     }
 
@@ -246,6 +253,7 @@ impl Tls {
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let shown = Certificate::read(shown.expect("a verified peer must have a certificate"))
             .map_err(io::Error::other)?;
+        shown.check_allowed(&self.files.policy).map_err(io::Error::other)?;
         if !shown.identifies(member, cluster) {
             return Err(io::Error::other(format!(
                 "the peer's certificate is for {shown}, not for {member}{}",
@@ -441,8 +449,7 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
     let parsed = parse(&files.cert, &cert)?;
     let (ca_roots, cas) = files.trusted_ca.as_deref().map(|file| load_cas(file, &cert)).transpose()?.unzip();
 
-    let server = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
-    let server = server.expect("the crypto provider should support the default TLS versions");
+    let server = with_policy(ServerConfig::builder_with_provider, &files.policy);
     let server = match &ca_roots {
         Some(ca_roots) => {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(ca_roots), tls::provider());
@@ -454,7 +461,7 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    let client = ca_roots.clone().map(|ca_roots| member::client(ca_roots, cert.clone(), key));
+    let client = ca_roots.clone().map(|ca_roots| member::client(ca_roots, cert.clone(), key, &files.policy));
     Ok(Credentials {
         ca_roots,
         server: Arc::new(server),
@@ -464,6 +471,20 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
         parsed,
         is_key_public: std::fs::metadata(&files.key).is_ok_and(|key| key.mode() & READABLE_BY_OTHERS != 0),
     })
+}
+
+/// Starts a configuration with the versions and cipher suites that `policy` allows.
+fn with_policy<Side: ConfigSide>(
+    builder: fn(Arc<CryptoProvider>) -> ConfigBuilder<Side, WantsVersions>,
+    policy: &TlsPolicy,
+) -> ConfigBuilder<Side, WantsVerifier> {
+    let mut provider = Arc::unwrap_or_clone(tls::provider());
+    provider.cipher_suites.retain(|suite| match suite.tls13() {
+        Some(_) => policy.allows_tls13,
+        None => suite.suite().as_str().is_some_and(|name| policy.tls12_suites.contains(&name)),
+    });
+    let versions: Vec<_> = provider.cipher_suites.iter().map(|suite| suite.version()).collect();
+    builder(Arc::new(provider)).with_protocol_versions(&versions).expect("a policy must allow a cipher suite")
 }
 
 /// Reads a CA file. Returns the root store for verification, and the parsed CAs, ordered as in [`Credentials::cas`].

@@ -44,7 +44,7 @@ impl Ca {
 
     fn port_files(&self, name: &str, trusted: Option<&Self>) -> PortTls {
         let Pair { cert, key } = Pair::at(self.dir.path(), name);
-        PortTls { cert, key, trusted_ca: trusted.map(Self::cert) }
+        PortTls { cert, key, trusted_ca: trusted.map(Self::cert), policy: TlsPolicy::default() }
     }
 
     /// The TLS files of a client that trusts this CA.

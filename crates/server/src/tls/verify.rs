@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use lograft_net::tls::{self, EXPIRED};
 use lograft_types::ClusterId;
-use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{Error, RootCertStore};
 
@@ -142,7 +142,7 @@ impl Verifier {
                 }
             }
             Self::Clients { hosts, .. } => {
-                for host in hosts.iter().filter(|host| !is_valid_for(&credentials.chain[0], host)) {
+                for host in hosts.iter().filter(|host| !own.is_valid_for(host)) {
                     let defect = format!("the certificate is not valid for the advertised host {host}");
                     defects.insert(Check::Name(host.clone()), defect);
                 }
@@ -150,13 +150,6 @@ impl Verifier {
         }
         defects
     }
-}
-
-fn is_valid_for(leaf: &CertificateDer<'_>, host: &str) -> bool {
-    let (Ok(leaf), Ok(host)) = (ParsedCertificate::try_from(leaf), ServerName::try_from(host)) else {
-        return false;
-    };
-    verify_server_name(&leaf, &host).is_ok()
 }
 
 /// Verifies a server's certificate chain, without checking its host names.

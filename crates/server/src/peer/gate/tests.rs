@@ -118,8 +118,16 @@ fn tls(dir: &Path, name: &str) -> Arc<Tls> {
     let Pair { cert, key } = Pair::at(dir, name);
     let verifier = Verifier::Peers { member: name.to_owned(), cluster: Default::default() };
     Arc::new(
-        Tls::open(PortTls { cert, key, trusted_ca: Some(CertificateAuthority::files(dir).cert) }, verifier)
-            .unwrap(),
+        Tls::open(
+            PortTls {
+                cert,
+                key,
+                trusted_ca: Some(CertificateAuthority::files(dir).cert),
+                policy: Default::default(),
+            },
+            verifier,
+        )
+        .unwrap(),
     )
 }
 

@@ -1,0 +1,99 @@
+//! The settings that narrow what a TLS port accepts.
+
+use super::error::ConfigError;
+use super::layers::Layers;
+use super::server::one_of;
+
+/// The cipher suites of TLS 1.2 that a node offers, by their IANA names.
+const TLS12_SUITES: [&str; 6] = [
+    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
+];
+
+/// Parts of the names that lists written for etcd also have: weak suites, which are never offered, and those of TLS 1.3,
+/// which always are.
+const OTHER_SUITES: [&str; 5] = ["TLS_RSA_WITH_", "_CBC_SHA", "_RC4_128_SHA", "TLS_AES_", "TLS_CHACHA20_"];
+
+/// What a TLS port accepts. At least one version of TLS is allowed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsPolicy {
+    /// The IANA names of the allowed cipher suites of TLS 1.2; empty if that version is not allowed.
+    pub tls12_suites: Vec<&'static str>,
+    /// Whether TLS 1.3 is allowed.
+    pub allows_tls13: bool,
+    /// Unless empty, the other side's certificate must have one of these common names.
+    pub allowed_common_names: Vec<String>,
+    /// Unless empty, the other side's certificate must be valid for one of these hosts.
+    pub allowed_hosts: Vec<String>,
+    /// Whether the common name of a client's certificate authenticates a user.
+    pub names_users: bool,
+}
+
+impl Default for TlsPolicy {
+    fn default() -> Self {
+        Self {
+            tls12_suites: TLS12_SUITES.into(),
+            allows_tls13: true,
+            allowed_common_names: Vec::new(),
+            allowed_hosts: Vec::new(),
+            names_users: true,
+        }
+    }
+}
+
+impl TlsPolicy {
+    pub(super) fn for_clients(layers: &Layers) -> Result<Self, ConfigError> {
+        Ok(Self {
+            allowed_hosts: allowed(layers, "client-cert-allowed-hostname", "trusted-ca-file")?,
+            ..Self::read(layers)?
+        })
+    }
+
+    pub(super) fn for_peers(layers: &Layers) -> Result<Self, ConfigError> {
+        Ok(Self {
+            allowed_common_names: allowed(layers, "peer-cert-allowed-cn", "peer-trusted-ca-file")?,
+            allowed_hosts: allowed(layers, "peer-cert-allowed-hostname", "peer-trusted-ca-file")?,
+            ..Self::read(layers)?
+        })
+    }
+
+    fn read(layers: &Layers) -> Result<Self, ConfigError> {
+        let is_tls13 = |name| one_of(layers, name, &[("TLS1.2", false), ("TLS1.3", true)]);
+        let (requires_tls13, allows_tls13) = (is_tls13("tls-min-version")?, is_tls13("tls-max-version")?);
+        // Go also knows the ChaCha20 suites without their hash.
+        let complete = |name: String| if name.ends_with("POLY1305") { name + "_SHA256" } else { name };
+        let listed: Vec<_> = list(layers, "cipher-suites").into_iter().map(complete).collect();
+        let is_known =
+            |name: &str| TLS12_SUITES.contains(&name) || OTHER_SUITES.iter().any(|part| name.contains(part));
+        if let Some(name) = listed.iter().find(|name| !is_known(name)) {
+            return Err(layers
+                .invalid("cipher-suites", format!("{name:?} is not one of {}", TLS12_SUITES.join(", "))));
+        }
+        let mut policy = Self { allows_tls13, ..Self::default() };
+        policy.tls12_suites.retain(|suite| {
+            !requires_tls13 && (listed.is_empty() || listed.iter().any(|name| name == suite))
+        });
+        if policy.tls12_suites.is_empty() && !allows_tls13 {
+            let message = "--tls-min-version or --cipher-suites leaves no supported cipher suite of TLS 1.2";
+            return Err(layers.invalid("tls-max-version", message));
+        }
+        Ok(policy)
+    }
+}
+
+/// Reads a list of allowed names, which would have no effect without the setting `ca`.
+fn allowed(layers: &Layers, name: &'static str, ca: &str) -> Result<Vec<String>, ConfigError> {
+    let names = list(layers, name);
+    if !names.is_empty() && layers.given(ca).is_none() {
+        return Err(layers.invalid(name, format!("certificates are checked only with https:// and --{ca}")));
+    }
+    Ok(names)
+}
+
+fn list(layers: &Layers, name: &str) -> Vec<String> {
+    layers.text(name).split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+}
