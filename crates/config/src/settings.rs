@@ -204,7 +204,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "FILE",
         kind: Kind::Text,
         default: None,
-        help: "Peer certificate chain (PEM); one of its names must equal --name. The TLS files can be replaced without a restart",
+        help: "Peer certificate chain (PEM); it must be valid for --name, or for the host of the peer URL. The TLS files can be replaced without a restart",
     },
     Setting {
         group: PEER_TLS,

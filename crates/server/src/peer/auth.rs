@@ -15,7 +15,7 @@
 //! An attacker can force a minority response by keeping the other members from accepting new connections. The fallback
 //! is therefore disabled if a read barrier over the existing links confirms that this node is up to date.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,9 +52,9 @@ pub(super) const UNNAMED: NodeId = NodeId::new(0);
 struct MemberSurvey {
     /// The members in this node's configuration when the survey started.
     asked: Arc<[Member]>,
-    /// The member names from those reported configurations that are at least as recent as this node's. If a read
+    /// The names and peer URLs from those configurations that are at least as recent as this node's. If a read
     /// barrier confirmed that this node is up to date, the names from its own configuration.
-    names: BTreeSet<String>,
+    names: BTreeMap<String, Vec<String>>,
     /// Whether a name that is missing from the list is certainly not a member. That holds if this node and the members
     /// that responded form a majority of
     /// the voters, or if a read barrier confirmed that this node's configuration is up to date.
@@ -67,6 +67,7 @@ struct MemberSurvey {
 #[derive(Debug)]
 pub(crate) struct Listed {
     pub(crate) name: String,
+    pub(crate) peer_urls: Vec<String>,
     /// The index of a configuration known to include the member. If this node's configuration is at least that recent
     /// and does not include the member, the member was removed.
     pub(crate) member_at: Option<LogIndex>,
@@ -108,10 +109,12 @@ impl Registry {
             survey = self.survey.since(Instant::now(), self.ask(actor)).await;
         }
         let cluster = actor.identity().cluster;
-        let is_named = |name: &String| certificate.identifies(name, Some(cluster));
+        let is_named =
+            |(name, urls): (&String, &Vec<String>)| certificate.identifies(name, urls, Some(cluster));
         let mut listed =
             self.listed.iter().filter(|listed| listed.member_at.is_none_or(|at| survey.own_index < at));
-        let may_be_new = certificate.is_bound_to(cluster) || listed.any(|listed| is_named(&listed.name));
+        let may_be_new = certificate.is_bound_to(cluster)
+            || listed.any(|listed| is_named((&listed.name, &listed.peer_urls)));
         survey.names.iter().any(is_named) || (!survey.is_majority && may_be_new)
     }
 
@@ -132,7 +135,12 @@ impl Registry {
             let reported = join_all(asked.iter().cloned().map(ask));
             let (reported, confirmed) = future::join(reported, OptionFuture::from(barrier)).await;
             if matches!(confirmed, Some(Ok(_))) {
-                let names = actor.members().await.iter().map(|member| member.name.clone()).collect();
+                let names = actor
+                    .members()
+                    .await
+                    .iter()
+                    .map(|member| (member.name.clone(), member.peer_urls.clone()))
+                    .collect();
                 return Arc::new(MemberSurvey { asked, names, is_majority: true, own_index: LogIndex::ZERO });
             }
             let reported: Vec<_> = reported.into_iter().flatten().collect();
@@ -147,9 +155,9 @@ impl Registry {
 
 /// Returns the member names in configurations at or after `index`. Older configurations are ignored, because they may
 /// list removed members.
-fn names_since(index: LogIndex, reported: Vec<(NodeId, Membership)>) -> BTreeSet<String> {
+fn names_since(index: LogIndex, reported: Vec<(NodeId, Membership)>) -> BTreeMap<String, Vec<String>> {
     let newer = reported.into_iter().filter(|(_, reported)| reported.index >= index);
-    newer.flat_map(|(_, reported)| reported.members).map(|member| member.name).collect()
+    newer.flat_map(|(_, reported)| reported.members).map(|member| (member.name, member.peer_urls)).collect()
 }
 
 /// Whether this node and the members that reported their configurations form a majority of the voters. Learners do not
@@ -208,7 +216,7 @@ impl PeerAuth {
         }
         let member = members.iter().find(|member| member.id == from);
         if let Some(member) = member {
-            self.check_name(&member.name)?;
+            self.check_name(&member.name, &member.peer_urls)?;
         } else if !self.names_one_of(&members) {
             let was_removed = self.cached.as_ref().is_some_and(|before| self.names_one_of(&before.among));
             if was_removed || !self.is_unknown_member(certificate).await {
@@ -240,7 +248,9 @@ impl PeerAuth {
 
     /// Whether the certificate belongs to one of `members`.
     fn names_one_of(&self, members: &[Member]) -> bool {
-        members.iter().any(|member| self.may_be(&member.name, self.actor.identity().cluster))
+        members
+            .iter()
+            .any(|member| self.may_be(&member.name, &member.peer_urls, self.actor.identity().cluster))
     }
 
     /// Whether the certificate belongs to a member that is not yet in this node's configuration.
@@ -252,19 +262,20 @@ impl PeerAuth {
     }
 
     /// Whether the sender's certificate is valid for `member` of `cluster`. Always true without TLS.
-    pub(super) fn may_be(&self, member: &str, cluster: ClusterId) -> bool {
-        self.certificate.as_ref().is_none_or(|certificate| certificate.identifies(member, Some(cluster)))
+    pub(super) fn may_be(&self, member: &str, peer_urls: &[String], cluster: ClusterId) -> bool {
+        self.certificate
+            .as_ref()
+            .is_none_or(|certificate| certificate.identifies(member, peer_urls, Some(cluster)))
     }
 
     /// Checks that a message is from the node of this name.
     ///
     /// # Errors
-    /// [`Refusal::OtherCertificate`] if the certificate is not valid for `name`.
-    pub(super) fn check_name(&self, name: &str) -> Result<(), Refusal> {
-        let cluster = Some(self.actor.identity().cluster);
-        let is_match =
-            self.certificate.as_ref().is_none_or(|certificate| certificate.identifies(name, cluster));
-        is_match.then_some(()).ok_or_else(|| self.refusal(name))
+    /// [`Refusal::OtherCertificate`] if the certificate is valid for neither `name` nor one of `peer_urls`.
+    pub(super) fn check_name(&self, name: &str, peer_urls: &[String]) -> Result<(), Refusal> {
+        self.may_be(name, peer_urls, self.actor.identity().cluster)
+            .then_some(())
+            .ok_or_else(|| self.refusal(name))
     }
 
     fn unknown_peer_refusal(&self) -> Refusal {
@@ -319,10 +330,10 @@ mod tests {
     #[test]
     fn a_peer_certificate_authenticates_one_member_and_a_client_certificate_none() {
         let member = auth(dns("n2"), ExtendedKeyUsagePurpose::ServerAuth);
-        assert!(member.check_name("n2").is_ok());
-        assert!(member.check_name("n3").is_err());
+        assert!(member.check_name("n2", &[]).is_ok());
+        assert!(member.check_name("n3", &[]).is_err());
         let client = auth(dns("n2"), ExtendedKeyUsagePurpose::ClientAuth);
-        assert!(client.check_name("n2").is_err());
+        assert!(client.check_name("n2", &[]).is_err());
     }
 
     #[tokio::test]
@@ -347,7 +358,11 @@ mod tests {
         for (name, speaks) in [("n3", false), ("n4", true), ("n5", true), ("web1", false)] {
             let mut auth = auth(dns(name), ExtendedKeyUsagePurpose::ServerAuth);
             let listed = listed
-                .map(|(name, at)| Listed { name: name.to_owned(), member_at: at.map(LogIndex::new) })
+                .map(|(name, at)| Listed {
+                    name: name.to_owned(),
+                    peer_urls: Vec::new(),
+                    member_at: at.map(LogIndex::new),
+                })
                 .into();
             let registry = Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, listed);
             auth.registry = Some(Arc::new(registry));
@@ -367,7 +382,7 @@ mod tests {
                 Dialer::default(),
                 "n1".to_owned(),
                 INCARNATION,
-                vec![Listed { name: "n4".to_owned(), member_at: None }],
+                vec![Listed { name: "n4".to_owned(), peer_urls: Vec::new(), member_at: None }],
             );
             auth.registry = Some(Arc::new(registry.with_node(node)));
             assert_eq!(auth.check(NodeId::new(77)).await.is_err(), is_current);
@@ -441,7 +456,7 @@ mod tests {
             (NodeId::new(2), Membership { index: LogIndex::new(index), ..Membership::first(&members) })
         };
         let names = names_since(LogIndex::new(7), vec![reported(3, "removed"), reported(9, "new")]);
-        assert_eq!(names, ["new".to_owned()].into());
+        assert_eq!(Vec::from_iter(names.keys()), ["new"]);
     }
 
     #[test]

@@ -56,8 +56,8 @@ impl Dialer {
     }
 
     /// Whether this node's certificate is valid for `member` of `cluster`. Always true without TLS.
-    pub(super) fn may_be(&self, member: &str, cluster: ClusterId) -> bool {
-        self.tls.as_ref().is_none_or(|tls| tls.identifies(member, cluster))
+    pub(super) fn may_be(&self, member: &str, url: &str, cluster: ClusterId) -> bool {
+        self.tls.as_ref().is_none_or(|tls| tls.identifies(member, url, cluster))
     }
 
     /// Overrides the age at which links reconnect.
@@ -137,16 +137,26 @@ impl Dialer {
             return Err(io::Error::other(why));
         }
         let target = self.resolver.resolve(&authority).await?;
-        target.connect(TCP_TIMEOUT, |stream| self.handshake(stream, &member, is_tls).boxed()).await
+        target
+            .connect(TCP_TIMEOUT, |stream| self.handshake(stream, &member, &authority, is_tls).boxed())
+            .await
     }
 
-    async fn handshake(&self, stream: Stream, member: &str, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
+    async fn handshake(
+        &self,
+        stream: Stream,
+        member: &str,
+        authority: &str,
+        is_tls: bool,
+    ) -> io::Result<Box<dyn Duplex>> {
         let Some(tls) = self.tls.as_ref().filter(|_| is_tls) else {
             let timed_out =
                 |_| io::Error::other(format!("connected, but no response within {PREFACE_TIMEOUT:?}"));
             return timeout(PREFACE_TIMEOUT, preface::exchange(stream)).await.map_err(timed_out)?;
         };
-        match timeout(TLS_TIMEOUT, tls.connect(stream, member, self.cluster)).await {
+        match timeout(TLS_TIMEOUT, tls.connect(stream, member, &format!("https://{authority}"), self.cluster))
+            .await
+        {
             Ok(stream) => Ok(Box::new(stream?)),
             Err(_) => Err(io::Error::other(format!("TLS handshake timed out after {TLS_TIMEOUT:?}"))),
         }

@@ -86,6 +86,8 @@ const NOT_RESTORED: &str =
 pub struct JoiningNode {
     /// The node's member name.
     pub name: String,
+    /// The node's peer URL.
+    pub url: String,
     /// The unique id of the node's data directory.
     pub incarnation: u64,
     /// The highest feature level (cluster version) that the node supports. 0 turns the join request into a probe: the
@@ -290,7 +292,7 @@ impl JoiningNode {
     /// member, or the answer is inconclusive.
     pub async fn ask_caller(&self, caller: Caller) -> Option<Result<JoinResult, JoinRefusal>> {
         let Caller { name: member, cluster, peer_urls, wants } = caller;
-        if !self.dialer.may_be(&self.name, cluster) {
+        if !self.dialer.may_be(&self.name, &self.url, cluster) {
             return None;
         }
         // Try all of the caller's URLs concurrently, since some may be stale and unresponsive.
@@ -377,6 +379,7 @@ impl JoiningNode {
             peer_urls: Vec::new(),
             is_restored: self.is_restored,
             protocol: PROTOCOL,
+            url: self.url.clone(),
         }
     }
 

@@ -180,8 +180,8 @@ impl RaftService {
     /// Checks for an address conflict after a handshake from another cluster. If that cluster expects a member at this
     /// node's address, but with a different data directory, this node must stop serving.
     fn check_displacement(&self, hello: &v1::HandshakeRequest, auth: &PeerAuth) {
-        let Some(caller) =
-            Caller::from_handshake(hello).filter(|caller| auth.may_be(&caller.name, caller.cluster))
+        let Some(caller) = Caller::from_handshake(hello)
+            .filter(|caller| auth.may_be(&caller.name, &caller.peer_urls, caller.cluster))
         else {
             return;
         };
@@ -195,6 +195,7 @@ impl RaftService {
         spawn(async move {
             let joining_node = JoiningNode {
                 name: service.handshake_info.fixed().name.clone(),
+                url: service.handshake_info.fixed().peer_urls.first().cloned().unwrap_or_default(),
                 incarnation: service.handshake_info.fixed().incarnation,
                 feature_level: 0,
                 bootstrap_cluster: None,
@@ -319,13 +320,22 @@ impl Raft for RaftService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let auth = self.auth(request.extensions());
         let asks = request.into_inner();
-        if let Err(refusal) = auth.check_name(&asks.name).and(wire::check_protocol(asks.protocol)) {
+        // This node may not know the member yet. The URL that it claims then earns it an answer, but no admission.
+        let known = self.actor.members().await.iter().find(|member| member.name == asks.name).cloned();
+        let urls =
+            [known.map(|member| member.peer_urls).unwrap_or_default(), vec![asks.url.clone()]].concat();
+        if let Err(refusal) = auth.check_name(&asks.name, &urls).and(wire::check_protocol(asks.protocol)) {
             return Err(self.refuse(UNNAMED, &refusal).await);
         }
         let cluster = self.actor.identity().cluster;
         let (mut verdict, mut newest, mut committed) = self.evaluate_join(&asks).await?;
         if matches!(verdict, JoinVerdict::Refused(_)) && self.catches_up(&newest).await? {
             (verdict, newest, committed) = self.evaluate_join(&asks).await?;
+        }
+        if let Some(member) = newest.find(&asks.name)
+            && let Err(refusal) = auth.check_name(&member.name, &member.peer_urls)
+        {
+            return Err(self.refuse(UNNAMED, &refusal).await);
         }
         if !self.recent_logs.should_log(format!("{} {verdict:?} {:?}", asks.name, asks.peer_urls)) {
             // Already logged: a joining node repeats its request until it gets a final answer.

@@ -170,6 +170,7 @@ pub(super) async fn become_member(
     };
     let joining_node = JoiningNode {
         name: new.name.clone(),
+        url: config.peer_url.to_string(),
         incarnation: new.incarnation,
         feature_level: config.feature_level,
         bootstrap_cluster,
@@ -189,7 +190,7 @@ pub(super) async fn become_member(
         incarnation: new.incarnation,
         feature_level: config.feature_level,
         is_restored,
-        others: names.clone(),
+        others: joining_node.others.clone(),
         callers,
         ignored: Default::default(),
     };

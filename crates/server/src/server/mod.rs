@@ -410,9 +410,9 @@ fn with_registry(
     dialer: &Dialer,
     tls: &PortsTls,
 ) -> RaftService {
-    let listed = config.others().into_iter().map(|(name, _)| {
+    let listed = config.others().into_iter().map(|(name, url)| {
         let member_at = meta.members.iter().any(|member| member.name == name).then_some(meta.added_index);
-        Listed { name, member_at }
+        Listed { name, peer_urls: vec![url], member_at }
     });
     let raft = raft.with_registry(dialer.clone(), listed.collect());
     let raft = raft.with_election_timeout(Duration::from_millis(config.timings.election_timeout_ms));

@@ -55,7 +55,11 @@ impl PortsTls {
 /// Returns the checks for a port's own certificate, which depend on whether peers or clients connect to the port.
 fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
     match audience {
-        Audience::Peers => Verifier::Peers { member: config.name.clone(), cluster: OnceLock::new() },
+        Audience::Peers => Verifier::Peers {
+            member: config.name.clone(),
+            peer_url: config.peer_url.to_string(),
+            cluster: OnceLock::new(),
+        },
         Audience::Clients | Audience::Observers => {
             let ports = [&config.client_tls, &config.peer_tls].into_iter().flatten();
             Verifier::Clients {

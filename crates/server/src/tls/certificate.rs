@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_config::TlsPolicy;
-use lograft_types::ClusterId;
+use lograft_types::{ClusterId, HttpUrl};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate};
 
@@ -128,19 +128,23 @@ impl Certificate {
     }
 
     /// Whether the certificate identifies `member`: it allows serverAuth, and has the URI `lograft://CLUSTER/NAME` or,
-    /// without such a URI, the member's name as a DNS name. `cluster` is `None` while the cluster id is unknown.
-    pub(crate) fn identifies(&self, member: &str, cluster: Option<ClusterId>) -> bool {
-        self.has_server_auth && self.names(member, cluster)
+    /// without such a URI, the member's name as a DNS name or the host of one of its `peer_urls`. `cluster` is `None`
+    /// while the cluster id is unknown.
+    pub(crate) fn identifies(&self, member: &str, peer_urls: &[String], cluster: Option<ClusterId>) -> bool {
+        self.has_server_auth && self.names(member, peer_urls, cluster)
     }
 
     /// Whether the certificate has the name that [`Self::identifies`] requires, regardless of its key usage.
-    pub(super) fn names(&self, member: &str, cluster: Option<ClusterId>) -> bool {
+    pub(super) fn names(&self, member: &str, peer_urls: &[String], cluster: Option<ClusterId>) -> bool {
         if self.bound_to().next().is_some() {
             let is_here =
                 |bound_cluster: &str| cluster.is_none_or(|cluster| bound_cluster == cluster.to_string());
             self.bound_to().any(|(bound_cluster, name)| name == member && is_here(bound_cluster))
         } else {
             self.names.iter().any(|name| name == member)
+                || peer_urls
+                    .iter()
+                    .any(|url| HttpUrl::parse(url).is_ok_and(|url| self.is_valid_for(&url.host())))
         }
     }
 
@@ -165,9 +169,9 @@ impl Certificate {
         uris.map(|uri| uri.split_once('/').unwrap_or((uri, "")))
     }
 
-    /// Whether the certificate could belong to a node: it allows serverAuth and has a DNS name or URI.
+    /// Whether the certificate could belong to a node: it allows serverAuth and has an alternative name.
     pub(crate) fn is_node_certificate(&self) -> bool {
-        self.has_server_auth && !self.names.is_empty()
+        self.has_server_auth && !(self.names.is_empty() && self.addresses.is_empty())
     }
 
     /// The last moment at which the certificate is valid (`notAfter`).
@@ -180,6 +184,7 @@ impl Certificate {
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let owner = match (self.names.as_slice(), &self.common_name) {
+            ([], _) if !self.addresses.is_empty() => format!("{:?}", self.addresses),
             ([], Some(name)) => format!("{name:?}"),
             ([], None) => "an unnamed subject".to_owned(),
             (names, _) => names.join(", "),

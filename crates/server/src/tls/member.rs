@@ -30,7 +30,7 @@ pub(super) fn client(
 }
 
 /// Checks that a certificate allows serverAuth, is currently valid, and chains to a trusted CA. The default verifier
-/// would also require the dialed address in the certificate, but members are identified by name.
+/// would also require the dialed address in the certificate, but the member's name is enough.
 #[derive(Debug)]
 struct CaVerifier {
     ca_roots: Arc<RootCertStore>,

@@ -5,8 +5,7 @@
 //! ([`verify`]). If they fail, it keeps the old ones, warns, and retries every second: the files may be half-written,
 //! or not valid yet.
 //!
-//! Between nodes, both sides present a certificate that names a member ([`Certificate::identifies`]). So neither a
-//! client's certificate nor another member's can impersonate a peer. The certificate need not contain the address.
+//! Between nodes, both sides present a certificate for the name or the host of a member ([`Certificate::identifies`]).
 //!
 //! Session resumption is disabled: each connection needs a currently valid certificate, and is closed when it expires
 //! ([`Tls::wait_until_invalid`]).
@@ -242,6 +241,7 @@ impl Tls {
         &self,
         stream: Stream,
         member: &str,
+        url: &str,
         cluster: Option<ClusterId>,
     ) -> io::Result<client::TlsStream<Stream>> {
         let config = self.loaded().client.clone().expect("a peer port must have a CA file");
@@ -254,7 +254,7 @@ impl Tls {
         let shown = Certificate::read(shown.expect("a verified peer must have a certificate"))
             .map_err(io::Error::other)?;
         shown.check_allowed(&self.files.policy).map_err(io::Error::other)?;
-        if !shown.identifies(member, cluster) {
+        if !shown.identifies(member, &[url.to_owned()], cluster) {
             return Err(io::Error::other(format!(
                 "the peer's certificate is for {shown}, not for {member}{}",
                 shown.advice(member, cluster)
@@ -285,8 +285,8 @@ impl Tls {
     }
 
     /// Whether the port's certificate is valid for this member of this cluster.
-    pub(crate) fn identifies(&self, member: &str, cluster: ClusterId) -> bool {
-        self.loaded().own().identifies(member, Some(cluster))
+    pub(crate) fn identifies(&self, member: &str, url: &str, cluster: ClusterId) -> bool {
+        self.loaded().own().identifies(member, &[url.to_owned()], Some(cluster))
     }
 
     /// Returns warnings about the TLS files: a rejected reload, expiry, defects, and a world-readable key.

@@ -210,7 +210,7 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
             Ok(AcceptedStream::Tls(mut stream, shown)) => {
                 // The connecting side may have disconnected.
                 let _ = stream.write_all(b"!").await;
-                shown.map(|shown| shown.certificate.identifies("n1", Some(ClusterId::new(7))))
+                shown.map(|shown| shown.certificate.identifies("n1", &[], Some(ClusterId::new(7))))
             }
             Ok(AcceptedStream::Plain(_)) => panic!("it speaks TLS"),
             Err(_) => None,
@@ -218,7 +218,7 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
     };
     let connecting = async {
         let stream = TcpStream::connect(address).await.unwrap();
-        let stream = from.connect(Box::new(stream), wanted, Some(ClusterId::new(7))).await;
+        let stream = from.connect(Box::new(stream), wanted, "", Some(ClusterId::new(7))).await;
         let mut stream = stream.map_err(|error| error.to_string())?;
         stream.read_exact(&mut [0]).await.map(drop).map_err(|error| error.to_string())
     };
@@ -332,12 +332,14 @@ fn a_uri_names_a_member_of_one_cluster() {
     let cluster = ClusterId::new(0xab);
     params.subject_alt_names = vec![SanType::URI(format!("lograft://{cluster}/n1").try_into().unwrap())];
     let shown = certificate(&params);
-    assert!(shown.identifies("n1", Some(cluster)) && shown.identifies("n1", None));
-    assert!(!shown.identifies("n1", Some(ClusterId::new(1))) && !shown.identifies("n2", Some(cluster)));
-    params.subject_alt_names.push(SanType::DnsName("n1".try_into().unwrap()));
-    assert!(!certificate(&params).identifies("n1", Some(ClusterId::new(1))), "the URI binds it");
+    assert!(shown.identifies("n1", &[], Some(cluster)) && shown.identifies("n1", &[], None));
     assert!(
-        !certificate(&crate::ca::params("n1", YEAR)).identifies("n1", None),
+        !shown.identifies("n1", &[], Some(ClusterId::new(1))) && !shown.identifies("n2", &[], Some(cluster))
+    );
+    params.subject_alt_names.push(SanType::DnsName("n1".try_into().unwrap()));
+    assert!(!certificate(&params).identifies("n1", &[], Some(ClusterId::new(1))), "the URI binds it");
+    assert!(
+        !certificate(&crate::ca::params("n1", YEAR)).identifies("n1", &[], None),
         "the common name does not identify a member"
     );
 }
@@ -373,7 +375,7 @@ async fn shown(port: &Arc<Tls>, client: PortTls) -> PeerCertificate {
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let client = load_port(client).unwrap();
     let accepting = async { port.accept(Box::new(listener.accept().await.unwrap().0)).await };
-    let (accepted, _connected) = tokio::join!(accepting, client.connect(Box::new(stream), "node", None));
+    let (accepted, _connected) = tokio::join!(accepting, client.connect(Box::new(stream), "node", "", None));
     let Ok(AcceptedStream::Tls(_, Some(shown))) = accepted else { panic!("it has a good certificate") };
     shown
 }
@@ -426,4 +428,60 @@ fn the_ca_hash_depends_only_on_the_set_of_trusted_cas() {
     assert_ne!(hash(&[&ca, &other]), hash(&[&ca]));
     assert_ne!(hash(&[&other]), hash(&[&ca]));
     assert_eq!(load_port(ca.port_files("node", None)).unwrap().ca_hash(), None);
+}
+
+#[test]
+fn a_certificate_identifies_the_members_at_its_hosts() {
+    let names = ["*.etcd.svc", "Host.example", "10.0.0.1", "fd00::1"].map(str::to_owned);
+    let mut params = CertificateParams::new(names).unwrap();
+    let identifies = |params: &CertificateParams, host| {
+        certificate(params).identifies("n1", &[format!("https://{host}:2380")], None)
+    };
+    for host in ["a.etcd.svc", "host.example", "host.example.", "10.0.0.1", "[fd00::1]"] {
+        assert!(identifies(&params, host), "{host}");
+    }
+    for host in ["etcd.svc", "a.b.etcd.svc", "a.host.example", "10.0.0.2"] {
+        assert!(!identifies(&params, host), "{host}");
+    }
+    params.subject_alt_names.push(SanType::URI("lograft://7/n2".try_into().unwrap()));
+    assert!(!identifies(&params, "10.0.0.1"), "the URI binds the certificate to another member");
+}
+
+#[tokio::test]
+async fn both_sides_enforce_their_versions_cipher_suites_and_allowed_names() {
+    let ca = Ca::with_node(HERE);
+    let connects = async |server: &TlsPolicy, client: &TlsPolicy| {
+        let [server, client] = [server, client].map(|policy| {
+            load_port(PortTls { policy: policy.clone(), ..ca.port_files("node", Some(&ca)) }).unwrap()
+        });
+        let listener = TcpListener::bind((HERE, 0)).await.unwrap();
+        let dialed = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let accepted = listener.accept().await.unwrap().0;
+        let (accepted, dialed) = tokio::join!(
+            server.accept(Box::new(accepted)),
+            client.connect(Box::new(dialed), "node", "", None)
+        );
+        accepted.is_ok() && dialed.is_ok()
+    };
+    let any = TlsPolicy::default;
+    let tls12 =
+        |suite| TlsPolicy { tls12_suites: vec![any().tls12_suites[suite]], allows_tls13: false, ..any() };
+    let tls13 = || TlsPolicy { tls12_suites: Vec::new(), ..any() };
+    let name = |name: &str| TlsPolicy { allowed_common_names: vec![name.to_owned()], ..any() };
+    let host = |host: &str| TlsPolicy { allowed_hosts: vec![host.to_owned()], ..any() };
+    for (one, other, expected) in [
+        (tls12(0), any(), true),
+        (tls13(), any(), true),
+        (tls12(0), tls13(), false),
+        (tls12(0), tls12(1), false),
+        (name("Lograft node node"), host(HERE), true),
+        (name("other"), any(), false),
+        (host("10.0.0.1"), any(), false),
+    ] {
+        assert_eq!(
+            [connects(&one, &other).await, connects(&other, &one).await],
+            [expected; 2],
+            "{one:?}, {other:?}"
+        );
+    }
 }

@@ -29,6 +29,8 @@ pub(crate) enum Verifier {
     Peers {
         /// The name of this member.
         member: String,
+        /// This member's peer URL.
+        peer_url: String,
         /// This node's cluster id; unset while the node is bootstrapping.
         cluster: OnceLock<ClusterId>,
     },
@@ -131,9 +133,9 @@ impl Verifier {
         let no_client = "the certificate lacks the extended key usage clientAuth, which peers require";
         require(Check::ClientAuth, !is_peer || own.has_client_auth, no_client);
         match self {
-            Self::Peers { member, cluster } => {
+            Self::Peers { member, peer_url, cluster } => {
                 let cluster = cluster.get().copied();
-                if !own.names(member, cluster) {
+                if !own.names(member, std::slice::from_ref(peer_url), cluster) {
                     let defect = format!(
                         "the certificate is for {own}, not for {member}{}",
                         own.advice(member, cluster)

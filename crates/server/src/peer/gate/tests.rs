@@ -116,7 +116,8 @@ fn issue_certificates(dir: &Path) {
 
 fn tls(dir: &Path, name: &str) -> Arc<Tls> {
     let Pair { cert, key } = Pair::at(dir, name);
-    let verifier = Verifier::Peers { member: name.to_owned(), cluster: Default::default() };
+    let verifier =
+        Verifier::Peers { member: name.to_owned(), peer_url: String::new(), cluster: Default::default() };
     Arc::new(
         Tls::open(
             PortTls {
@@ -394,7 +395,7 @@ async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
         incarnation: 1,
         feature_level: 1,
         is_restored: false,
-        others: vec!["n2".to_owned(), "n3".to_owned()],
+        others: ["n2", "n3"].map(|name| (name.to_owned(), String::new())).into(),
         callers,
         ignored: Arc::default(),
     };
@@ -478,6 +479,7 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
     for (identity, claimed, counts) in [("n2", 2, true), ("n2", 1, false), ("other-cluster", 2, false)] {
         let joining_node = JoiningNode {
             name: "n2".to_owned(),
+            url: String::new(),
             incarnation: 1,
             feature_level: 1,
             bootstrap_cluster: None,

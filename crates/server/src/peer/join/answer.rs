@@ -1,6 +1,7 @@
 //! Answering a join request: by a node that is itself new ([`JoiningNodeService`]), or by a member
 //! ([`evaluate_join`]).
 
+use std::slice::from_ref;
 use std::sync::Arc;
 
 use lograft_actor::rate_limited_log::RecentLines;
@@ -36,8 +37,8 @@ pub struct JoiningNodeService {
     pub feature_level: u32,
     /// Whether the node was restored from a backup.
     pub is_restored: bool,
-    /// The names of the other initial members.
-    pub others: Vec<String>,
+    /// The names and peer URLs of the other initial members.
+    pub others: Vec<(String, String)>,
     /// Queues peers that dialed this address, so that the node can send them a join request.
     pub callers: mpsc::Sender<Caller>,
     /// Rate-limits the warning about untrusted peers that dial this address.
@@ -45,19 +46,31 @@ pub struct JoiningNodeService {
 }
 
 impl JoiningNodeService {
-    /// Checks that the caller's certificate, if it has one, is for the name and the cluster in its request.
-    fn authenticate<T>(request: &Request<T>, name: &str, cluster: Option<ClusterId>) -> Result<(), Status> {
+    /// Checks that the caller's certificate, if it has one, is for the member and the cluster in its request.
+    fn authenticate<T>(
+        request: &Request<T>,
+        name: &str,
+        peer_urls: &[String],
+        cluster: Option<ClusterId>,
+    ) -> Result<(), Status> {
         match request.extensions().get::<Arc<Certificate>>() {
-            Some(certificate) if !certificate.identifies(name, cluster) => Err(Status::permission_denied(
-                format!("the certificate is for {certificate}, not for {}", sanitize(name, MAX_NAME_BYTES)),
-            )),
+            Some(certificate) if !certificate.identifies(name, peer_urls, cluster) => {
+                Err(Status::permission_denied(format!(
+                    "the certificate is for {certificate}, not for {}",
+                    sanitize(name, MAX_NAME_BYTES)
+                )))
+            }
             Some(_) | None => Ok(()),
         }
     }
 
     /// Whether this node should send a join request to the authenticated sender of a handshake, and accept its answer.
     fn trusts(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
-        let is_listed = self.others.contains(&caller.name);
+        // The caller chooses the URLs in its handshake, so only the listed one proves who it is.
+        let is_listed = self.others.iter().any(|(name, url)| {
+            *name == caller.name
+                && certificate.is_none_or(|shown| shown.identifies(name, from_ref(url), Some(caller.cluster)))
+        });
         match self.bootstrap_cluster {
             _ if self.others.is_empty() => true,
             None => is_listed,
@@ -80,7 +93,7 @@ type EmptyStream<T> = tokio_stream::Empty<Result<T, Status>>;
 #[tonic::async_trait]
 impl Raft for JoiningNodeService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        Self::authenticate(&request, &request.get_ref().name, None)?;
+        Self::authenticate(&request, &request.get_ref().name, from_ref(&request.get_ref().url), None)?;
         check_protocol(request.get_ref().protocol).map_err(|refusal| refused(&refusal))?;
         Ok(Response::new(v1::JoinResponse {
             answer: Answer::New.into(),
@@ -98,7 +111,7 @@ impl Raft for JoiningNodeService {
         request: Request<v1::HandshakeRequest>,
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let hello = request.get_ref();
-        Self::authenticate(&request, &hello.name, Some(ClusterId::new(hello.cluster_id)))?;
+        Self::authenticate(&request, &hello.name, &hello.peer_urls, Some(ClusterId::new(hello.cluster_id)))?;
         // Ignore a peer that dialed a fallback URL instead of a member's configured URL. Such a dial is no evidence
         // that this address belongs to a member of the peer's cluster.
         let Some(caller) = Caller::from_handshake(hello).filter(|_| !hello.is_search) else {

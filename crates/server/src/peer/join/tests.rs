@@ -30,6 +30,7 @@ fn membership() -> Membership {
 
 fn asks(name: &str, incarnation: u64, bootstrap_cluster: u64) -> v1::JoinRequest {
     v1::JoinRequest {
+        url: String::new(),
         name: name.to_owned(),
         incarnation,
         cluster_id: bootstrap_cluster,
@@ -89,6 +90,7 @@ fn an_initial_member_may_bootstrap_while_no_incarnation_is_known() {
 fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
     JoiningNode {
         name: "n3".to_owned(),
+        url: String::new(),
         incarnation: 99,
         feature_level: level::CURRENT,
         bootstrap_cluster,
@@ -245,6 +247,7 @@ async fn an_initial_member_at_the_address_of_another_is_not_mistaken_for_it() {
 async fn inconclusive_callers_delay_the_bootstrap_but_cannot_block_it() {
     let node = JoiningNode {
         name: "n1".to_owned(),
+        url: String::new(),
         incarnation: 1,
         feature_level: level::CURRENT,
         bootstrap_cluster: Some(CLUSTER),

@@ -114,7 +114,9 @@ impl Fetcher {
         let state = self.state.lock().await;
         let member = state.repair.members().into_iter().find(|member| member.id == envelope.from);
         if certificate.is_some_and(|shown| {
-            member.is_none_or(|member| !shown.identifies(&member.name, Some(envelope.cluster)))
+            member.is_none_or(|member| {
+                !shown.identifies(&member.name, &member.peer_urls, Some(envelope.cluster))
+            })
         }) {
             return Err(Status::permission_denied("the certificate is not that of a known member"));
         }
@@ -131,11 +133,12 @@ impl Fetcher {
         let (envelope, name) = (wire::envelope!(hello), hello.name);
         let Ok(peer_urls) = check_peer_urls(&name, &hello.peer_urls) else { return };
         let mut state = self.state.lock().await;
-        let is_known = state.repair.members().iter().any(|member| member.name == name)
-            || self.listed.iter().any(|(listed, _)| *listed == name);
+        let members = state.repair.members().into_iter().filter(|member| member.name == name);
+        let listed = self.listed.iter().filter(|(listed, _)| *listed == name).map(|(_, url)| url.clone());
+        let known_urls: Vec<_> = members.flat_map(|member| member.peer_urls).chain(listed).collect();
         let is_trusted = certificate.is_none_or(|shown| {
-            shown.identifies(&name, Some(envelope.cluster))
-                && (is_known || shown.is_bound_to(envelope.cluster))
+            shown.identifies(&name, &known_urls, Some(envelope.cluster))
+                && (!known_urls.is_empty() || shown.is_bound_to(envelope.cluster))
         });
         if is_trusted
             && envelope.check(self.meta.identity()).is_ok()

@@ -22,7 +22,8 @@ const CLUSTER: ClusterId = ClusterId::new(7);
 
 /// The peer port and the client port of a node that uses one set of files for both.
 fn ports(ca: &Ca) -> [Tls; 2] {
-    let peers = Verifier::Peers { member: "node".to_owned(), cluster: CLUSTER.into() };
+    let peers =
+        Verifier::Peers { member: "node".to_owned(), peer_url: String::new(), cluster: CLUSTER.into() };
     let clients = Verifier::Clients { hosts: vec![HERE.to_owned()], ca_files: vec![ca.cert()] };
     [peers, clients].map(|verifier| Tls::open(ca.port_files("node", Some(ca)), verifier).unwrap())
 }
@@ -201,7 +202,11 @@ fn a_certificate_of_another_cluster_is_reported_once_the_cluster_is_known() {
     let ca = Ca::new();
     let uri = SanType::URI("lograft://1/node".try_into().unwrap());
     ca.issuer.issue("node", changed(|new| new.subject_alt_names.push(uri))).unwrap();
-    let verifier = Verifier::Peers { member: "node".to_owned(), cluster: std::sync::OnceLock::new() };
+    let verifier = Verifier::Peers {
+        member: "node".to_owned(),
+        peer_url: String::new(),
+        cluster: std::sync::OnceLock::new(),
+    };
     let port = Tls::open(ca.port_files("node", Some(&ca)), verifier).unwrap();
     assert_eq!(port.warnings(), [""; 0]);
     port.set_cluster(CLUSTER);
