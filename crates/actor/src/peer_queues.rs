@@ -7,7 +7,7 @@
 //!
 //! # Invariants
 //! - A peer's queues exist for as long as the node needs that peer. The connection is kept for as long as its URL is
-//!   one of the peer's URLs. If the peer is renamed, the connection task continues to use the old name.
+//!   one of the peer's URLs. A peer that takes its name gets new queues.
 //! - Nothing is added to closed queues. A peer that is needed again gets new ones.
 //! - The two tasks are started even if the queues were closed in the meantime, because the snapshot sender must report
 //!   any requested transfer as failed.
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use lograft_node::limits::Limits;
 use lograft_node::{DiskWatermark, Forward, PeerMessage, Transfer};
 use lograft_storage::incidents::IndexedHash;
-use lograft_types::{Member, NodeId};
+use lograft_types::{Member, NodeId, UNNAMED_PREFIX};
 use tokio::sync::{mpsc, watch};
 
 use super::outbox::Outbox;
@@ -52,6 +52,7 @@ pub(super) struct PeerQueues {
 /// The actor's end of one peer's queues.
 #[derive(Debug)]
 struct PeerQueue {
+    name: String,
     urls: watch::Sender<Vec<String>>,
     outbox: Arc<Outbox>,
     snapshot_sender: watch::Sender<Option<Transfer>>,
@@ -68,7 +69,11 @@ impl PeerQueues {
     /// Replaces the set of peers.
     pub(super) fn set(&mut self, peers: Vec<Member>) {
         self.known.send_replace(Some(peers.as_slice().into()));
-        let is_gone = |id: &NodeId, _: &mut PeerQueue| !peers.iter().any(|peer| peer.id == *id);
+        let is_gone = |id: &NodeId, queue: &mut PeerQueue| {
+            !peers.iter().any(|peer| {
+                peer.id == *id && (peer.name == queue.name || !queue.name.starts_with(UNNAMED_PREFIX))
+            })
+        };
         for (_, gone) in self.peers.extract_if(.., is_gone) {
             gone.outbox.close();
         }
@@ -88,7 +93,10 @@ impl PeerQueues {
         let outbox = Arc::new(Outbox::new(&self.limits));
         let (snapshot_sender, transfers) = watch::channel(None);
         let (sender, urls) = watch::channel(peer.peer_urls.clone());
-        self.peers.insert(peer.id, PeerQueue { urls: sender, outbox: Arc::clone(&outbox), snapshot_sender });
+        self.peers.insert(
+            peer.id,
+            PeerQueue { name: peer.name.clone(), urls: sender, outbox: Arc::clone(&outbox), snapshot_sender },
+        );
         // Ignore the error: if no supervisor receives the queues, the peer is simply not connected.
         let _ = self.begun.send(PeerQueueHandle { peer, urls, outbox, transfers });
     }
@@ -177,7 +185,7 @@ mod tests {
         peer_queues.set(vec![peer(2, "a"), peer(3, "b")]);
         let first = begun(&mut begins);
         assert_eq!(first.iter().map(|handle| handle.peer.id.get()).collect::<Vec<_>>(), [2, 3]);
-        peer_queues.set(vec![Member { name: "two".to_owned(), ..peer(2, "a") }, peer(4, "c")]);
+        peer_queues.set(vec![peer(2, "a"), peer(4, "c")]);
         let second = begun(&mut begins);
         assert_eq!(second.iter().map(|handle| handle.peer.id.get()).collect::<Vec<_>>(), [4]);
         assert_eq!(first.iter().map(is_closed).collect::<Vec<_>>(), [false, true]);
@@ -188,6 +196,11 @@ mod tests {
         assert!(!is_closed(&first[0]) && !is_closed(&second[0]));
         assert_eq!(*first[0].urls.borrow(), ["d"]);
         assert!(first[0].urls.has_changed().unwrap() && !second[0].urls.has_changed().unwrap());
+
+        for name in [UNNAMED_PREFIX, "five"] {
+            peer_queues.set(vec![Member { name: name.to_owned(), ..peer(5, "e") }]);
+            assert_eq!(begun(&mut begins)[0].peer.name, name);
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use lograft_node::limits::{KIB, Limits, MIN_HISTORY_BYTES};
 use lograft_os::RealOs;
 use lograft_os::host::{DynOs, Host, simulate};
 use lograft_proto::v1;
+use lograft_service::validate::MAX_AUTH_NAME_BYTES;
 use lograft_service::validate::{MAX_MEMBER_CHANGES, MAX_REQUEST_ID_BYTES};
 use lograft_service::{Error, Remote};
 use lograft_types::{HttpUrl, MAX_LEASE_NAME_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES, MemberChange};
@@ -214,15 +215,17 @@ pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
             keeps_to(&ClientRequest::Write((**command).clone()), limits);
         }
         ClientRequest::Write(Command::Authenticated(user_ref, command)) => {
-            assert!((1..=MAX_NAME_BYTES).contains(&user_ref.user().len()));
+            assert!((1..=MAX_AUTH_NAME_BYTES).contains(&user_ref.user().len()));
             keeps_to(&ClientRequest::Write((**command).clone()), limits);
         }
         ClientRequest::Write(Command::Access(change)) => {
             if let AccessChange::SetRole { name, .. } | AccessChange::SetUser { name, .. } = change {
-                assert!((1..=MAX_NAME_BYTES).contains(&name.len()), "{name:?}");
+                assert!((1..=MAX_AUTH_NAME_BYTES).contains(&name.len()), "{name:?}");
             }
             if let AccessChange::SetRole { role, .. } = change {
-                assert!(role.keys.iter().all(|permission| permission.prefix.len() <= limits.max_key_bytes));
+                assert!(
+                    role.keys.iter().all(|permission| permission.range.start.len() <= limits.max_key_bytes)
+                );
             }
         }
         ClientRequest::Write(Command::Grant { lease, ttl_ms, label }) => {
@@ -273,7 +276,7 @@ fn can_be_made(change: &MemberChange) {
         MemberChange::Add { name, peer_urls, .. } => (name, peer_urls.as_slice()),
         MemberChange::Update { member, peer_urls } => (member, peer_urls.as_slice()),
         MemberChange::Promote { member } | MemberChange::Remove { member } => (member, &[][..]),
-        MemberChange::Pin { .. } => panic!("only peers pin"),
+        MemberChange::Name { .. } | MemberChange::Pin { .. } => panic!("only peers pin"),
     };
     assert!((1..=MAX_NAME_BYTES).contains(&member.len()) && !member.contains(char::is_control));
     for url in peer_urls {

@@ -11,6 +11,8 @@ use lograft_types::{ClusterId, LogIndex, Membership};
 pub struct Joiner<'a> {
     /// The joining node's name.
     pub name: &'a str,
+    /// The joining node's peer URL.
+    pub peer_url: &'a str,
     /// The random ID of the joining node's data directory; never 0.
     pub incarnation: u64,
     /// The cluster ID derived from the node's list of initial members; `None` if the node does not bootstrap a cluster.
@@ -32,10 +34,8 @@ pub enum JoinVerdict {
 
 /// Decides on a join request, given the cluster's `members`.
 pub fn check_join(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) -> JoinVerdict {
-    let Joiner { name, incarnation, bootstrap_cluster } = joiner;
-    // Two members share a name while the older one is being removed, so pick the one that was added last.
-    let named = members.members.iter().filter(|member| member.name == name);
-    let Some(member) = named.max_by_key(|member| member.added_index) else {
+    let Joiner { name, peer_url, incarnation, bootstrap_cluster } = joiner;
+    let Some(member) = members.find_joining(name, peer_url) else {
         return JoinVerdict::Refused(format!(
             "cluster {cluster} already exists and {name} is not a member: add it with `lograft member add {name} \
              URL` first"
@@ -96,7 +96,7 @@ mod tests {
             check_join(
                 CLUSTER,
                 &membership(index, pinned),
-                Joiner { name, incarnation: 5, bootstrap_cluster },
+                Joiner { name, peer_url: "", incarnation: 5, bootstrap_cluster },
             )
         };
         assert_eq!(verdict_for(0, 0, "n1", Some(CLUSTER)), JoinVerdict::MayBootstrap);
@@ -121,7 +121,7 @@ mod tests {
             let mut members = Membership::first(&(1..=voters).map(member).collect::<Vec<_>>());
             members.index = LogIndex::new(3);
             members.members[0].incarnation = 6;
-            let joiner = Joiner { name: "n1", incarnation: 5, bootstrap_cluster: None };
+            let joiner = Joiner { name: "n1", peer_url: "", incarnation: 5, bootstrap_cluster: None };
             let JoinVerdict::Refused(why) = check_join(CLUSTER, &members, joiner) else { panic!() };
             assert_eq!(why.contains("member replace"), is_replaceable, "{voters}: {why}");
             assert!(why.contains("put the original directory back"), "{why}");

@@ -256,6 +256,17 @@ impl Reconfiguration {
                 }
                 Ok(true)
             }
+            MemberChange::Name { member, name } => {
+                let holder = next.members.iter().find(|known| known.name == *name).map(|known| known.id);
+                match next.member_mut(*member) {
+                    Some(unnamed) if unnamed.is_unnamed() && holder.is_none() => {
+                        unnamed.name.clone_from(name)
+                    }
+                    _ if holder == Some(*member) => return Ok(false),
+                    _ => return Err(format!("member {member} cannot take the name {name}")),
+                }
+                Ok(true)
+            }
             MemberChange::Pin { name, incarnation, feature_level } => {
                 let id = member_named(next, name)?.id;
                 let needed = next.feature_level;
@@ -447,8 +458,7 @@ fn reachable(
     let others = || next.members.iter().filter(stays);
     // Infer that the cluster uses TLS only from members that have run. The `https://` URL of a member that was added
     // but never started is no evidence.
-    let has_run = |member: &ConfiguredMember| member.incarnation != 0 || member.added_index == LogIndex::ZERO;
-    let has_tls = |member: &&ConfiguredMember| has_run(member) && member.peer_urls.iter().any(is_secure);
+    let has_tls = |member: &&ConfiguredMember| member.has_started() && member.peer_urls.iter().any(is_secure);
     // A cluster that uses TLS rejects `http://` peer URLs: any host at such an address could receive the whole log
     // without presenting a certificate.
     if let Some(plain) = peer_urls.iter().find(|url| !is_secure(url))
@@ -465,7 +475,7 @@ fn reachable(
     let lacks_tls = |member: &&ConfiguredMember| {
         let announced =
             || view.peers.handshake_info(member.id).is_some_and(|announced| announced.has_peer_tls);
-        has_run(member) && member.id != view.id() && !announced()
+        member.has_started() && member.id != view.id() && !announced()
     };
     if let Some(secure) = peer_urls.iter().find(|url| is_secure(url))
         && !next.members.iter().any(|member| has_tls(&member))

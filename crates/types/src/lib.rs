@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub use membership::{
     ConfiguredMember, InitialMember, MAX_MEMBERS, MAX_MEMBERSHIP_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES,
-    MemberChange, Membership, MembershipError,
+    MemberChange, Membership, MembershipError, UNNAMED_PREFIX,
 };
 pub use names::{MAX_PEER_URLS, check_name, check_peer_urls, parse_advertised_url};
 pub use reason::Reason;

@@ -27,6 +27,9 @@ pub const MAX_NAME_BYTES: usize = 64;
 /// The longest URL of a member, in bytes.
 pub const MAX_URL_BYTES: usize = 512;
 
+/// The start of the placeholder name of a member that was added by its peer URL alone.
+pub const UNNAMED_PREFIX: &str = "unnamed-";
+
 /// The cluster's members and their roles, as of one configuration entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -101,6 +104,13 @@ pub enum MemberChange {
     Remove {
         /// The member's name or id.
         member: String,
+    },
+    /// Replace the placeholder name of a member on its first start.
+    Name {
+        /// The member's id.
+        member: NodeId,
+        /// The name with which the member has started.
+        name: String,
     },
     /// Record the ID of a member's data directory on its first start, so that it cannot rejoin with another directory.
     Pin {
@@ -193,6 +203,14 @@ impl Membership {
         named.or_else(|| self.member(NodeId::new(name_or_id.parse().ok()?)))
     }
 
+    /// The member as which a node would join: the one with its name, or else the unnamed one at its peer URL.
+    pub fn find_joining(&self, name: &str, peer_url: &str) -> Option<&ConfiguredMember> {
+        let is_awaited = |member: &&ConfiguredMember| {
+            member.is_unnamed() && member.peer_urls.iter().any(|url| url == peer_url)
+        };
+        self.find(name).filter(|member| member.name == name).or_else(|| self.members.iter().find(is_awaited))
+    }
+
     /// The member with this id.
     pub fn member(&self, id: NodeId) -> Option<&ConfiguredMember> {
         self.members.binary_search_by_key(&id, |member| member.id).ok().map(|at| &self.members[at])
@@ -268,6 +286,16 @@ impl Membership {
 }
 
 impl ConfiguredMember {
+    /// Whether the member is an initial one, or has joined.
+    pub fn has_started(&self) -> bool {
+        self.incarnation != 0 || self.added_index == LogIndex::ZERO
+    }
+
+    /// Whether the member is known only by its peer URLs, and takes its name when it starts.
+    pub fn is_unnamed(&self) -> bool {
+        !self.has_started() && self.name.starts_with(UNNAMED_PREFIX)
+    }
+
     fn check(&self, membership: &Membership) -> Result<(), MembershipError> {
         let Self { id, name, added_index, .. } = self;
         check(id.get() != 0, || "a member has the id 0".to_owned())?;

@@ -266,9 +266,9 @@ impl RaftService {
     }
 
     /// Submits a membership change and waits for the leader to commit it.
-    async fn change(&self, change: MemberChange) -> Result<Membership, Status> {
+    async fn change(&self, changes: Vec<MemberChange>) -> Result<Membership, Status> {
         let answer =
-            self.handle.request(ClientRequest::ChangeMembers(vec![change]), RequestOptions::default()).await;
+            self.handle.request(ClientRequest::ChangeMembers(changes), RequestOptions::default()).await;
         match answer.map_err(|error| Status::unavailable(error.to_string()))?.body {
             ResponseBody::Members(membership) => Ok(membership),
             _ => Err(Status::internal("unexpected response type for a membership change")),
@@ -332,7 +332,9 @@ impl Raft for RaftService {
         if matches!(verdict, JoinVerdict::Refused(_)) && self.catches_up(&newest).await? {
             (verdict, newest, committed) = self.evaluate_join(&asks).await?;
         }
-        if let Some(member) = newest.find(&asks.name)
+        let joining = newest.find_joining(&asks.name, &asks.url);
+        // Any node can choose the name in its own certificate, so an unnamed member must prove its host.
+        if let Some(member) = joining
             && let Err(refusal) = auth.check_name(&member.name, &member.peer_urls)
         {
             return Err(self.refuse(UNNAMED, &refusal).await);
@@ -358,8 +360,7 @@ impl Raft for RaftService {
             }
             JoinVerdict::Refused(reason) => {
                 let answer = Answer::Refused.into();
-                let named = newest.find(&asks.name).filter(|member| member.name == asks.name);
-                let (cluster_id, node_id) = (cluster.get(), named.map_or(0, |member| member.id.get()));
+                let (cluster_id, node_id) = (cluster.get(), joining.map_or(0, |member| member.id.get()));
                 let response = v1::JoinResponse { answer, reason, cluster_id, node_id, ..join_response() };
                 return Ok(Response::new(response));
             }
@@ -377,14 +378,23 @@ impl Raft for RaftService {
                 }
                 let peer_urls = lograft_types::check_peer_urls(&asks.name, &asks.peer_urls);
                 let peer_urls = peer_urls.map_err(Status::invalid_argument)?;
-                self.change(MemberChange::Update { member: asks.name.clone(), peer_urls }).await?
+                self.change(vec![MemberChange::Update { member: asks.name.clone(), peer_urls }]).await?
             }
             JoinVerdict::Awaited => {
                 let (name, incarnation) = (asks.name.clone(), asks.incarnation);
                 let feature_level = asks.feature_level;
+                lograft_types::check_name(&name).map_err(Status::invalid_argument)?;
+                let naming =
+                    joining.map(|member| MemberChange::Name { member: member.id, name: name.clone() });
                 // Record the id of this data directory in the configuration, so that no other directory can act as the
                 // member.
-                self.change(MemberChange::Pin { name, incarnation, feature_level }).await?
+                self.change(
+                    naming
+                        .into_iter()
+                        .chain([MemberChange::Pin { name, incarnation, feature_level }])
+                        .collect(),
+                )
+                .await?
             }
         };
         let named = membership.find(&asks.name).filter(|member| member.incarnation == asks.incarnation);

@@ -62,7 +62,7 @@ impl AuditEvent {
             MemberChange::Update { member, .. } => Some(format!("update {member}")),
             // Not audited: this change records the id of a member's data directory, and only the leader issues it,
             // never a client.
-            MemberChange::Pin { .. } => None,
+            MemberChange::Name { .. } | MemberChange::Pin { .. } => None,
         });
         Self {
             change: "members",

@@ -75,7 +75,7 @@ impl Configurations {
                 MemberChange::Pin { name, incarnation, .. } => {
                     self.pins.insert((name.clone(), *incarnation));
                 }
-                MemberChange::Promote { .. } | MemberChange::Update { .. } => {}
+                MemberChange::Name { .. } | MemberChange::Promote { .. } | MemberChange::Update { .. } => {}
             }
         }
     }
@@ -173,6 +173,9 @@ fn contains(configuration: &Membership, changes: &[MemberChange], since: LogInde
         }
         MemberChange::Pin { name, incarnation, .. } => {
             configuration.find(name).is_some_and(|member| member.incarnation == *incarnation)
+        }
+        MemberChange::Name { member, name } => {
+            configuration.find(name).is_some_and(|named| named.id == *member)
         }
         MemberChange::Update { member, peer_urls } => {
             configuration.find(member).is_some_and(|member| member.peer_urls == *peer_urls)

@@ -60,8 +60,11 @@ impl World<'_> {
         };
         let (name, cluster) = (self.machines[at].name.clone(), self.machines[at].identity.cluster);
         let committed = node.committed_members().clone();
-        let verdict =
-            check_join(cluster, &committed, Joiner { name: &name, incarnation, bootstrap_cluster: None });
+        let verdict = check_join(
+            cluster,
+            &committed,
+            Joiner { name: &name, peer_url: "", incarnation, bootstrap_cluster: None },
+        );
         self.note(|| format!("n{} asks n{} to join: {verdict:?}", at + 1, asked + 1));
         match verdict {
             JoinVerdict::Known => self.admit(at, incarnation, committed),

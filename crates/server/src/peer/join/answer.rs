@@ -202,8 +202,12 @@ pub(crate) fn evaluate_join(
     asks: &v1::JoinRequest,
 ) -> JoinVerdict {
     let bootstrap_cluster = Some(ClusterId::new(asks.cluster_id)).filter(|cluster| cluster.get() != 0);
-    let joining_node =
-        lograft_node::Joiner { name: &asks.name, incarnation: asks.incarnation, bootstrap_cluster };
+    let joining_node = lograft_node::Joiner {
+        name: &asks.name,
+        peer_url: &asks.url,
+        incarnation: asks.incarnation,
+        bootstrap_cluster,
+    };
     let name = &asks.name;
     match lograft_node::check_join(cluster, membership, joining_node) {
         // The message suggests replacing the one member before it suggests restoring the whole cluster, because a
