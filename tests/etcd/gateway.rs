@@ -91,7 +91,6 @@ async fn errors_have_etcds_status_code_and_text() {
         ("/v3/watch", "garbage", 400, "cannot be read"),
         ("/v3/kv/txn", &nested(1000), 400, "recursion limit"),
         ("/v3/kv/txn", &wide, 400, "split it into smaller requests"),
-        ("/v3/cluster/member/add", "", 501, "`lograft member`"),
         ("/v3/auth/role/add", "", 501, "`lograft role`"),
         ("/v3/maintenance/snapshot", "", 501, "`lograft backup`"),
     ] {

@@ -119,7 +119,6 @@ async fn routine_maintenance_succeeds_and_other_operations_name_the_lograft_comm
     assert_eq!(alarm(AlarmAction::Get).await.unwrap().alarms, []);
     assert_eq!(alarm(AlarmAction::Deactivate).await.unwrap().alarms, []);
     for (method, command) in [
-        ("Cluster/MemberAdd", "`lograft member`"),
         ("Auth/UserAdd", "`lograft user`"),
         ("Auth/RoleAdd", "`lograft role`"),
         ("Auth/AuthEnable", "`lograft auth`"),

@@ -6,7 +6,7 @@
 //! Names, field numbers and error texts follow etcd 3.5. `docs/reference/etcd-compatibility.md` lists the differences.
 
 pub(crate) mod auth;
-pub(crate) mod cluster;
+pub(crate) mod maintenance;
 pub(crate) mod election;
 pub(crate) mod error;
 #[cfg(any(test, fuzzing, feature = "testing"))]
@@ -15,6 +15,7 @@ pub(crate) mod gateway;
 pub(crate) mod kv;
 pub(crate) mod large;
 pub(crate) mod lease;
+pub(crate) mod members;
 pub(crate) mod watch;
 
 use axum::http::HeaderMap;
@@ -47,7 +48,7 @@ fn gateway_path(path: &str) -> Option<&str> {
 pub(crate) fn not_offered(path: &str) -> Error {
     let method = path.rsplit('/').next().unwrap_or_default();
     let commands = [
-        ("Member", "`lograft member`"),
+        
         ("User", "`lograft user` and `lograft token`"),
         ("Role", "`lograft role`"),
         ("Auth", "`lograft auth`"),

@@ -8,7 +8,7 @@ use lograft_service::Error;
 
 use crate::call::{Audience, Call, Messages};
 use crate::decode_guard::{CHANGE_AUTH, ETCD_TXN, MEMBER_CHANGES, TXN};
-use crate::etcd::{auth, cluster, election, kv, lease, watch};
+use crate::etcd::{auth, maintenance, election, kv, lease, members, watch};
 use crate::grpc::transport::SizeLimit;
 use crate::method::{self, Api, Handler, Kind, Method};
 use crate::output::Output;
@@ -94,14 +94,18 @@ pub(crate) static METHODS: &[Method] = methods! {
         "Lease/LeaseTimeToLive" ["/lease/timetolive", "/kv/lease/timetolive"]: Unary, Users, Name, None
             => unary(lease::time_to_live);
         "Lease/LeaseLeases" ["/lease/leases", "/kv/lease/leases"]: Unary, Users, Name, None => unary(lease::leases);
-        "Cluster/MemberList" ["/cluster/member/list"]: Unary, Users, Name, None => unary(cluster::member_list);
-        "Maintenance/Status" ["/maintenance/status"]: Unary, Users, Name, None => unary(cluster::status);
-        "Maintenance/Alarm" ["/maintenance/alarm"]: Unary, Users, Name, None => unary(cluster::alarm);
-        "Maintenance/Defragment" ["/maintenance/defragment"]: Unary, Users, Name, None => unary(cluster::defragment);
-        "Maintenance/Hash" ["/maintenance/hash"]: Unary, Users, Name, None => unary(cluster::hash);
-        "Maintenance/HashKV" ["/maintenance/hashkv"]: Unary, Users, Name, None => unary(cluster::hash_kv);
+        "Cluster/MemberList" ["/cluster/member/list"]: Unary, Users, Name, None => unary(members::list);
+        "Cluster/MemberAdd" ["/cluster/member/add"]: Unary, Users, Name, None => unary(members::add);
+        "Cluster/MemberRemove" ["/cluster/member/remove"]: Unary, Users, Name, None => unary(members::remove);
+        "Cluster/MemberUpdate" ["/cluster/member/update"]: Unary, Users, Name, None => unary(members::update);
+        "Cluster/MemberPromote" ["/cluster/member/promote"]: Unary, Users, Name, None => unary(members::promote);
+        "Maintenance/Status" ["/maintenance/status"]: Unary, Users, Name, None => unary(maintenance::status);
+        "Maintenance/Alarm" ["/maintenance/alarm"]: Unary, Users, Name, None => unary(maintenance::alarm);
+        "Maintenance/Defragment" ["/maintenance/defragment"]: Unary, Users, Name, None => unary(maintenance::defragment);
+        "Maintenance/Hash" ["/maintenance/hash"]: Unary, Users, Name, None => unary(maintenance::hash);
+        "Maintenance/HashKV" ["/maintenance/hashkv"]: Unary, Users, Name, None => unary(maintenance::hash_kv);
         "Maintenance/MoveLeader" ["/maintenance/transfer-leadership"]: Unary, Users, Name, None
-            => unary(cluster::move_leader);
+            => unary(maintenance::move_leader);
         "Auth/Authenticate" ["/auth/authenticate"]: Unary, Public, Name, None => unary(auth::authenticate);
         "Auth/AuthStatus" ["/auth/status"]: Unary, Public, Name, None => unary(auth::status);
     }

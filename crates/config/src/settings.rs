@@ -454,4 +454,20 @@ pub const SETTINGS: &[Setting] = &[
         default: Some("10s"),
         help: "How often an idle watch with progress_notify receives the current revision",
     },
+    Setting {
+        group: ETCD_API,
+        name: "max-learners",
+        value_name: "LEARNERS",
+        kind: Kind::Number,
+        default: Some("1"),
+        help: "Maximum number of learners that MemberAdd accepts",
+    },
+    Setting {
+        group: ETCD_API,
+        name: "strict-reconfig-check",
+        value_name: "BOOL",
+        kind: Kind::Switch,
+        default: Some("true"),
+        help: "Refuse MemberAdd and MemberRemove where etcd would. A change that would lose the quorum is refused in any case",
+    },
 ];

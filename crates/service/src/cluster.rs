@@ -7,7 +7,7 @@
 use std::fmt::Debug;
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use lograft_actor::metrics::Stage;
 use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::tasks::blocking;
@@ -17,7 +17,7 @@ use lograft_os::cgroup;
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
 use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId, Reason};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
@@ -25,6 +25,12 @@ use crate::{Error, Reply, RequestContext, Service, auth, memory, quote, validate
 
 /// The approximate size of one member's entry in a response.
 const MEMBER_BYTES: usize = 400;
+
+/// How long a survey waits for a leader. That covers an election.
+const SURVEY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a survey waits for each member. Installers give a whole membership change as little as two seconds.
+const SURVEY_MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The service's interface to the server that hosts it: TLS state, configuration warnings and peer probes.
 pub trait Environment: Debug + Send + Sync {
@@ -82,6 +88,15 @@ pub struct Members {
     pub membership: Membership,
     /// This node's status, with further details about the members; `None` if the node has just stopped.
     pub status: Option<Status>,
+}
+
+/// The current members, and which of them are running.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The committed configuration.
+    pub membership: Membership,
+    /// This node, and the members that have just responded to it.
+    pub responding: Vec<NodeId>,
 }
 
 /// The leader's reasons for rejecting writes. Concurrent health checks share one query for them.
@@ -231,6 +246,29 @@ impl Service {
         let reply = self.members_reply(response.header, response.body).await?;
         context.reserve_response(reply.value.membership.members.len() * MEMBER_BYTES).await?;
         Ok(reply)
+    }
+
+    /// Contacts every member, in preparation for a membership change. Returns `None` if no leader confirms the list.
+    ///
+    /// # Errors
+    /// Fails if the principal is not an operator, or the node has stopped.
+    pub async fn survey_members(&self, context: &RequestContext) -> Result<Option<Survey>, Error> {
+        self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await?;
+        let listed = timeout(SURVEY_LEADER_TIMEOUT, self.list_members(context, false, Permission::Operate));
+        let Ok(listed) = listed.await else { return Ok(None) };
+        let Reply { header, value: Members { membership, status } } = listed?;
+        let is_started_peer = |member: &MemberStatus| {
+            member.id != header.node
+                && membership.member(member.id).is_some_and(|member| member.has_started())
+        };
+        let probes =
+            status.into_iter().flat_map(|status| status.members).filter(is_started_peer).map(|member| {
+                let (id, probe) = (member.id, self.0.environment.probe(header, member));
+                async move { timeout(SURVEY_MEMBER_TIMEOUT, probe).await.ok()?.ok().map(|_| id) }
+            });
+        let responding =
+            join_all(probes.collect::<Vec<_>>()).await.into_iter().flatten().chain([header.node]).collect();
+        Ok(Some(Survey { membership, responding }))
     }
 
     /// Applies all of these membership changes atomically.

@@ -65,7 +65,7 @@ pub use admission::{Admission, Connection, Reservation, ResponsePermit};
 pub use auth::{AuthOverview, Caller};
 pub use backup::{Backup, BackupOptions, MAX_BACKUPS};
 pub use browse::{Lock, LockClient, Matches, Tree, TreeQuery};
-pub use cluster::{Environment, Members, NodeStatus, PortStatus};
+pub use cluster::{Environment, Members, NodeStatus, PortStatus, Survey};
 pub use context::{MethodPolicy, RequestContext, RequestHead};
 pub use election::Candidate;
 pub use error::{Detail, Error, MAX_QUOTED_BYTES, WriteOutcome, quote};

@@ -20,7 +20,7 @@ pub struct NodeSummary {
     pub commit_index: LogIndex,
     /// The index of the last applied entry.
     pub applied_index: LogIndex,
-    /// Whether the node is a learner.
+    /// Whether the node is a learner that stays one until it is promoted.
     pub is_learner: bool,
     /// The size of the data and the history, as the space quota counts it.
     pub used_bytes: u64,
@@ -54,7 +54,7 @@ impl Service {
             leader,
             commit_index,
             applied_index,
-            is_learner: members.iter().any(|member| member.id == header.node && member.learner),
+            is_learner: members.iter().any(|member| member.id == header.node && member.learner && member.no_auto_promote),
             used_bytes,
             write_blockers,
         })

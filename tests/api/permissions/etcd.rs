@@ -157,6 +157,16 @@ fn admin_cases() -> Vec<Case> {
         ),
         case("etcd.Cluster/MemberList", "", ANY_USER),
         case("etcd.Cluster/MemberList", "linearizable:true", ANY_USER),
+        failing(Code::NotFound, case("etcd.Cluster/MemberRemove", "ID:1", &[OPERATE])),
+        failing(Code::NotFound, case("etcd.Cluster/MemberPromote", "ID:1", &[OPERATE])),
+        failing(
+            Code::NotFound,
+            case("etcd.Cluster/MemberUpdate", "ID:1 peerURLs:'http://127.0.0.1:1'", &[OPERATE]),
+        ),
+        failing(
+            Code::InvalidArgument,
+            case("etcd.Cluster/MemberAdd", "peerURLs:'nowhere' isLearner:true", &[OPERATE]),
+        ),
         case("etcd.Maintenance/Status", "", ANY_USER),
         case("etcd.Maintenance/Defragment", "", ANY_USER),
         case("etcd.Maintenance/Alarm", "", ANY_USER),

@@ -37,7 +37,9 @@ impl Failure {
         Self::Protocol(Code::InvalidArgument, text)
     }
 
-    /// Converts the error of a write.
+    pub(super) const fn precondition(text: &'static str) -> Self { Self::Protocol(Code::FailedPrecondition, text) }
+
+/// Converts the error of a write.
     ///
     /// If the node could not take the write, the text is the one for which etcd's Go client sends a write again. That
     /// is safe only because the write was certainly not applied.

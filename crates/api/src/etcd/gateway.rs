@@ -39,10 +39,6 @@ const JSON_FACTOR: usize = 2;
 
 /// The gateway paths of the methods that are not served, with their gRPC names.
 const NOT_OFFERED: &[(&str, &str)] = &[
-    ("/cluster/member/add", "Cluster/MemberAdd"),
-    ("/cluster/member/remove", "Cluster/MemberRemove"),
-    ("/cluster/member/update", "Cluster/MemberUpdate"),
-    ("/cluster/member/promote", "Cluster/MemberPromote"),
     ("/maintenance/snapshot", "Maintenance/Snapshot"),
     ("/maintenance/downgrade", "Maintenance/Downgrade"),
     ("/auth/enable", "Auth/AuthEnable"),

@@ -1,39 +1,15 @@
-//! The Cluster and Maintenance services.
+//! The Maintenance service.
 
-use lograft_node::{Header, WriteBlocker};
+use lograft_node::WriteBlocker;
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
-use lograft_service::{Members, Reason, Reply};
-use lograft_types::{ConfiguredMember, NodeId, Revision};
+use lograft_service::{ Reason, Reply};
+use lograft_types::{ NodeId, Revision};
 use tonic::Code;
 
 use super::error::{Failure, NO_LEADER};
 use super::header;
 use crate::call::Call;
-
-/// Lists the members in the order of their ids. Members announce their client URLs when they connect, so those of a
-/// member that has been down since this node started are missing. Clients then leave it out of their endpoints.
-pub(crate) async fn member_list(
-    call: Call,
-    request: pb::MemberListRequest,
-) -> Result<pb::MemberListResponse, Failure> {
-    let Reply { header: at, value: Members { membership, status } } =
-        call.service().members_for_client(&call.context, !request.linearizable).await?;
-    let known = status.map(|status| status.members).unwrap_or_default();
-    let convert = |member: ConfiguredMember| pb::Member {
-        id: member.id.get(),
-        client_ur_ls: known
-            .iter()
-            .find(|known| known.id == member.id)
-            .map_or(member.client_urls, |known| known.client_urls.clone()),
-        is_learner: membership.learners.contains(&member.id),
-        name: member.name,
-        peer_ur_ls: member.peer_urls,
-    };
-    let mut members: Vec<_> = membership.members.into_iter().map(convert).collect();
-    members.sort_by_key(|member| member.id);
-    Ok(pb::MemberListResponse { header: header(Header { revision: Revision::new(0), ..at }), members })
-}
 
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
     let summary = call.service().summary(&call.context).await?;
