@@ -14,6 +14,11 @@ groups:
         annotations:
           summary: "The cluster has no leader and is unavailable"
           description: "A majority of the voters must be running and able to reach each other."
+      - alert: LograftDiskLow
+        expr: lograft_disk_free_bytes < 2 * lograft_snapshot_size_bytes + 2^29 or predict_linear(lograft_disk_free_bytes[1h], 4 * 3600) < 0
+        for: 10m
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full, or will be within four hours"
       - alert: LograftDiskFull
         expr: lograft_disk_full == 1
         labels: {severity: critical}

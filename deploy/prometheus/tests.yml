@@ -70,3 +70,18 @@ tests:
             exp_annotations: {summary: "n2 refuses writes, because the members' states differ"}
       - {eval_time: 30m, alertname: LograftCorruptionNotRepaired}
       - {eval_time: 30m, alertname: LograftMembersDisagree}
+  - interval: 1m
+    input_series:
+      - {series: 'lograft_disk_free_bytes{instance="roomy"}', values: "9000000000x30"}
+      - {series: 'lograft_snapshot_size_bytes{instance="roomy"}', values: "1000000000x30"}
+      - {series: 'lograft_disk_free_bytes{instance="low"}', values: "2000000000x30"}
+      - {series: 'lograft_snapshot_size_bytes{instance="low"}', values: "1000000000x30"}
+      - {series: 'lograft_disk_free_bytes{instance="filling"}', values: "9000000000-100000000x30"}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LograftDiskLow
+        exp_alerts:
+          - exp_labels: {instance: low}
+            exp_annotations: {summary: "The disk of low is nearly full, or will be within four hours"}
+          - exp_labels: {instance: filling}
+            exp_annotations: {summary: "The disk of filling is nearly full, or will be within four hours"}

@@ -105,9 +105,10 @@ impl Jobs {
 
     /// Measures the free disk space on another thread, because the call may hang on a failing disk.
     pub(crate) fn measure_space(&self) {
-        let files = self.files.clone();
+        let (files, gauge) = (self.files.clone(), self.metrics.disk_free.clone());
         self.spawn_job(move || {
             let free_bytes = files.free_bytes()?;
+            gauge.with_label_values::<&str>(&[]).set(free_bytes.try_into().unwrap_or(i64::MAX));
             Some(Event::Space { unfinished_bytes: files.unfinished_bytes(), free_bytes })
         });
     }

@@ -130,6 +130,8 @@ pub struct Metrics {
     round_trips: HistogramVec,
     pub(crate) leader_changes: IntCounter,
     pub(crate) snapshot_seconds: Histogram,
+    /// Has no labels, and no series before the first measurement.
+    pub(crate) disk_free: IntGaugeVec,
     status_gauges: Vec<IntGauge>,
     refused_messages: IntCounter,
     lag: IntGaugeVec,
@@ -244,6 +246,13 @@ impl Metrics {
                 "The number of leader changes seen by the node.",
             ),
             snapshot_seconds: registered(&registry, Histogram::with_opts(snapshots)),
+            disk_free: registered(
+                &registry,
+                IntGaugeVec::new(
+                    Opts::new("lograft_disk_free_bytes", "Free space on the disk of the data directory."),
+                    &[],
+                ),
+            ),
             status_gauges: STATUS_METRICS.map(gauge).into(),
             refused_messages: counter(
                 "lograft_refused_messages_total",
