@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::builder::{BoolishValueParser, OsStringValueParser};
+use clap::builder::{BoolishValueParser, OsStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use lograft_client::{HttpUrl, Options, TlsFiles};
 use lograft_config::parse_duration;
@@ -138,6 +138,11 @@ impl ClientArgs {
 /// Rejects a path argument that is, or lies below, a dangling symbolic link.
 pub fn check_symlinks(path: &Path) -> Result<(), Failure> {
     file::check_symlinks(path).map_err(|error| Failure::new(Code::InvalidInput, error.to_string()))
+}
+
+/// Parses the path of a data directory, which may be that of a node that was started as etcd.
+pub fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(lograft_storage::Directory::locate)
 }
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -73,6 +73,7 @@ Examples:
   lograft health                           check the health of each endpoint
   lograft top                              watch the cluster in the terminal
   lograft serve --name n1 --data-dir d     run one node; see `lograft serve --help`
+  lograft etcd --config-file etcd.yml      run one node with the settings of etcd
   lograft move-leader n2                   transfer leadership to n2
   lograft member add n4 http://h4:2380     add a member, print the command that starts it
   lograft bench                            benchmark the cluster
@@ -289,6 +290,12 @@ pub enum CliCommand {
     Log(LogArgs),
     /// Print the configuration that `serve` would use, with the source of each value
     Config(ServeArgs),
+    /// Run a node with etcd's flags, ETCD_* variables or YAML file
+    Etcd {
+        /// etcd's flags; `lograft etcd --help` lists them
+        #[arg(allow_hyphen_values = true)]
+        flags: Vec<String>,
+    },
     /// Print completions for a shell
     #[command(after_help = COMPLETION_EXAMPLES)]
     Completions(CompletionArgs),
@@ -336,6 +343,7 @@ pub struct ManArgs {
 #[derive(Debug, Args)]
 pub struct LogArgs {
     /// The node's data directory
+    #[arg(value_parser = crate::cli::args::data_dir())]
     pub dir: PathBuf,
     /// Start at this log index
     #[arg(long, value_name = "INDEX", default_value_t = 0)]

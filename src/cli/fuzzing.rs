@@ -62,7 +62,9 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         | CliCommand::Recover(_)
         | CliCommand::Cert(_)
         | CliCommand::Doctor(_) => "log",
-        CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Version => "help",
+        CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Version | CliCommand::Etcd { .. } => {
+            "help"
+        }
     }
 }
 

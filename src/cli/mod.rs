@@ -28,6 +28,7 @@ pub mod del;
 pub mod docs;
 mod doctor;
 pub mod edit;
+mod etcd;
 pub mod events;
 pub mod exit;
 pub mod export;
@@ -62,7 +63,7 @@ pub use exit::{Code, Failure};
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
-    let arguments: Vec<_> = std::env::args_os().collect();
+    let arguments = etcd::route(std::env::args_os().collect());
     let color = color::wanted(&arguments);
     let cli = match command_line::parse(arguments, color) {
         Ok(cli) => cli,
@@ -77,6 +78,7 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<(), Failure> {
     match cli.subcommand {
         CliCommand::Serve(args) => serve::run(&args, color::on_stderr(cli.color)),
+        CliCommand::Etcd { flags } => etcd::run(&flags, color::on_stderr(cli.color)),
         CliCommand::Config(args) => serve::print_config(&args),
         CliCommand::Cluster(args) => cluster::run(&args),
         CliCommand::Key(subcommand) => subcommand.run(),

@@ -59,6 +59,34 @@ pub(super) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     ))
 }
 
+/// Drops the other members, if there are any, for etcd's `--force-new-cluster`. No one is there to confirm a known loss.
+pub(super) fn force_new_cluster(dir: &Path) -> Result<(), Failure> {
+    if !Directory::is_initialized(dir) {
+        return Ok(());
+    }
+    let recovery = Recovery::plan(&[dir.to_owned()]);
+    if matches!(recovery, Err(RecoverError::NeverStarted(_))) {
+        return Ok(());
+    }
+    let recovery = recovery?;
+    let report = describe(&recovery).trim_end().replace('\n', " ");
+    if !recovery.lost.is_empty() || recovery.has_diverged {
+        return Err(Failure::new(
+            Code::Error,
+            format!("{report} To accept that, run `lograft recover {}`", shown(dir)),
+        ));
+    }
+    if !recovery.absent.is_empty() {
+        let originals = shown(&recovery.write(None, |_, _| {})?);
+        tracing::warn!(
+            report,
+            originals,
+            "this node is now the only member; remove --force-new-cluster before you add others"
+        );
+    }
+    Ok(())
+}
+
 /// Says what the new cluster would hold, and what it might lack.
 fn describe(recovery: &Recovery) -> String {
     let Recovery { meta, store, last, unconfirmed, lost, absent, has_diverged, .. } = recovery;

@@ -1,6 +1,8 @@
 //! `lograft serve` and `lograft config`.
 
-use lograft_config::{Layers, LogFormat, ServerConfig, render};
+use std::collections::BTreeMap;
+
+use lograft_config::{ConfigError, Layers, LogFormat, ServerConfig, etcd, render};
 
 use super::exit::Failure;
 use super::{logging, node, output, parent};
@@ -8,14 +10,34 @@ use crate::cli::command_line::ServeArgs;
 
 /// Runs a node until it is shut down.
 pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {
+    let variables = etcd::variables(&environment()).join(", ");
+    if !variables.is_empty() {
+        let message = format!(
+            "`lograft serve` does not read {variables}: run `lograft etcd` to use etcd's settings, or unset them"
+        );
+        return Err(ConfigError::Contradiction(message).into());
+    }
     let config = ServerConfig::from_layers(&layers(&args.flags)?)?;
     let _log = logging::start(config.log_level, config.log_format, colored);
     if args.exit_on_stdin_eof {
         parent::stop_on_stdin_eof();
     }
-    let format = config.log_format;
-    node::run_node(config).map_err(|error| {
-        let failure = Failure::from(error);
+    log_failure(config.log_format, || Ok(node::run_node(config)?))
+}
+
+/// The variables of this process.
+pub(super) fn environment() -> BTreeMap<String, String> {
+    std::env::vars_os()
+        .map(|(name, value)| (name.to_string_lossy().into(), value.to_string_lossy().into()))
+        .collect()
+}
+
+/// Runs `node`, and reports its failure in the format of the log.
+pub(super) fn log_failure(
+    format: LogFormat,
+    node: impl FnOnce() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    node().map_err(|failure| {
         match format {
             LogFormat::Console => failure,
             // With JSON logging, the final error must be JSON too.

@@ -11,7 +11,9 @@ pub(crate) fn path(call: &Call) -> Option<String> {
         "RangeStream" => return None,
         "Watch" => service,
         "Compact" => "kv/compaction".to_owned(),
-        "MemberList" => "cluster/member/list".to_owned(),
+        _ if let Some(call) = method.strip_prefix("Member") => {
+            format!("cluster/member/{}", call.to_lowercase())
+        }
         "MoveLeader" => "maintenance/transfer-leadership".to_owned(),
         "AuthStatus" => "auth/status".to_owned(),
         _ => format!("{service}/{}", method.strip_prefix("Lease").unwrap_or(method).to_lowercase()),

@@ -27,6 +27,8 @@ pub enum Origin {
         /// The 1-based line number.
         line: usize,
     },
+    /// etcd's configuration file.
+    Yaml(PathBuf),
     /// The built-in default.
     Default,
 }
@@ -37,6 +39,7 @@ impl fmt::Display for Origin {
             Self::Flag => f.write_str("flag"),
             Self::Env(variable) => write!(f, "environment, {variable}"),
             Self::File { path, line } => write!(f, "file, {}:{line}", path.display()),
+            Self::Yaml(path) => write!(f, "file, {}", path.display()),
             Self::Default => f.write_str("default"),
         }
     }
@@ -52,7 +55,7 @@ pub(super) struct SettingValue {
 /// All settings, merged.
 #[derive(Clone, Debug)]
 pub struct Layers {
-    given: BTreeMap<&'static str, SettingValue>,
+    pub(super) given: BTreeMap<&'static str, SettingValue>,
 }
 
 impl Layers {

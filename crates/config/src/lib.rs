@@ -25,6 +25,7 @@
 mod cluster;
 mod duration;
 mod error;
+pub mod etcd;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod identity;

@@ -44,8 +44,8 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         quota_bytes: layers.number("quota-backend-bytes", 0, i64::MAX.cast_unsigned())?,
         auto_compaction: auto_compaction(layers)?,
         max_learners: layers.number("max-learners", 0, u32::MAX.into())?,
-strict_reconfig_check: layers.is_on("strict-reconfig-check")?,
-min_segment_bytes: defaults.min_segment_bytes.min(max_segment_bytes),
+        strict_reconfig_check: layers.is_on("strict-reconfig-check")?,
+        min_segment_bytes: defaults.min_segment_bytes.min(max_segment_bytes),
         ..defaults
     };
     // As in etcd, the limit for requests is then the only one.

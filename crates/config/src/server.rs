@@ -6,6 +6,7 @@ use std::time::Duration;
 use humantime::format_duration;
 
 use lograft_node::limits::Limits;
+use lograft_storage::Directory;
 
 use super::HttpUrl;
 use super::cluster::{ADVERTISE_PEER, InitialCluster, initial_cluster, peer_url};
@@ -20,7 +21,7 @@ use lograft_types::{check_name, parse_advertised_url};
 ///
 /// # Invariants
 /// - No list of URLs is empty; every listening URL has an address to bind to ([`HttpUrl::socket_addr`]); no advertised
-///   one is 0.0.0.0, \[::\] or without a port.
+///   one is 0.0.0.0, \[::\] or without a port, unless `is_etcd`.
 /// - The name is in the initial cluster, if there is one, with `peer_url`.
 /// - The limits fit each other, and the election timeout is at least five heartbeats.
 #[derive(Clone, Debug)]
@@ -63,6 +64,8 @@ pub struct ServerConfig {
     pub disable_auth: bool,
     /// The version that etcd's API reports: three numbers, separated by dots.
     pub etcd_version: String,
+    /// Whether the node was started with [etcd's settings](crate::etcd).
+    pub is_etcd: bool,
     /// Limits on sizes, queues and timeouts.
     pub limits: Limits,
     /// The client connection limit. `None` derives it from the file descriptor limit.
@@ -138,10 +141,10 @@ impl ServerConfig {
         self.initial_given.contains(&ADVERTISE_PEER).then_some(&self.peer_url)
     }
 
-    /// The TLS files for the metrics listener, which needs no client certificate; `None` if it does not use TLS.
+    /// The TLS files for the metrics listener; `None` if it does not use TLS. Only etcd's needs client certificates.
     pub fn observer_tls(&self) -> Option<PortTls> {
         let files = self.client_tls.clone().filter(|_| self.listen_metrics_urls.iter().any(HttpUrl::is_tls));
-        files.map(|files| PortTls { trusted_ca: None, ..files })
+        files.map(|files| PortTls { trusted_ca: files.trusted_ca.filter(|_| self.is_etcd), ..files })
     }
 
     /// This node's peer URL as listed in `--initial-cluster`.
@@ -172,7 +175,7 @@ impl ServerConfig {
             Some(given) if given.text.is_empty() => {
                 return Err(layers.invalid("data-dir", "the path is empty"));
             }
-            Some(given) => PathBuf::from(&given.text),
+            Some(given) => Directory::locate(given.text.clone().into()),
             None => PathBuf::from(format!("./{name}.lograft")),
         };
         let listen_client_urls = listen_urls(layers, "listen-client-urls")?;
@@ -221,6 +224,7 @@ impl ServerConfig {
             audit_log_required: audit_log_required(layers)?,
             disable_auth: layers.is_on("disable-auth")?,
             etcd_version: etcd_version(layers)?,
+            is_etcd: false,
             limits: limits::from_layers(layers)?,
             max_connections: limits::max_connections(layers)?,
             client_threads: None,
@@ -328,6 +332,9 @@ fn allowed_hosts(layers: &Layers) -> Result<Vec<String>, ConfigError> {
     let Some(given) = layers.given(NAME) else { return Ok(Vec::new()) };
     let host = |text: &str| {
         let text = text.trim();
+        if text == "*" {
+            return Ok(text.to_owned());
+        }
         let (dot, name) = text.strip_prefix('.').map_or(("", text), |name| (".", name));
         let read = HttpUrl::parse(&format!("http://{name}:1"));
         let invalid =

@@ -92,7 +92,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "HOSTS",
         kind: Kind::List,
         default: None,
-        help: "Additional names accepted in the HTTP Host header; .example.com matches all subdomains. IP addresses, names without a dot and the hosts in --advertise-client-urls are always allowed",
+        help: "Additional names accepted in the HTTP Host header; .example.com matches all subdomains, and * every name. IP addresses, names without a dot and the hosts in --advertise-client-urls are always allowed",
     },
     Setting {
         group: NODE,

@@ -32,6 +32,9 @@ use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId
 
 /// The file that a process locks while it uses the directory.
 pub const LOCK_FILE: &str = "LOCK";
+
+/// The subdirectory for the files of a node that was started as etcd. Installers take it as the sign of a member.
+pub const MEMBER_DIR: &str = "member";
 const META_FILE: &str = "meta.json";
 
 /// A second copy of [`META_FILE`], which no peer could replace. It exists once the log does, and is written first.
@@ -441,6 +444,17 @@ impl Directory {
     /// Whether the directory has a `meta.json`, and thus belongs to a node.
     pub fn is_initialized(path: &Path) -> bool {
         [META_FILE, META_COPY_FILE].iter().any(|name| HostOs.exists(&path.join(name)))
+    }
+
+    /// Whether the directory has any of a node's files, even if it has lost `meta.json`.
+    pub fn has_data(path: &Path) -> bool {
+        Self::data_files(path).is_ok_and(|names| !names.is_empty())
+    }
+
+    /// Returns where the files of the data directory `path` are: in it, or in its [`MEMBER_DIR`].
+    pub fn locate(path: PathBuf) -> PathBuf {
+        let member = path.join(MEMBER_DIR);
+        if Self::has_data(&member) && !Self::has_data(&path) { member } else { path }
     }
 
     /// The names of the files in `dir` that hold a node's data, with the metadata last.

@@ -85,7 +85,7 @@ pub struct RestoreArgs {
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
     /// Data directories of the stopped survivors
-    #[arg(value_name = "DIR", required = true)]
+    #[arg(value_name = "DIR", required = true, value_parser = crate::cli::args::data_dir())]
     pub dirs: Vec<PathBuf>,
     /// Empty directory for the result [default: the most advanced DIR, whose files move into a subdirectory]
     #[arg(long, value_name = "DIR")]
@@ -98,7 +98,7 @@ pub struct RecoverArgs {
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
     /// Data directory, or backup file, plain or gzip ("-" for stdin) [default: the running nodes at --endpoints]
-    #[arg(value_name = "DIR|FILE", conflicts_with = "cluster")]
+    #[arg(value_name = "DIR|FILE", conflicts_with = "cluster", value_parser = crate::cli::args::data_dir())]
     pub path: Option<PathBuf>,
     #[command(flatten)]
     pub nodes: StatusArgs,

@@ -16,7 +16,7 @@ only write is a small temporary file, used to measure flush latency. The exit co
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
     /// Also check this data directory and its disk
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = crate::cli::args::data_dir())]
     pub data_dir: Option<PathBuf>,
     /// Ignored: doctor always queries all members. Accepted for consistency with `status` and `health`
     #[arg(long, hide = true)]

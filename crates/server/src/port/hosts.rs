@@ -98,6 +98,7 @@ impl Hosts {
         // No top-level domain is numeric, so a numeric last label means an IPv4 address.
         domain.bytes().all(|byte| byte.is_ascii_digit())
             || PRIVATE_DOMAINS.contains(&domain)
+            || self.0.contains("*")
             || self.0.iter().any(|own| *own == host || (own.starts_with('.') && host.ends_with(own)))
     }
 }

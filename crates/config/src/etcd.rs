@@ -1,0 +1,269 @@
+//! Translates etcd's settings into Lograft's, for `lograft etcd`.
+//!
+//! The result passes the same validation as the settings of `lograft serve`. Where that is stricter than etcd, the
+//! translation repairs the input and warns. `LOGRAFT_*` variables supply the settings that etcd's leave open.
+
+mod input;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use lograft_storage::{Directory, MEMBER_DIR};
+
+use crate::cluster::ADVERTISE_PEER;
+use crate::layers::SettingValue;
+use crate::{ConfigError, HttpUrl, Layers, Origin, ServerConfig};
+use input::Input;
+use table::Flag;
+pub use table::{Effect, Row, TABLE};
+
+/// etcd's defaults, where Lograft's differ. The value 0 selects them too.
+const DEFAULTS: [(&str, &str); 9] = [
+    ("listen-client-urls", "http://localhost:2379"),
+    ("listen-peer-urls", "http://localhost:2380"),
+    ("initial-cluster-token", "etcd-cluster"),
+    ("quota-backend-bytes", "2GiB"),
+    ("max-request-bytes", "1536KiB"),
+    ("snapshot-count", "100000"),
+    ("watch-progress-notify-interval", "10m"),
+    ("log-format", "json"),
+    ("allowed-host", "*"),
+];
+
+/// A node's configuration, translated from etcd's settings.
+#[derive(Debug)]
+pub struct Translation {
+    /// The validated configuration.
+    pub config: ServerConfig,
+    /// Whether to drop the other members before the start.
+    pub force_new_cluster: bool,
+    /// The given settings that have no effect.
+    pub ignored: Vec<&'static str>,
+    /// Likely mistakes that etcd accepts too.
+    pub warnings: Vec<String>,
+}
+
+/// Returns the variables in `env` that would configure etcd.
+pub fn variables(env: &BTreeMap<String, String>) -> Vec<String> {
+    Flag::all()
+        .map(Flag::variable)
+        .filter(|name| env.get(name).is_some_and(|value| !value.is_empty()))
+        .collect()
+}
+
+/// Translates etcd's `arguments`, the variables in `env`, and the YAML file that one of the two names.
+///
+/// # Errors
+/// Fails if a setting is unknown, unsupported or invalid.
+pub fn translate(arguments: &[String], env: &BTreeMap<String, String>) -> Result<Translation, ConfigError> {
+    let Input { given, warnings } = Input::read(arguments, env)?;
+    let layers = Layers::load(&[], &|name| env.get(name).map(Into::into))?;
+    let (mut translator, mut ignored) = (Translator { layers, warnings }, Vec::new());
+    for (flag, mut value) in given.into_values().filter(|(_, value)| !value.text.is_empty()) {
+        let invalid =
+            |message| ConfigError::Invalid { setting: flag.name, origin: value.origin.clone(), message };
+        if flag.is_boolean {
+            value.text = boolean(&value.text).map_err(invalid)?.to_string();
+        }
+        match flag.row.effect {
+            Effect::Mapped => translator.map(flag.name.trim_start_matches("experimental-"), value),
+            Effect::Ignored => ignored.push(flag.name),
+            Effect::Unsupported(default) if value.text == default => {}
+            Effect::Unsupported(_) => {
+                return Err(invalid(format!("not supported by Lograft: {}", flag.row.note)));
+            }
+        }
+    }
+    let config = translator.configure()?;
+    let Translator { layers, warnings } = translator;
+    Ok(Translation { config, force_new_cluster: layers.is_on("force-new-cluster")?, ignored, warnings })
+}
+
+/// Holds the mapped settings, including those that only etcd has.
+struct Translator {
+    layers: Layers,
+    warnings: Vec<String>,
+}
+
+impl Translator {
+    /// Gives one setting Lograft's name and spelling.
+    fn map(&mut self, name: &'static str, SettingValue { text, origin }: SettingValue) {
+        let name = match name {
+            "host-whitelist" => "allowed-host",
+            "warning-apply-duration" => "slow-request",
+            name => name,
+        };
+        let text = match (name, text.as_str()) {
+            (_, "0" | "0s") if name == "slow-request" || DEFAULTS.iter().any(|(known, _)| *known == name) => {
+                return;
+            }
+            ("quota-backend-bytes", _) if text.starts_with('-') => "0".to_owned(),
+            ("log-level", "dpanic" | "panic" | "fatal") => "error".to_owned(),
+            ("log-level", _) => text.to_ascii_lowercase(),
+            // In YAML, a duration is a number of nanoseconds.
+            ("slow-request" | "watch-progress-notify-interval", _) if text.parse::<u64>().is_ok() => {
+                text + "ns"
+            }
+            _ => text,
+        };
+        self.layers.given.insert(name, SettingValue { text, origin });
+    }
+
+    fn configure(&mut self) -> Result<ServerConfig, ConfigError> {
+        for (name, default) in DEFAULTS {
+            self.default(name, default);
+        }
+        if self.layers.is_on("debug")? {
+            self.set("log-level", "debug");
+        }
+        if self.layers.is_on("enable-distributed-tracing")? {
+            self.default("distributed-tracing-address", "localhost:4317");
+            self.set("otlp-endpoint", &format!("http://{}", self.layers.text("distributed-tracing-address")));
+        }
+        self.default("data-dir", &format!("{}.etcd", self.layers.text("name")));
+        let dir = Path::new(self.layers.text("data-dir"));
+        let data_dir = if Directory::has_data(dir) { dir.to_owned() } else { dir.join(MEMBER_DIR) };
+        let advertise_client_urls = self.client_urls()?;
+        self.peer_urls(Directory::is_initialized(&data_dir))?;
+        let mut config = ServerConfig {
+            data_dir,
+            advertise_client_urls,
+            is_etcd: true,
+            ..ServerConfig::from_layers(&self.layers)?
+        };
+        if let Some(tls) = &mut config.client_tls {
+            tls.policy.names_users = self.layers.is_on("client-cert-auth")?;
+        }
+        Ok(config)
+    }
+
+    /// Returns the URLs to advertise, which bypass validation: etcd advertises whatever it is given.
+    fn client_urls(&mut self) -> Result<Vec<HttpUrl>, ConfigError> {
+        const ADVERTISE: &str = "advertise-client-urls";
+        let mut listen = self.listen("listen-client-urls", self.urls("listen-client-http-urls")?)?;
+        let advertised =
+            Some(self.urls(ADVERTISE)?).filter(|urls| !urls.is_empty()).unwrap_or_else(|| listen.clone());
+        if let Some(url) = advertised.iter().find(|url| url.is_unspecified()) {
+            self.warnings.push(format!(
+                "advertising {url}, which clients on other hosts cannot dial: set --{ADVERTISE}"
+            ));
+        }
+        self.set(ADVERTISE, "https://localhost:2379");
+        listen.extend(self.listen("listen-metrics-urls", Vec::new())?);
+        self.drop_unused_tls(&listen, &["cert-file", "key-file", "trusted-ca-file", "client-cert-auth"]);
+        Ok(advertised)
+    }
+
+    /// Moves this node's peer URL into `--initial-cluster`. From there it does not overrule a MemberUpdate at the next
+    /// start, as `serve`'s own flag would.
+    fn peer_urls(&mut self, is_restart: bool) -> Result<(), ConfigError> {
+        const CLUSTER: &str = "initial-cluster";
+        let (name, mut used) =
+            (self.layers.text("name").to_owned(), self.listen("listen-peer-urls", Vec::new())?);
+        let mut members = BTreeMap::new();
+        // A member that has not started yet is listed without a name.
+        for item in self
+            .layers
+            .text(CLUSTER)
+            .split(',')
+            .map(str::trim)
+            .filter(|item| !item.is_empty() && !item.starts_with('='))
+        {
+            let (member, url) = item
+                .split_once('=')
+                .ok_or_else(|| self.layers.invalid(CLUSTER, format!("{item:?} is not NAME=URL")))?;
+            let url = parse_url(url).map_err(|message| self.layers.invalid(CLUSTER, message))?;
+            let first = members.remove(member).into_iter().fold(url, HttpUrl::min);
+            members.insert(member.to_owned(), first);
+        }
+        let advertised = self.urls(ADVERTISE_PEER)?.into_iter().min();
+        self.layers.given.remove(ADVERTISE_PEER);
+        if let Some((own, listed)) =
+            advertised.as_ref().zip(members.get(&name)).filter(|(own, listed)| own != listed)
+        {
+            self.warnings.push(format!("--{ADVERTISE_PEER} is {own}, but --{CLUSTER} has {name}={listed}"));
+        }
+        // On a restart, etcd does not read the list.
+        if (members.is_empty() || is_restart && (advertised.is_some() || !members.contains_key(&name)))
+            && let Some(own) = advertised.or_else(|| used.first().cloned())
+        {
+            members.retain(|_, url| *url != own);
+            members.insert(name, own);
+        }
+        for url in members.values_mut().filter(|url| url.is_unspecified()) {
+            self.warnings.push(format!(
+                "members on other hosts cannot dial the peer URL {url}: set --{ADVERTISE_PEER}"
+            ));
+            let local = HttpUrl::parse("http://127.0.0.1:2380")
+                .expect("the URL should be valid")
+                .with_tls(url.is_tls());
+            *url = if url.port() == 0 { local } else { local.with_port(url.port()) };
+        }
+        self.set(
+            CLUSTER,
+            &members.iter().map(|(name, url)| format!("{name}={url}")).collect::<Vec<_>>().join(","),
+        );
+        used.extend(members.into_values());
+        // Complete files stay, because a cluster moves to TLS one member at a time.
+        let files = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"];
+        if files.iter().any(|name| self.layers.given(name).is_none()) {
+            self.drop_unused_tls(&used, &[&files[..], &["peer-client-cert-auth"]].concat());
+        }
+        Ok(())
+    }
+
+    fn drop_unused_tls(&mut self, urls: &[HttpUrl], names: &[&str]) {
+        for name in names.iter().filter(|_| !urls.iter().any(HttpUrl::is_tls)) {
+            if self.layers.given.remove(*name).is_some_and(|value| value.text != "false") {
+                self.warnings
+                    .push(format!("--{name} protects nothing, because no URL of its port is https://"));
+            }
+        }
+    }
+
+    /// Normalizes a list of listen URLs, adds `more` to it, and returns it.
+    fn listen(&mut self, name: &'static str, more: Vec<HttpUrl>) -> Result<Vec<HttpUrl>, ConfigError> {
+        let (mut urls, mut seen) = ([self.urls(name)?, more].concat(), BTreeSet::new());
+        urls.retain(|url| seen.insert(url.clone()));
+        if !urls.is_empty() {
+            self.set(name, &urls.iter().map(HttpUrl::to_string).collect::<Vec<_>>().join(","));
+        }
+        Ok(urls)
+    }
+
+    fn urls(&self, name: &'static str) -> Result<Vec<HttpUrl>, ConfigError> {
+        let urls = self.layers.text(name).split(',').filter(|url| !url.trim().is_empty());
+        urls.map(|url| parse_url(url).map_err(|message| self.layers.invalid(name, message))).collect()
+    }
+
+    fn default(&mut self, name: &'static str, text: &str) -> &mut SettingValue {
+        self.layers
+            .given
+            .entry(name)
+            .or_insert_with(|| SettingValue { text: text.to_owned(), origin: Origin::Default })
+    }
+
+    /// Replaces a value, but not its origin, so that errors name what the operator has written.
+    fn set(&mut self, name: &'static str, text: &str) {
+        text.clone_into(&mut self.default(name, "").text);
+    }
+}
+
+/// Also accepts an empty host, and an IPv4 address in brackets, as Go does.
+fn parse_url(text: &str) -> Result<HttpUrl, String> {
+    let is_ipv4 = text.split(['[', ']']).nth(1).is_some_and(|host| host.parse::<Ipv4Addr>().is_ok());
+    HttpUrl::parse(&if is_ipv4 { text.replace(['[', ']'], "") } else { text.replace("://:", "://0.0.0.0:") })
+}
+
+/// Reads the spellings of Go and of YAML 1.1.
+fn boolean(text: &str) -> Result<bool, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
+        "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
+        _ => Err(format!("{text:?} is neither true nor false")),
+    }
+}

@@ -1,0 +1,155 @@
+//! Reads etcd's command line, variables and YAML file.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use yaml_rust2::{Yaml, YamlLoader};
+
+use super::table::Flag;
+use crate::layers::SettingValue;
+use crate::{CONFIG_FILE_SETTING, ConfigError, Origin};
+
+/// The given settings by their names in etcd, and warnings about the input.
+#[derive(Debug, Default)]
+pub(super) struct Input {
+    pub(super) given: BTreeMap<&'static str, (Flag, SettingValue)>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Input {
+    /// A flag takes precedence over its variable, and a file replaces all of both.
+    pub(super) fn read(arguments: &[String], env: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
+        let mut input = Self::default();
+        input.read_flags(arguments)?;
+        input.read_variables(env);
+        let Some((_, file)) =
+            input.given.remove(CONFIG_FILE_SETTING).filter(|(_, file)| !file.text.is_empty())
+        else {
+            return Ok(input);
+        };
+        let replaced: Vec<_> = std::mem::take(&mut input.given).into_keys().collect();
+        if !replaced.is_empty() {
+            input.warnings.push(format!(
+                "{} replaces these flags and variables: {}",
+                file.text,
+                replaced.join(", ")
+            ));
+        }
+        input.read_file(Path::new(&file.text))?;
+        Ok(input)
+    }
+
+    /// Follows Go's `flag` package: one or two dashes, a boolean takes a value only after `=`, and the last value counts.
+    fn read_flags(&mut self, arguments: &[String]) -> Result<(), ConfigError> {
+        let mut arguments = arguments.iter().map(String::as_str).filter(|argument| *argument != "--");
+        while let Some(argument) = arguments.next() {
+            let (spelled, value) =
+                argument.split_once('=').map_or((argument, None), |(name, value)| (name, Some(value)));
+            let name = spelled.strip_prefix("--").or_else(|| spelled.strip_prefix('-'));
+            let flag = name.and_then(Flag::find).ok_or_else(|| {
+                ConfigError::Contradiction(format!(
+                    "{spelled:?} is not a flag of etcd: see `lograft etcd --help`"
+                ))
+            })?;
+            let value = value.or_else(|| if flag.is_boolean { Some("true") } else { arguments.next() });
+            let value =
+                value.ok_or_else(|| ConfigError::Contradiction(format!("{spelled} needs a value")))?;
+            self.set(flag, value.to_owned(), Origin::Flag);
+        }
+        Ok(())
+    }
+
+    fn read_variables(&mut self, env: &BTreeMap<String, String>) {
+        let mut unknown = Vec::new();
+        for (variable, value) in
+            env.iter().filter(|(name, value)| name.starts_with("ETCD_") && !value.is_empty())
+        {
+            match Flag::all().find(|flag| flag.variable() == *variable) {
+                Some(flag) if self.given.contains_key(flag.name) => {
+                    self.warnings.push(format!("--{} overrides {variable}", flag.name))
+                }
+                Some(flag) => self.set(flag, value.clone(), Origin::Env(variable.clone())),
+                None => unknown.push(variable.as_str()),
+            }
+        }
+        if !unknown.is_empty() {
+            self.warnings
+                .push(format!("ignoring variables that are not settings of etcd: {}", unknown.join(", ")));
+        }
+    }
+
+    fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
+        let text = lograft_types::file::read_to_string(path)
+            .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
+        let documents = YamlLoader::load_from_str(&text).map_err(|error| ConfigError::File {
+            path: path.to_owned(),
+            line: error.marker().line(),
+            message: error.info().to_owned(),
+        })?;
+        self.read_section(path, "", documents.first().unwrap_or(&Yaml::Null))
+    }
+
+    fn read_section(&mut self, path: &Path, section: &str, entries: &Yaml) -> Result<(), ConfigError> {
+        let malformed = |what: &str| ConfigError::Contradiction(format!("{}: {what}", path.display()));
+        if entries.is_null() {
+            return Ok(());
+        }
+        for (key, value) in
+            entries.as_hash().ok_or_else(|| malformed("expected YAML of the form `name: value`"))?
+        {
+            // Go matches keys regardless of their case.
+            let key = scalar(key).unwrap_or_default().to_ascii_lowercase();
+            let name = match (section, key.as_str()) {
+                (_, "<<") => {
+                    self.read_section(path, section, value)?;
+                    continue;
+                }
+                ("", "client-transport-security" | "peer-transport-security" | "discovery-config") => {
+                    self.read_section(path, &key, value)?;
+                    continue;
+                }
+                ("client-transport-security", "allowed-cn" | "allowed-hostname") => {
+                    format!("client-cert-{key}")
+                }
+                ("peer-transport-security", "allowed-cn" | "allowed-hostname") => format!("peer-cert-{key}"),
+                ("peer-transport-security", _) => format!("peer-{key}"),
+                _ => key.clone(),
+            };
+            let text = match value.as_vec() {
+                Some(items) => {
+                    items.iter().map(scalar).collect::<Option<Vec<_>>>().map(|items| items.join(","))
+                }
+                None => scalar(value),
+            };
+            match (Flag::find(&name), text) {
+                (_, Some(text)) if text.is_empty() => {}
+                (Some(flag), Some(text)) => self.set(flag, text, Origin::Yaml(path.to_owned())),
+                (Some(_), None) => {
+                    return Err(malformed(&format!("{key} takes a value or a list of values")));
+                }
+                (None, _) if key == "allowed-cn" => {
+                    return Err(malformed("allowed-cn is not supported for clients: use allowed-hostname"));
+                }
+                (None, _) => {
+                    self.warnings.push(format!("{}: ignoring the unknown key {key:?}", path.display()))
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, flag: Flag, text: String, origin: Origin) {
+        self.given.insert(flag.name, (flag, SettingValue { text, origin }));
+    }
+}
+
+fn scalar(value: &Yaml) -> Option<String> {
+    match value {
+        Yaml::String(text) => Some(text.clone()),
+        Yaml::Real(_) => value.as_f64().map(|number| number.to_string()),
+        Yaml::Integer(number) => Some(number.to_string()),
+        Yaml::Boolean(value) => Some(value.to_string()),
+        Yaml::Null => Some(String::new()),
+        _ => None,
+    }
+}

@@ -1,0 +1,218 @@
+//! What each setting of etcd 3.4 to 3.6 means here. The parser, the help and the reference page all read this table.
+
+use Effect::{Ignored, Mapped, Unsupported};
+
+/// Settings of etcd that are treated alike.
+#[derive(Debug)]
+pub struct Row {
+    /// The names, separated by spaces. That of a boolean ends with `?`.
+    names: &'static str,
+    /// What the settings do.
+    pub effect: Effect,
+    /// What they map to, why they have no effect, or what to use instead.
+    pub note: &'static str,
+}
+
+/// The three groups of settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Translated into settings of `lograft serve`: that of the same name, if there is one.
+    Mapped,
+    /// Accepted, and named in the log.
+    Ignored,
+    /// Stops the start, unless it is empty or has this default value.
+    Unsupported(&'static str),
+}
+
+impl Effect {
+    /// The heading of the group.
+    pub const fn title(self) -> &'static str {
+        match self {
+            Mapped => "Mapped",
+            Ignored => "Without effect",
+            Unsupported(_) => "Unsupported",
+        }
+    }
+}
+
+impl Row {
+    /// The names of the settings, without dashes.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.names.split(' ').map(|name| name.trim_end_matches('?'))
+    }
+}
+
+/// One setting of etcd.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Flag {
+    pub(super) name: &'static str,
+    pub(super) is_boolean: bool,
+    pub(super) row: &'static Row,
+}
+
+impl Flag {
+    pub(super) fn all() -> impl Iterator<Item = Self> {
+        TABLE.iter().flat_map(|row| {
+            row.names.split(' ').map(move |name| Self {
+                name: name.trim_end_matches('?'),
+                is_boolean: name.ends_with('?'),
+                row,
+            })
+        })
+    }
+
+    pub(super) fn find(name: &str) -> Option<Self> {
+        Self::all().find(|flag| flag.name == name)
+    }
+
+    pub(super) fn variable(self) -> String {
+        format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
+    }
+}
+
+const fn row(effect: Effect, names: &'static str, note: &'static str) -> Row {
+    Row { names, effect, note }
+}
+
+/// Every setting of etcd.
+pub static TABLE: &[Row] = &[
+    row(
+        Mapped,
+        "name listen-client-urls listen-peer-urls listen-metrics-urls advertise-client-urls initial-cluster \
+         initial-cluster-state initial-cluster-token heartbeat-interval election-timeout snapshot-count \
+         max-request-bytes max-txn-ops max-learners experimental-max-learners strict-reconfig-check? \
+         auto-compaction-mode auto-compaction-retention watch-progress-notify-interval \
+         experimental-watch-progress-notify-interval log-level log-format",
+        "as in `lograft serve`, with etcd's defaults",
+    ),
+    row(
+        Mapped,
+        "cert-file key-file trusted-ca-file client-cert-allowed-hostname peer-cert-file peer-key-file \
+         peer-trusted-ca-file peer-client-cert-auth? peer-cert-allowed-cn peer-cert-allowed-hostname \
+         tls-min-version tls-max-version cipher-suites",
+        "as in `lograft serve`; peers that use TLS always need certificates and a CA",
+    ),
+    row(Mapped, "client-cert-auth?", "the common name of a client's certificate authenticates a user"),
+    row(Mapped, "data-dir", "the files are in its subdirectory `member`"),
+    row(Mapped, "config-file", "a YAML file that replaces all flags and variables"),
+    row(Mapped, "initial-advertise-peer-urls", "a member has one peer URL: the first in sorted order"),
+    row(
+        Mapped,
+        "listen-client-http-urls",
+        "added to `--listen-client-urls`; every URL serves both gRPC and HTTP",
+    ),
+    row(
+        Mapped,
+        "quota-backend-bytes",
+        "as in `lograft serve`, but 0 means 2 GiB, and a negative number no quota",
+    ),
+    row(
+        Mapped,
+        "force-new-cluster?",
+        "runs `lograft recover` if the cluster has other members; the ids change, and the revision jumps \
+         ahead",
+    ),
+    row(
+        Mapped,
+        "host-whitelist",
+        "`--allowed-host`, with the default `*`; IP addresses and private names are always allowed",
+    ),
+    row(Mapped, "debug?", "`--log-level debug`"),
+    row(Mapped, "warning-apply-duration experimental-warning-apply-duration", "`--slow-request`"),
+    row(
+        Mapped,
+        "enable-distributed-tracing? experimental-enable-distributed-tracing? distributed-tracing-address \
+         experimental-distributed-tracing-address",
+        "`--otlp-endpoint`",
+    ),
+    row(
+        Ignored,
+        "backend-batch-interval backend-batch-limit backend-bbolt-freelist-type \
+         experimental-backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes \
+         experimental-bootstrap-defrag-threshold-megabytes compaction-batch-limit \
+         experimental-compaction-batch-limit compaction-sleep-interval experimental-compaction-sleep-interval \
+         memory-mlock? experimental-memory-mlock? experimental-stop-grpc-service-on-defrag? \
+         experimental-txn-mode-write-with-shared-buffer?",
+        "there is no bbolt database",
+    ),
+    row(
+        Ignored,
+        "wal-dir max-wals max-snapshots snapshot-catchup-entries experimental-snapshot-catchup-entries \
+         experimental-snapshot-catch-up-entries unsafe-no-fsync?",
+        "the log is in the data directory, is always flushed, and is compacted automatically",
+    ),
+    row(
+        Ignored,
+        "feature-gates compact-hash-check-time experimental-compact-hash-check-time \
+         experimental-compact-hash-check-enabled? corrupt-check-time experimental-corrupt-check-time \
+         experimental-initial-corrupt-check? experimental-enable-lease-checkpoint? \
+         experimental-enable-lease-checkpoint-persist? pre-vote? initial-election-tick-advance?",
+        "corruption checks, lease checkpoints and pre-vote are always on",
+    ),
+    row(
+        Ignored,
+        "grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout max-concurrent-streams \
+         raft-read-timeout raft-write-timeout socket-reuse-address? socket-reuse-port?",
+        "connections have fixed limits and timeouts",
+    ),
+    row(
+        Ignored,
+        "enable-grpc-gateway? client-cert-file client-key-file",
+        "the JSON gateway is part of the server, and checks the same credentials as gRPC",
+    ),
+    row(
+        Ignored,
+        "cors peer-skip-client-san-verification? experimental-peer-skip-client-san-verification?",
+        "these would relax checks: other web origins are always refused, and a peer certificate must always \
+         identify a member",
+    ),
+    row(
+        Ignored,
+        "logger log-output log-outputs log-package-levels enable-log-rotation? log-rotation-config-json \
+         warning-unary-request-duration experimental-warning-unary-request-duration",
+        "the log goes to stderr",
+    ),
+    row(
+        Ignored,
+        "metrics enable-pprof? distributed-tracing-instance-id experimental-distributed-tracing-instance-id \
+         distributed-tracing-sampling-rate experimental-distributed-tracing-sampling-rate \
+         distributed-tracing-service-name experimental-distributed-tracing-service-name",
+        "histograms are always exported, there is no Go profiler, and traces have fixed names and sampling",
+    ),
+    row(
+        Ignored,
+        "downgrade-check-time experimental-downgrade-check-time next-cluster-version-compatible? \
+         v2-deprecation",
+        "these concern etcd's storage versions",
+    ),
+    row(
+        Ignored,
+        "discovery-cacert discovery-cert discovery-dial-timeout discovery-fallback \
+         discovery-insecure-skip-tls-verify? discovery-insecure-transport? discovery-keepalive-time \
+         discovery-keepalive-timeout discovery-key discovery-password discovery-proxy \
+         discovery-request-timeout discovery-srv-name discovery-user proxy-dial-timeout proxy-failure-wait \
+         proxy-read-timeout proxy-refresh-interval proxy-write-timeout self-signed-cert-validity",
+        "these only tune unsupported features",
+    ),
+    row(
+        Unsupported(""),
+        "discovery discovery-srv discovery-endpoints discovery-token",
+        "list the members in `--initial-cluster`",
+    ),
+    row(Unsupported("false"), "enable-v2? experimental-enable-v2v3", "move the clients to the v3 API"),
+    row(Unsupported("off"), "proxy", "connect the clients to the members, or to a load balancer"),
+    row(Unsupported("false"), "auto-tls? peer-auto-tls?", "create certificates with `lograft cert`"),
+    row(Unsupported(""), "client-crl-file peer-crl-file", "remove the user or member, or rotate the CA"),
+    row(
+        Unsupported(""),
+        "peer-client-cert-file peer-client-key-file",
+        "use one peer certificate with both serverAuth and clientAuth",
+    ),
+    row(
+        Unsupported("simple"),
+        "auth-token",
+        "remove it, because tokens are valid on every member without a signing key",
+    ),
+    row(Unsupported("300"), "auth-token-ttl", "set a token's lifetime with `lograft token new`"),
+    row(Unsupported("10"), "bcrypt-cost", "remove it, because no passwords are stored"),
+];

@@ -1,0 +1,141 @@
+use lograft_node::limits::AutoCompaction;
+
+use super::*;
+
+/// Translates a command line, in which words that begin with a capital letter are variables.
+fn run(line: &str) -> Result<Translation, String> {
+    let (env, arguments): (Vec<_>, Vec<_>) =
+        line.split_whitespace().map(str::to_owned).partition(|word| word.starts_with(char::is_uppercase));
+    let env = env
+        .iter()
+        .filter_map(|word| word.split_once('='))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    translate(&arguments, &env.collect()).map_err(|error| error.to_string())
+}
+
+fn run_file(yaml: &str) -> Result<Translation, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, yaml).unwrap();
+    run(&format!("--name replaced ETCD_MAX_TXN_OPS=1 ETCD_CONFIG_FILE={}", file.path().display()))
+}
+
+#[test]
+fn the_defaults_are_those_of_etcd() {
+    for line in
+        ["", "--quota-backend-bytes 0 --snapshot-count=0 --cert-file= ETCD_PROXY=off --auto-tls=False"]
+    {
+        let Translation { config, warnings, ignored, .. } = run(line).unwrap();
+        assert_eq!((warnings, ignored), (vec![], vec![]));
+        assert_eq!(config.data_dir, Path::new("default.etcd/member"));
+        assert_eq!(config.peer_url.to_string(), "http://localhost:2380");
+        let limits = config.limits;
+        assert_eq!(
+            (limits.quota_bytes, limits.max_request_bytes, limits.progress_notify_ms),
+            (2 << 30, 1_572_864, 600_000)
+        );
+    }
+}
+
+#[test]
+fn flags_override_variables_in_every_spelling() {
+    let Translation { config, ignored, force_new_cluster, .. } = run(
+"-name a --name=b ETCD_NAME=c LOGRAFT_NAME=d -force-new-cluster ETCD_AUTO_COMPACTION_RETENTION=8 --max-wals 5 \
+         --experimental-watch-progress-notify-interval 1.5s LOGRAFT_MAX_KEY_BYTES=7 --quota-backend-bytes -1").unwrap();
+    assert_eq!((config.name.as_str(), ignored, force_new_cluster), ("b", vec!["max-wals"], true));
+    let limits = config.limits;
+    assert_eq!(limits.auto_compaction, Some(AutoCompaction::Periodic(8 * 3_600_000)));
+    assert_eq!((limits.progress_notify_ms, limits.max_key_bytes, limits.quota_bytes), (1500, 7, 0));
+}
+
+#[test]
+fn a_file_replaces_flags_and_variables() {
+    let config = run_file(
+        "
+wal-dir:
+listen-client-urls: https://[10.0.0.1]:2379
+experimental-watch-progress-notify-interval: 5000000000
+cipher-suites: [TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305, TLS_RSA_WITH_AES_128_CBC_SHA]
+client-transport-security: {cert-file: c, key-file: k, trusted-ca-file: ca, client-cert-auth: yes}
+peer-transport-security: {cert-file: p, key-file: k, trusted-ca-file: ca, allowed-cn: [a, b]}",
+    )
+    .unwrap()
+    .config;
+    assert_eq!(
+        (config.name.as_str(), config.limits.max_txn_ops, config.limits.progress_notify_ms),
+        ("default", 128, 5000)
+    );
+    let (clients, peers) = (config.client_tls.unwrap().policy, config.peer_tls.unwrap().policy);
+    assert!(clients.names_users && clients.allowed_common_names.is_empty());
+    assert_eq!(peers.tls12_suites, ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"]);
+    assert_eq!(peers.allowed_common_names, ["a", "b"]);
+    for yaml in [
+        "a: [",
+        "text",
+        "peer-transport-security: {auto-tls: true}",
+        "client-transport-security: {allowed-cn: [a]}",
+    ] {
+        assert!(run_file(yaml).is_err(), "{yaml}");
+    }
+}
+
+#[test]
+fn mistakes_that_etcd_accepts_get_a_warning() {
+    for line in [
+        "--listen-client-urls http://:2379,http://0.0.0.0:2379 --advertise-client-urls http://0.0.0.0:2379",
+        "--initial-advertise-peer-urls http://0.0.0.0:2380 --initial-cluster default=http://0.0.0.0:2380",
+        "--initial-advertise-peer-urls http://a:1 --initial-cluster default=http://10.0.0.1:1,=http://b:1",
+        "--listen-peer-urls http://0.0.0.0:2380",
+        "--cert-file c --key-file k",
+        "--peer-client-cert-auth",
+        "ETCD_NAMES=a",
+    ] {
+        assert_ne!(run(line).unwrap().warnings, [""; 0], "{line}");
+    }
+}
+
+#[test]
+fn an_unsupported_or_invalid_setting_stops_the_start() {
+    for (line, expected) in [
+        ("ETCD_ENABLE_V2=True", "ETCD_ENABLE_V2): not supported"),
+        ("--discovery-srv a", "--initial-cluster"),
+        ("--client-crl-file a", "not supported"),
+        ("--peer-cert-allowed-cn a", "only with https://"),
+        ("--cipher-suites=TLS_X", "not one of"),
+        ("--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "no supported cipher suite"),
+        ("--debug false", "not a flag"),
+        ("--pre-vote=2", "neither"),
+        ("--name", "needs a value"),
+        ("--initial-cluster a=http://a:1", "is not in"),
+    ] {
+        let error = run(line).unwrap_err();
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+}
+
+#[test]
+fn every_mapped_setting_changes_the_result() {
+    let base = "--enable-distributed-tracing";
+    for flag in Flag::all().filter(|flag| flag.row.effect == Effect::Mapped) {
+        let result = |value| {
+            format!(
+                "{:?}",
+                run(&format!("{} --{}={value}", if flag.is_boolean { "" } else { base }, flag.name))
+            )
+        };
+        let [one, other] = if flag.is_boolean { ["1", "0"] } else { ["7", ""] }.map(result);
+        assert_ne!(one, other, "{}", flag.name);
+    }
+}
+
+#[test]
+fn the_reference_lists_every_setting_once() {
+    assert_eq!(Flag::all().map(|flag| flag.name).collect::<BTreeSet<_>>().len(), Flag::all().count());
+    let mut text = String::new();
+    for rows in TABLE.chunk_by(|one, next| one.effect.title() == next.effect.title()) {
+        text += &format!("\n## {}\n\n| Settings | Note |\n|---|---|\n", rows[0].effect.title());
+        for row in rows {
+            text += &format!("| `--{}` | {} |\n", row.names().collect::<Vec<_>>().join("`, `--"), row.note);
+        }
+    }
+    lograft_fuzzing::reference::check("etcd-settings.md", "settings", &text);
+}

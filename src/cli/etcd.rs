@@ -1,0 +1,69 @@
+//! `lograft etcd`, which is also what the program runs when it is called `etcd`.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use lograft_config::etcd::{TABLE, Translation, translate};
+use lograft_types::ETCD_VERSION;
+use tracing::{info, warn};
+
+use super::exit::{Code, Failure};
+use super::{logging, node, output, recover, serve};
+
+/// Selects this subcommand if the program is called `etcd`, and keeps clap from interpreting etcd's flags.
+pub(super) fn route(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    if arguments.first().is_some_and(|program| Path::new(program).ends_with("etcd")) {
+        arguments.insert(1, "etcd".into());
+    }
+    if arguments.get(1).is_some_and(|subcommand| subcommand == "etcd") {
+        arguments.insert(2, "--".into());
+    }
+    arguments
+}
+
+pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
+    let has = |name| {
+        flags.iter().any(|flag| {
+            flag.starts_with('-') && flag.trim_start_matches('-').trim_end_matches("=true") == name
+        })
+    };
+    let env = serve::environment();
+    if has("help") || has("h") {
+        return output::print(&help());
+    }
+    if has("version") {
+        let version = env
+            .get("LOGRAFT_ETCD_VERSION")
+            .filter(|version| !version.is_empty())
+            .map_or(ETCD_VERSION, String::as_str);
+        return output::print(&format!("etcd Version: {version}\nlograft {}\n", env!("CARGO_PKG_VERSION")));
+    }
+    let Translation { config, force_new_cluster, ignored, warnings } = translate(flags, &env)?;
+    let _log = logging::start(config.log_level, config.log_format, colored);
+    if !ignored.is_empty() {
+        info!(settings = ignored.join(", "), "these settings of etcd have no effect in Lograft");
+    }
+    warnings.iter().for_each(|warning| warn!("{warning}"));
+    serve::log_failure(config.log_format, || {
+        if config.data_dir.join("snap").exists() {
+            let message = format!(
+                "{} holds etcd's files: take a snapshot with etcdctl, and pass it to `lograft restore`",
+                config.data_dir.display()
+            );
+            return Err(Failure::new(Code::InvalidInput, message));
+        }
+        if force_new_cluster {
+            recover::force_new_cluster(&config.data_dir)?;
+        }
+        Ok(node::run_node(config)?)
+    })
+}
+
+fn help() -> String {
+    let mut text = "Run a Lograft node with etcd's flags, ETCD_* variables or YAML file\n\nUsage: lograft etcd [FLAGS]\n".to_owned();
+    for row in TABLE {
+        text += &format!("\n{}: {}\n", row.effect.title(), row.note);
+        text.extend(row.names().map(|name| format!("  --{name}\n")));
+    }
+    text
+}
