@@ -309,6 +309,8 @@ impl NodeHandle {
         self.metrics.observe_stage(Stage::Answer, waited);
         if is_write && result.is_ok() {
             self.metrics.write_latencies.record(now - sent_at);
+        } else if is_write && let Some(etcd) = self.metrics.etcd() {
+            etcd.failed_proposals.inc();
         }
         // Log the request here only if passing the response from the actor to this handler was slow. The actor itself
         // logs requests that were slow before that.

@@ -3,9 +3,11 @@
 //! Counters and histograms are updated as events happen. Values from the node's status are read at scrape time. Metric
 //! names and labels never contain client-controlled text.
 
+pub mod etcd;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use lograft_node::{MemberStatus, Status};
@@ -19,6 +21,7 @@ use crate::latency::Latencies;
 pub use crate::latency::Summary;
 use crate::rate_limited_log::RateLimitedLog;
 use crate::traces::Traces;
+use etcd::EtcdMetrics;
 use prometheus::{
     Counter, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     IntGaugeVec, Opts, PullingGauge, Registry, TextEncoder,
@@ -146,6 +149,7 @@ pub struct Metrics {
     slow_others: RateLimitedLog,
     slow_requests: Mutex<VecDeque<SlowRequest>>,
     traces: Option<Traces>,
+    etcd: Option<Arc<EtcdMetrics>>,
     /// Allows only one scrape at a time, because each scrape updates metrics from the node's status.
     scrape: Mutex<()>,
 }
@@ -277,6 +281,7 @@ impl Metrics {
             slow_others: RateLimitedLog::default(),
             slow_requests: Mutex::default(),
             traces: None,
+            etcd: None,
             scrape: Mutex::default(),
         }
     }
@@ -284,6 +289,16 @@ impl Metrics {
     /// Enables request tracing, if `traces` is given.
     pub fn with_traces(self, traces: Option<Traces>) -> Self {
         Self { traces, ..self }
+    }
+
+    /// Adds the series that etcd's alerts and dashboard use.
+    pub fn with_etcd(self, quota_bytes: u64) -> Self {
+        Self { etcd: Some(Arc::new(EtcdMetrics::new(&self.registry, quota_bytes))), ..self }
+    }
+
+    /// etcd's series, if they are exported.
+    pub const fn etcd(&self) -> Option<&Arc<EtcdMetrics>> {
+        self.etcd.as_ref()
     }
 
     /// The tracer, if requests are traced.
@@ -359,6 +374,9 @@ impl Metrics {
     pub fn observe_stage(&self, stage: Stage, time: Duration) {
         self.stages[stage as usize].observe(time.as_secs_f64());
         self.stage_latencies[stage as usize].record(time);
+        if let (Stage::Flush, Some(etcd)) = (stage, &self.etcd) {
+            etcd.flushes.iter().for_each(|flushes| flushes.observe(time.as_secs_f64()));
+        }
     }
 
     /// Records a completed request's status code and latency. Recording is slower for methods that were not passed to
@@ -421,6 +439,9 @@ impl Metrics {
             self.repairs
                 .with_label_values(&[kind.as_str()])
                 .inc_by(count.saturating_sub(status.incidents.is_open(kind).into()));
+        }
+        if let Some(etcd) = &self.etcd {
+            etcd.update(status, self.leader_changes.get());
         }
         let cpu_seconds = process::cpu_time().as_secs_f64();
         self.cpu_seconds.inc_by((cpu_seconds - self.cpu_seconds.get()).max(0.0));

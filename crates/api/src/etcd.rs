@@ -6,7 +6,6 @@
 //! Names, field numbers and error texts follow etcd 3.5. `docs/reference/etcd-compatibility.md` lists the differences.
 
 pub(crate) mod auth;
-pub(crate) mod maintenance;
 pub(crate) mod election;
 pub(crate) mod error;
 #[cfg(any(test, fuzzing, feature = "testing"))]
@@ -15,7 +14,9 @@ pub(crate) mod gateway;
 pub(crate) mod kv;
 pub(crate) mod large;
 pub(crate) mod lease;
+pub(crate) mod maintenance;
 pub(crate) mod members;
+pub(crate) mod metrics;
 pub(crate) mod watch;
 
 use axum::http::HeaderMap;
@@ -48,7 +49,6 @@ fn gateway_path(path: &str) -> Option<&str> {
 pub(crate) fn not_offered(path: &str) -> Error {
     let method = path.rsplit('/').next().unwrap_or_default();
     let commands = [
-        
         ("User", "`lograft user` and `lograft token`"),
         ("Role", "`lograft role`"),
         ("Auth", "`lograft auth`"),

@@ -77,7 +77,14 @@ pub(crate) fn serve(session: Session, api: Api, request: Request<Body>) -> BoxFu
     });
     let admit = api.admit(method, request.headers());
     let render = move |error: &Error| status(api, method, error).into_http();
-    session.exchange(admit, request, render, |call, parts, body| run(found, call, parts, body)).boxed()
+    let metrics = session.front_end.service.handle().metrics().etcd().filter(|_| api == Api::Etcd).cloned();
+    let serve = |request| {
+        session.exchange(admit, request, render, |call, parts, body| run(found, call, parts, body)).boxed()
+    };
+    match metrics.zip(method) {
+        Some((metrics, method)) => etcd::metrics::measure(metrics, method, request, serve),
+        None => serve(request),
+    }
 }
 
 async fn run(

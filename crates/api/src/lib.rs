@@ -39,6 +39,7 @@ pub use v1::{node_samples, status_response};
 impl FrontEnd {
     /// Creates the front ends of a port.
     pub fn new(service: Service, peers: Arc<dyn PeerStatus>, etcd_version: String) -> Arc<Self> {
+        service.handle().metrics().etcd().inspect(|metrics| etcd::metrics::register(metrics));
         Arc::new(Self {
             admission: Admission::new(service.limits()),
             standard_services: grpc::client_port_services(service.handle().clone()),

@@ -7,8 +7,8 @@ use lograft_proto::v1;
 use lograft_service::Error;
 
 use crate::call::{Audience, Call, Messages};
-use crate::decode_guard::{CHANGE_AUTH, ETCD_TXN, MEMBER_CHANGES, TXN};
-use crate::etcd::{auth, maintenance, election, kv, lease, members, watch};
+use crate::decode_guard::{CHANGE_AUTH, ETCD_TXN, FLAT, MEMBER_CHANGES, TXN};
+use crate::etcd::{auth, election, kv, lease, maintenance, members, watch};
 use crate::grpc::transport::SizeLimit;
 use crate::method::{self, Api, Handler, Kind, Method};
 use crate::output::Output;
@@ -95,9 +95,9 @@ pub(crate) static METHODS: &[Method] = methods! {
             => unary(lease::time_to_live);
         "Lease/LeaseLeases" ["/lease/leases", "/kv/lease/leases"]: Unary, Users, Name, None => unary(lease::leases);
         "Cluster/MemberList" ["/cluster/member/list"]: Unary, Users, Name, None => unary(members::list);
-        "Cluster/MemberAdd" ["/cluster/member/add"]: Unary, Users, Name, None => unary(members::add);
+        "Cluster/MemberAdd" ["/cluster/member/add"]: Unary, Users, Name, Some(&FLAT) => unary(members::add);
         "Cluster/MemberRemove" ["/cluster/member/remove"]: Unary, Users, Name, None => unary(members::remove);
-        "Cluster/MemberUpdate" ["/cluster/member/update"]: Unary, Users, Name, None => unary(members::update);
+        "Cluster/MemberUpdate" ["/cluster/member/update"]: Unary, Users, Name, Some(&FLAT) => unary(members::update);
         "Cluster/MemberPromote" ["/cluster/member/promote"]: Unary, Users, Name, None => unary(members::promote);
         "Maintenance/Status" ["/maintenance/status"]: Unary, Users, Name, None => unary(maintenance::status);
         "Maintenance/Alarm" ["/maintenance/alarm"]: Unary, Users, Name, None => unary(maintenance::alarm);

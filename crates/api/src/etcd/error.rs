@@ -37,9 +37,11 @@ impl Failure {
         Self::Protocol(Code::InvalidArgument, text)
     }
 
-    pub(super) const fn precondition(text: &'static str) -> Self { Self::Protocol(Code::FailedPrecondition, text) }
+    pub(super) const fn precondition(text: &'static str) -> Self {
+        Self::Protocol(Code::FailedPrecondition, text)
+    }
 
-/// Converts the error of a write.
+    /// Converts the error of a write.
     ///
     /// If the node could not take the write, the text is the one for which etcd's Go client sends a write again. That
     /// is safe only because the write was certainly not applied.

@@ -3,8 +3,8 @@
 use lograft_node::WriteBlocker;
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
-use lograft_service::{ Reason, Reply};
-use lograft_types::{ NodeId, Revision};
+use lograft_service::{Reason, Reply};
+use lograft_types::{NodeId, Revision};
 use tonic::Code;
 
 use super::error::{Failure, NO_LEADER};

@@ -24,12 +24,14 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use lograft_actor::metrics::etcd::LinkMetrics;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, HandshakeInfo, Payloads};
 use lograft_raft::{AppendEntries, RequestVote, Response, TimeoutNow};
 use lograft_storage::{HostOs, LogReader, ReadError};
 use lograft_types::{Entry, Member, NodeId};
 use prometheus::Histogram;
+use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -89,6 +91,7 @@ pub struct Link {
     pub silence: Duration,
     /// Heartbeat round-trip times, in seconds.
     pub(crate) round_trips: Histogram,
+    pub(crate) etcd_metrics: Option<LinkMetrics>,
 }
 
 /// A link's two connections, and the peer's handshake response.
@@ -209,6 +212,7 @@ impl Link {
                 learn_of_removal(&self.actor, status).await;
             }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
+            self.etcd_metrics.iter().for_each(|metrics| metrics.failures.inc());
             failures.insert(url, format!("{url}: {broken}"));
             if failures.len() == urls.len() && !std::mem::replace(has_warned, true) {
                 let broken = failures.values().cloned().collect::<Vec<_>>().join("; ");
@@ -432,9 +436,14 @@ impl Link {
                 OutboundMessage::Hashes(hashes) => {
                     let mut request = Request::new(wire::repair::hashes_to_wire(self.envelope(), &hashes));
                     request.set_timeout(self.silence);
-                    let mut client = client.clone();
+                    let (mut client, metrics, sent_at) =
+                        (client.clone(), self.etcd_metrics.clone(), Instant::now());
                     // Ignore a failure: newer hashes follow within a second.
-                    spawn(async move { drop(client.compare_hashes(request).await) });
+                    spawn(async move {
+                        drop(client.compare_hashes(request).await);
+                        metrics
+                            .inspect(|metrics| metrics.round_trips.observe(sent_at.elapsed().as_secs_f64()));
+                    });
                 }
                 OutboundMessage::Heartbeat(heartbeat) => {
                     if !heartbeat.is_notice {
@@ -442,6 +451,9 @@ impl Link {
                             (heartbeat.request_id, Instant::now());
                     }
                     let message = wire::append_to_wire(self.envelope(), &heartbeat, Vec::new());
+                    self.etcd_metrics
+                        .iter()
+                        .for_each(|metrics| metrics.sent_bytes.inc_by(message.encoded_len() as u64));
                     appends.send(message).await.map_err(|_| LinkError::Ended)?;
                 }
             }
@@ -526,6 +538,9 @@ impl Link {
             };
             if let Some(entries) = entries {
                 let message = wire::append_to_wire(self.envelope(), &request, entries);
+                self.etcd_metrics
+                    .iter()
+                    .for_each(|metrics| metrics.sent_bytes.inc_by(message.encoded_len() as u64));
                 appends.send(message).await.map_err(|_| LinkError::Ended)?;
             }
         }

@@ -320,11 +320,14 @@ impl Raft for RaftService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let auth = self.auth(request.extensions());
         let asks = request.into_inner();
+        if let Err(refusal) = wire::check_protocol(asks.protocol) {
+            return Err(self.refuse(UNNAMED, &refusal).await);
+        }
         // This node may not know the member yet. The URL that it claims then earns it an answer, but no admission.
         let known = self.actor.members().await.iter().find(|member| member.name == asks.name).cloned();
         let urls =
             [known.map(|member| member.peer_urls).unwrap_or_default(), vec![asks.url.clone()]].concat();
-        if let Err(refusal) = auth.check_name(&asks.name, &urls).and(wire::check_protocol(asks.protocol)) {
+        if let Err(refusal) = auth.check_name(&asks.name, &urls) {
             return Err(self.refuse(UNNAMED, &refusal).await);
         }
         let cluster = self.actor.identity().cluster;
@@ -450,7 +453,15 @@ impl Raft for RaftService {
         let max_requests = self.handle.limits().max_stream_requests;
         let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
         Ok(Response::new(
-            appends::open(self.actor.clone(), auth, activity, request.into_inner(), max_requests).await?,
+            appends::open(
+                self.actor.clone(),
+                auth,
+                self.handle.metrics().etcd().cloned(),
+                activity,
+                request.into_inner(),
+                max_requests,
+            )
+            .await?,
         ))
     }
 

@@ -67,6 +67,7 @@ impl Supervisor {
         self.tasks.spawn(snapshot_sender.run().boxed());
         let name = peer.name.clone();
         let link = Link {
+            etcd_metrics: self.metrics.etcd().map(|etcd| etcd.link(peer.id)),
             peer,
             urls,
             dialer: self.dialer.clone(),

@@ -372,9 +372,9 @@ fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
             .map(|exporter| Traces::new(exporter, &config.name))
             .map_err(|error| StartError::Collector { url: collector.to_string(), why: error.to_string() })
     });
-    Ok(Arc::new(
-        Metrics::new(config.slow_request, lograft_api::metric_labels()).with_traces(traces.transpose()?),
-    ))
+    let metrics =
+        Metrics::new(config.slow_request, lograft_api::metric_labels()).with_traces(traces.transpose()?);
+    Ok(Arc::new(if config.is_etcd { metrics.with_etcd(config.limits.quota_bytes) } else { metrics }))
 }
 
 /// Logs and returns warnings about unsafe settings that cannot change while this process runs.

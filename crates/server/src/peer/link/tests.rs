@@ -67,6 +67,7 @@ impl Bench {
             handshake_info: testing::local_handshake_info(),
             silence: TIMEOUT,
             round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
+            etcd_metrics: None,
         };
         let link = tokio::spawn(link.run());
         Self { outbox, looked_for, actor, lane, peer, log, link, data }
@@ -365,6 +366,7 @@ async fn a_peer_without_an_address_gets_no_link_and_its_link_ends_when_it_is_not
         handshake_info: testing::local_handshake_info(),
         silence: TIMEOUT,
         round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
+        etcd_metrics: None,
     };
     let Err(broken) = link.connect("").await else { panic!("there is nothing to connect to") };
     assert!(matches!(broken, LinkError::Connect(_)), "{broken}");

@@ -3,9 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use lograft_actor::metrics::etcd::EtcdMetrics;
 use lograft_net::wording;
 use lograft_node::{Envelope, PeerRequest, PeerResult, Refusal};
 use lograft_raft::{self as raft, AppendResult};
+use lograft_types::NodeId;
+use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,6 +32,7 @@ use lograft_proto::v1;
 pub(super) async fn open(
     actor: PeerHandle,
     auth: PeerAuth,
+    metrics: Option<Arc<EtcdMetrics>>,
     activity: Activity,
     requests: Streaming<v1::AppendEntriesRequest>,
     max_requests: usize,
@@ -40,6 +44,7 @@ pub(super) async fn open(
     let receiver = AppendReceiver {
         actor: actor.clone(),
         auth,
+        metrics,
         reply_to,
         answers,
         slots: Arc::clone(&slots),
@@ -71,6 +76,7 @@ pub(super) async fn open(
 struct AppendReceiver {
     actor: PeerHandle,
     auth: PeerAuth,
+    metrics: Option<Arc<EtcdMetrics>>,
     reply_to: raft::ReplyTo,
     answers: mpsc::Sender<PeerResult>,
     /// One permit for each request that may be in flight.
@@ -120,6 +126,9 @@ impl AppendReceiver {
     }
 
     async fn read(&mut self, message: v1::AppendEntriesRequest) -> Result<(Envelope, PeerRequest), Refusal> {
+        if let Some(metrics) = &self.metrics {
+            metrics.received(NodeId::new(message.from), message.encoded_len());
+        }
         if message.is_notice {
             *self.notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.request_id);
         }

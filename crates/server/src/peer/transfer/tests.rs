@@ -434,6 +434,7 @@ async fn heartbeats_do_not_wait_behind_a_transfer() {
         handshake_info: testing::local_handshake_info(),
         silence: WAIT,
         round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
+        etcd_metrics: None,
     };
     let link = tokio::spawn(link.run());
     bench.want(3);

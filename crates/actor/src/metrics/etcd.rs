@@ -1,0 +1,187 @@
+//! The series that etcd's standard alerts and dashboard use. Each help text says what is measured here.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use lograft_node::Status;
+use lograft_types::NodeId;
+use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+
+use super::{StatusMetric, histogram, registered};
+
+const STATUS_METRICS: [StatusMetric; 8] = [
+    ("etcd_server_has_leader", "Whether the node has a leader.", |status| status.leader.is_some().into()),
+    ("etcd_server_is_leader", "Whether the node is the leader.", |status| {
+        (status.leader == Some(status.header.node)).into()
+    }),
+    ("etcd_server_proposals_committed_total", "The last committed log index.", |status| {
+        status.commit_index.get()
+    }),
+    ("etcd_server_proposals_applied_total", "The last applied log index.", |status| {
+        status.applied_index.get()
+    }),
+    ("etcd_server_proposals_pending", "Log entries that are not committed yet.", |status| {
+        status.last_index.get().saturating_sub(status.commit_index.get())
+    }),
+    ("etcd_mvcc_db_total_size_in_bytes", "The data and the history, as the quota counts them.", |status| {
+        status.used_bytes
+    }),
+    ("etcd_mvcc_db_total_size_in_use_in_bytes", "The total size, because nothing fragments.", |status| {
+        status.used_bytes
+    }),
+    ("etcd_debugging_mvcc_keys_total", "The number of keys.", |status| status.keys),
+];
+
+/// See the [module](self).
+#[derive(Debug)]
+pub struct EtcdMetrics {
+    /// The gRPC calls of etcd's API.
+    pub grpc: GrpcMetrics,
+    pub(crate) failed_proposals: IntCounter,
+    pub(super) flushes: [Histogram; 2],
+    status_gauges: [IntGauge; STATUS_METRICS.len()],
+    leader_changes: IntCounter,
+    peer_round_trips: HistogramVec,
+    peer_failures: IntCounterVec,
+    peer_sent: IntCounterVec,
+    peer_received: IntCounterVec,
+    /// The series of `peer_received`. Only known peers have one, because the sender of a message chooses its id.
+    received: Mutex<BTreeMap<NodeId, IntCounter>>,
+}
+
+/// The series of gRPC calls. Their labels are the call's type, service and method.
+#[derive(Debug)]
+pub struct GrpcMetrics {
+    /// Calls that have started.
+    pub started: IntCounterVec,
+    /// Calls that have ended, with the status code as a fourth label.
+    pub handled: IntCounterVec,
+    /// The duration of calls.
+    pub seconds: HistogramVec,
+    /// The size of requests.
+    pub received_bytes: IntCounter,
+    /// The size of responses.
+    pub sent_bytes: IntCounter,
+}
+
+/// The series of the link to one peer.
+#[derive(Clone, Debug)]
+pub struct LinkMetrics {
+    /// Round trips that involve no disk, in seconds.
+    pub round_trips: Histogram,
+    /// Failed attempts to connect.
+    pub failures: IntCounter,
+    /// The size of AppendEntries requests.
+    pub sent_bytes: IntCounter,
+}
+
+impl EtcdMetrics {
+    pub(super) fn new(registry: &Registry, quota_bytes: u64) -> Self {
+        let gauge = |name, help| registered(registry, IntGauge::new(name, help));
+        let counter = |name, help| registered(registry, IntCounter::new(name, help));
+        let counters = |name, help, labels: &[&str]| {
+            registered(registry, IntCounterVec::new(Opts::new(name, help), labels))
+        };
+        let histograms = |name, help, labels: &[&str]| {
+            registered(registry, HistogramVec::new(histogram(name, help), labels))
+        };
+        // Alerts divide by the quota.
+        let quota = if quota_bytes == 0 { i64::MAX } else { quota_bytes.cast_signed() };
+        gauge("etcd_server_quota_backend_bytes", "The space quota; 2^63 if there is none.").set(quota);
+        let labels = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
+        let flushes = [
+            ("etcd_disk_wal_fsync_duration_seconds", "Flushes of the log."),
+            (
+                "etcd_disk_backend_commit_duration_seconds",
+                "Flushes of the log: no other flush delays a write.",
+            ),
+        ];
+        Self {
+            grpc: GrpcMetrics {
+                started: counters(
+                    "grpc_server_started_total",
+                    "gRPC calls of etcd's API that have started.",
+                    &labels[..3],
+                ),
+                handled: counters(
+                    "grpc_server_handled_total",
+                    "gRPC calls of etcd's API that have ended.",
+                    &labels,
+                ),
+                seconds: histograms(
+                    "grpc_server_handling_seconds",
+                    "The duration of gRPC calls of etcd's API.",
+                    &labels[..3],
+                ),
+                received_bytes: counter(
+                    "etcd_network_client_grpc_received_bytes_total",
+                    "gRPC requests of etcd's API.",
+                ),
+                sent_bytes: counter(
+                    "etcd_network_client_grpc_sent_bytes_total",
+                    "gRPC responses of etcd's API.",
+                ),
+            },
+            failed_proposals: counter(
+                "etcd_server_proposals_failed_total",
+                "Writes that the leader refused, or did not commit in time.",
+            ),
+            flushes: flushes
+                .map(|(name, help)| registered(registry, Histogram::with_opts(histogram(name, help)))),
+            status_gauges: STATUS_METRICS.map(|(name, help, _)| gauge(name, help)),
+            leader_changes: counter(
+                "etcd_server_leader_changes_seen_total",
+                "The number of leader changes seen by the node.",
+            ),
+            peer_round_trips: histograms(
+                "etcd_network_peer_round_trip_time_seconds",
+                "Round trips to a peer, one per second.",
+                &["To"],
+            ),
+            peer_failures: counters(
+                "etcd_network_peer_sent_failures_total",
+                "Failed attempts to connect to a peer.",
+                &["To"],
+            ),
+            peer_sent: counters(
+                "etcd_network_peer_sent_bytes_total",
+                "Entries and heartbeats sent to a peer.",
+                &["To"],
+            ),
+            peer_received: counters(
+                "etcd_network_peer_received_bytes_total",
+                "Entries and heartbeats received from a peer.",
+                &["From"],
+            ),
+            received: Mutex::default(),
+        }
+    }
+
+    /// Creates the series of a peer.
+    pub fn link(&self, peer: NodeId) -> LinkMetrics {
+        let labels = [format!("{:x}", peer.get())];
+        self.received
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(peer, self.peer_received.with_label_values(&labels));
+        LinkMetrics {
+            round_trips: self.peer_round_trips.with_label_values(&labels),
+            failures: self.peer_failures.with_label_values(&labels),
+            sent_bytes: self.peer_sent.with_label_values(&labels),
+        }
+    }
+
+    /// Counts an AppendEntries request, if it is from a known peer.
+    pub fn received(&self, peer: NodeId, bytes: usize) {
+        if let Some(received) = self.received.lock().unwrap_or_else(PoisonError::into_inner).get(&peer) {
+            received.inc_by(bytes as u64);
+        }
+    }
+
+    pub(super) fn update(&self, status: &Status, leader_changes: u64) {
+        for (gauge, (.., value)) in self.status_gauges.iter().zip(&STATUS_METRICS) {
+            gauge.set(value(status).cast_signed());
+        }
+        self.leader_changes.inc_by(leader_changes - self.leader_changes.get());
+    }
+}
