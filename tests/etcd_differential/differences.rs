@@ -66,7 +66,7 @@ differences! {
 differences! {
     /// The differences that need more data, users, nodes or time than a generated sequence has.
     UNREACHED {
-        MEMORY: "All keys, values and history must fit into memory. There is no space quota by default, and \
+        MEMORY: "All keys, values and history must fit into memory. `lograft serve` has no quota by default, and \
             Defragment has nothing to do.",
             "Lograft serves from memory, and keeps a log and snapshots on disk.";
         HISTORY_LIMIT: "History is also bounded in bytes, so a revision can be reported as compacted without a \
@@ -120,9 +120,18 @@ differences! {
             "Lograft stores no passwords, and a token sent in plain text can be stolen.";
         USERS: "Users and roles are Lograft's, and are managed with `lograft user` and `lograft role`.",
             "Both APIs share one set of permissions.";
+        BOOTSTRAP: "A new cluster serves once all initial members have started, not a majority of them.",
+            "A member that has lost its disk must not be taken for a new one.";
+        NEW_VOTER: "A member that is added as a voter is listed as one, but votes only two seconds after it has \
+            caught up. Names must be unique.",
+            "A member that never starts cannot cost the quorum.";
+        MEMBER_UPDATE: "MemberUpdate leaves a learner a learner, and does not move a running member to or from TLS.",
+            "The member would be unreachable. Restart it with its new URL, which it then registers itself.";
+        LEARNERS: "A learner serves every call.", "It forwards them, as a follower does.";
         MEMBER_URLS: "MemberList has no client URLs for a member that has been down since the responding node started.",
             "Members announce their client URLs when they connect.";
-        ALARMS: "NOSPACE is reported while the responding node's disk is full, and CORRUPT while no majority confirms its state. Both clear themselves.",
+        ALARMS: "NOSPACE is reported while the responding node's disk is full or the data has reached the quota, \
+            and CORRUPT while no majority confirms its state. Both clear themselves.",
             "Writes resume as soon as there is space, without an operator.";
         MOVE_LEADER: "Any member accepts MoveLeader, not only the leader.",
             "Lograft forwards the request.";
@@ -132,7 +141,7 @@ differences! {
         HASHES: "The values of Hash and HashKV can be compared between Lograft nodes, but not with etcd's. With \
             auth enabled, the caller needs the backup permission, or must be an observer who may read every key.",
             "etcd hashes its storage format. A hash confirms a guess of a value.";
-        METRICS: "`/metrics` has Lograft's metrics, so dashboards and alerts for etcd do not work.",
+        METRICS: "Only `lograft etcd` exports metrics of etcd: [those of its alerts and dashboard](metrics.md#etcds-metrics).",
             "Most of etcd's metrics describe parts that Lograft does not have.";
         GATEWAY_JSON: "The gateway accepts a duplicate field, and base64 that is unpadded or URL-safe. It refuses a \
             quoted integer with an exponent, bytes as a list of numbers, `null` in a list, and two fields of a `oneof`. \

@@ -7,6 +7,7 @@
 mod client;
 mod differences;
 mod generate;
+mod scripted;
 mod sequence;
 mod server;
 mod transcript;

@@ -87,6 +87,13 @@ impl Node {
         self.start_as(command);
     }
 
+    /// Starts the node's process with `lograft etcd`.
+    pub fn start_as_etcd(&mut self) {
+        let mut command = Command::new(program());
+        command.arg("etcd").args(self.etcd_arguments());
+        self.start_as(command);
+    }
+
     /// The arguments with which etcd runs in place of this node.
     pub fn etcd_arguments(&self) -> Vec<String> {
         let mut arguments = self.arguments().split_off(1);
