@@ -8,7 +8,7 @@ mod leases;
 mod limits;
 mod members;
 mod pipelining;
-mod reference;
+pub(crate) mod reference;
 mod requests;
 mod snapshots;
 mod stopping;

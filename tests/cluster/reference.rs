@@ -11,11 +11,15 @@ use serde_json::json;
 use tokio::time::Instant;
 
 /// A metric with labels is exported only while it has a series. The test must create one for each such metric.
-const CONDITIONAL: [&str; 3] =
-    ["lograft_member_lag_entries", "lograft_peer_round_trip_seconds", "lograft_role_quota"];
+const CONDITIONAL: [&str; 4] = [
+    "lograft_disk_free_bytes",
+    "lograft_member_lag_entries",
+    "lograft_peer_round_trip_seconds",
+    "lograft_role_quota",
+];
 
 /// Formats one metric of the Prometheus text format, from just after `# HELP `, as a table row.
-fn row(family: &str) -> String {
+pub(crate) fn row(family: &str) -> String {
     let mut lines = family.lines();
     let (name, help) = lines.next().and_then(|line| line.split_once(' ')).expect("a name and help text");
     let (_, kind) = lines.next().and_then(|line| line.rsplit_once(' ')).expect("a TYPE line");

@@ -14,6 +14,7 @@ mod compatibility;
 mod corruption;
 mod deploy;
 mod disk_full;
+mod etcd;
 mod fd_limit;
 mod frozen;
 mod hand_over;

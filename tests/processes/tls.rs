@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
 use lograft_harness::process::{Cluster, Node, program, run};
 use lograft_harness::{TIMEOUT, pause};
+use lograft_server::ca;
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
@@ -129,8 +130,10 @@ async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports
     cluster.wait_for_log("the cluster is ready", 0).await;
     let certs = cluster.dir.join("certs");
     let file = |name: &str| certs.join(name).into_os_string().into_string().expect("text");
-    let made = run(&["cert", "node", "web1", "--dir", &file("")]);
-    assert_eq!(made.0, 0, "{made:?}");
+    // `lograft cert` would add the loopback address, at which all members are.
+    let mut web1 = ca::params("web1", 1000 * TIMEOUT);
+    web1.subject_alt_names = vec![rcgen::SanType::DnsName("web1".try_into().expect("ASCII"))];
+    ca::CertificateAuthority::open(&certs).expect("a CA").issue("web1", web1).expect("a certificate");
     for node in ["n1", "n2", "n3"] {
         for end in ["key", "crt"] {
             let wrong = fs::read(certs.join("web1").with_extension(end)).expect("the file exists");

@@ -1,0 +1,153 @@
+//! Nodes that are started as etcd.
+
+use std::process::Command;
+
+use lograft_fuzzing::reference;
+use lograft_harness::etcd::{Etcd, always, assert_fails, delete, prefix, put};
+use lograft_harness::process::{Cluster, program, run};
+use lograft_harness::until;
+use lograft_proto::etcd::etcdserverpb as pb;
+use tonic::Code;
+
+async fn start(count: usize, flags: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::new(count);
+    for node in &mut cluster.nodes {
+        node.add_flags(flags);
+        node.start_as_etcd();
+    }
+    cluster.ready().await;
+    cluster
+}
+
+async fn members(etcd: &Etcd) -> Vec<pb::Member> {
+    etcd.call::<pb::MemberListResponse>("Cluster/MemberList", pb::MemberListRequest { linearizable: true })
+        .await
+        .unwrap()
+        .members
+}
+
+#[test]
+fn only_a_program_that_is_called_etcd_takes_its_settings() {
+    let dir = tempfile::tempdir().unwrap();
+    let etcd = dir.path().join("etcd");
+    std::os::unix::fs::symlink(program(), &etcd).unwrap();
+    assert!(
+        Command::new(etcd)
+            .arg("-version")
+            .output()
+            .unwrap()
+            .stdout
+            .starts_with(b"etcd Version: 3.5.30\nlograft ")
+    );
+    let refused = Command::new(program())
+        .args(["serve", "--name="])
+        .env("ETCD_NAME", "a")
+        .env("ETCD_PORT", "1")
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("read ETCD_NAME: run `lograft etcd`"),
+        "{refused:?}"
+    );
+}
+
+#[tokio::test]
+async fn the_quota_refuses_writes_until_keys_are_deleted() {
+    let cluster = start(3, &[("quota-backend-bytes", "100000")]).await;
+    let follower = (cluster.leader().await + 1) % 3;
+    let (etcd, full) = (cluster.etcd(follower), "etcdserver: mvcc: database space exceeded");
+    let alarms = async || {
+        etcd.list("none").await;
+        etcd.call::<pb::AlarmResponse>("Maintenance/Alarm", pb::AlarmRequest::default()).await.unwrap().alarms
+    };
+    assert_fails(etcd.put("huge", &"v".repeat(100_001), 0).await, Code::ResourceExhausted, full);
+    for key in ["a", "a", "a", "b"] {
+        etcd.put(key, &"v".repeat(60_000), 0).await.unwrap();
+    }
+    assert_fails(etcd.put("c", "", 0).await, Code::ResourceExhausted, full);
+    assert_eq!(cluster.nodes[follower].set("c", "").await.unwrap_err().code(), Code::FailedPrecondition);
+    assert_eq!(alarms().await[0].alarm(), pb::AlarmType::Nospace);
+    etcd.apply([delete("a")]).await;
+    assert_eq!(alarms().await, []);
+    etcd.put("c", "", 0).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_history_is_compacted_automatically_also_with_auth() {
+    let cluster = start(1, &[("auto-compaction-retention", "200ms")]).await;
+    cluster.enable_auth().await;
+    let etcd = cluster.etcd(0).with("token", &cluster.root_token);
+    let revision = etcd.put("k", "old", 0).await.unwrap();
+    etcd.put("k", "new", 0).await.unwrap();
+    let old = async || etcd.range(pb::RangeRequest { revision, ..prefix("k") }).await;
+    until("the revision is compacted", async || {
+        old().await.is_err_and(|error| error.code() == Code::OutOfRange)
+    })
+    .await;
+    assert_eq!(etcd.list("k").await[0].value, "new");
+}
+
+#[tokio::test]
+async fn a_transaction_may_have_max_txn_ops_and_survives_a_restart() {
+    let mut cluster = start(1, &[("max-txn-ops", "10000")]).await;
+    let puts = |count| always((0..count).map(|key| put(&format!("k{key}"), "")));
+    cluster.etcd(0).txn(puts(10_000)).await.unwrap();
+    assert_fails(
+        cluster.etcd(0).txn(puts(10_001)).await,
+        Code::InvalidArgument,
+        "etcdserver: too many operations in txn request",
+    );
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    cluster.ready().await;
+    assert_eq!(cluster.etcd(0).list("k").await.len(), 10_000, "`serve` finds the same files");
+}
+
+#[tokio::test]
+async fn only_force_new_cluster_drops_the_other_members() {
+    let mut cluster = start(3, &[]).await;
+    cluster.nodes[0].eventually_sets("k", "v").await;
+    cluster.nodes[0].terminate();
+    cluster.nodes[0].members = format!("n1=http://127.0.0.1:{}", cluster.nodes[0].peer_port);
+    cluster.nodes[0].start_as_etcd();
+    cluster.ready().await;
+    assert_eq!(members(&cluster.etcd(0)).await.len(), 3);
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    assert_eq!(run(&["verify", cluster.nodes[0].data_dir.to_str().unwrap()]).0, 0);
+    cluster.nodes[0].add_flags(&[("force-new-cluster", "true")]);
+    let mut starts = Vec::new();
+    for _ in 0..2 {
+        cluster.nodes[0].start_as_etcd();
+        cluster.nodes[0].eventually_gets("k", |value| value == Some("v")).await;
+        starts.push(members(&cluster.etcd(0)).await);
+        cluster.nodes[0].kill();
+    }
+    assert_eq!((starts[0].len(), &starts[0]), (1, &starts[1]));
+}
+
+#[tokio::test]
+async fn metrics_follow_calls_and_a_lost_member_and_are_in_the_reference() {
+    let mut cluster = start(3, &[]).await;
+    let (etcd, lost) = (
+        cluster.etcd(0),
+        members(&cluster.etcd(0)).await.into_iter().find(|member| member.name == "n3").unwrap().id,
+    );
+    etcd.compact(1000).await.unwrap_err();
+    let failures = format!(r#"etcd_network_peer_sent_failures_total{{To="{lost:x}"}}"#);
+    let before = cluster.nodes[0].metric(&failures).await;
+    cluster.nodes[2].kill();
+    let node = &cluster.nodes[0];
+    until("a failure is counted", async || node.metric(&failures).await > before).await;
+    let labels =
+        r#"grpc_code="OutOfRange",grpc_method="Compact",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
+    assert_eq!(node.metric(&format!("grpc_server_handled_total{{{labels}}}")).await, 1.0);
+    let (_, metrics) = node.http("GET", "/metrics", "").await;
+    let families =
+        metrics.split("# HELP ").filter(|family| family.starts_with("etcd_") || family.starts_with("grpc_"));
+    let rows: String = families.map(crate::cluster::reference::row).collect();
+    reference::check(
+        "metrics.md",
+        "etcd",
+        &format!("| Metric | Type | Description |\n|---|---|---|\n{rows}"),
+    );
+}
