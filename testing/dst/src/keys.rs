@@ -11,7 +11,7 @@
 //! key.
 
 mod changes;
-mod etcd;
+pub(crate) mod etcd;
 mod execution;
 pub(crate) mod model;
 pub(crate) mod requests;

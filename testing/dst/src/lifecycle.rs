@@ -5,6 +5,7 @@
 //! never exceeds the cluster's fault tolerance, so no acknowledged write may be lost, and a restored cluster must
 //! contain the backup's data.
 
+mod etcd;
 pub(crate) mod ledger;
 mod operations;
 mod restore;
@@ -19,6 +20,7 @@ use lograft_node::Status;
 use crate::cluster::{Cluster, End};
 use crate::faults::{Fault, START_CHANGES};
 use crate::{RECOVERY, Violation, require, sleep_ms};
+use etcd::Goal;
 use ledger::Ledger;
 
 /// How many clients write.
@@ -99,7 +101,7 @@ impl Lifecycle<'_> {
     fn change(&mut self, through: &[usize], change: Change) -> Result<(), Violation> {
         let (client, what) = (self.cluster.client(through), format!("{change:?} is made"));
         let change = v1::MemberChange { change: Some(change) };
-        let changed = self.cluster.spawn(async move {
+        self.under_fault(&what, async move {
             // The response to an earlier removal may have been lost.
             while let Err(error) = client.member_change(vec![change.clone()]).await
                 && !error.to_string().contains("is not a member")
@@ -107,13 +109,27 @@ impl Lifecycle<'_> {
                 tracing::info!(%error, "membership change failed");
                 sleep_ms(100).await;
             }
-        });
+        })
+    }
+
+    /// Like [`Self::change`], through etcd's API.
+    fn pursue(&mut self, through: &[usize], url: &str, goal: Goal) -> Result<(), Violation> {
+        let endpoints = through.iter().map(|at| self.cluster.endpoint(*at)).collect();
+        self.under_fault(&format!("{url} is {goal:?}"), etcd::pursue(endpoints, url.to_owned(), goal))
+    }
+
+    fn under_fault(
+        &mut self,
+        what: &str,
+        change: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), Violation> {
+        let changed = self.cluster.spawn(change);
         // A membership change takes about this long, so the fault lands in the middle of it.
         self.cluster.run_for(Duration::from_millis(self.chance.below(30)))?;
         if self.chance.percent(50) {
             self.cluster.strike(self.chance);
         }
-        self.cluster.until(&what, |_| changed.take())
+        self.cluster.until(what, |_| changed.take())
     }
 
     /// Injects faults for `duration`, at most `pause_ms` apart.
@@ -214,7 +230,17 @@ impl Lifecycle<'_> {
         // Hide the new node from fault injection, which could start it before its flags are set.
         let new = self.cluster.nodes.pop().expect("the node was just added");
         known.iter().for_each(|at| self.cluster.start(*at));
-        self.change(&known, Change::Add(v1::AddMember { name, peer_urls: vec![url], no_auto_promote }))?;
+        let (uses_etcd, is_learner) = (self.chance.percent(50), no_auto_promote || self.chance.percent(50));
+        if uses_etcd {
+            let mistyped = "http://nowhere:2380";
+            self.pursue(&known, mistyped, Goal::Added { is_learner })?;
+            self.pursue(&known, mistyped, Goal::MovedTo(url.clone()))?;
+        } else {
+            self.change(
+                &known,
+                Change::Add(v1::AddMember { name, peer_urls: vec![url.clone()], no_auto_promote }),
+            )?;
+        }
         self.cluster.nodes.push(new);
         let listed = self.cluster.listed(&self.all());
         let flags = &mut self.cluster.nodes[node].flags;
@@ -222,6 +248,9 @@ impl Lifecycle<'_> {
         flags.insert("initial-cluster-state", "existing".to_owned());
         cut_first_start(self.cluster, node, self.chance);
         self.cluster.start(node);
+        if uses_etcd && !no_auto_promote {
+            self.pursue(&known, &url, Goal::Promoted)?;
+        }
         let pause = Duration::from_millis(self.chance.below(4_000));
         self.cluster.disturb(pause, self.chance)
     }
@@ -232,10 +261,14 @@ impl Lifecycle<'_> {
         self.grow(no_auto_promote)?;
         let newest = self.cluster.nodes.len() - 1;
         let others: Vec<_> = (0..newest).collect();
-        self.change(
-            &others,
-            Change::Remove(v1::RemoveMember { member: self.cluster.nodes[newest].name.clone() }),
-        )?;
+        if self.chance.percent(50) {
+            self.change(
+                &others,
+                Change::Remove(v1::RemoveMember { member: self.cluster.nodes[newest].name.clone() }),
+            )?;
+        }
+        // A member that has not taken its name yet can be found only by its URL.
+        self.pursue(&others, &self.cluster.peer_url(newest), Goal::Removed)?;
         self.cluster.repair();
         self.cluster.start(newest);
         self.cluster.until("a removed member exits", |cluster| {

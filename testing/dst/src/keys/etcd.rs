@@ -29,7 +29,7 @@ use super::transport::Failure;
 /// Response timeout: longer than a node waits for a leader.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
-async fn connect(endpoint: &str) -> Option<Etcd> {
+pub(crate) async fn connect(endpoint: &str) -> Option<Etcd> {
     let address = endpoint.parse().expect("the endpoint is a valid address");
     let dial =
         move || async move { Ok(Box::new(lograft_net::connect(address).await?) as Box<dyn Duplex>) }.boxed();
