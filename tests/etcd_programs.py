@@ -1,12 +1,14 @@
-"""Checks etcdctl, kube-apiserver and Patroni on three Lograft nodes. Run it with scripts/etcd-programs.
+"""Checks etcdctl, Kubernetes, Patroni, Prometheus and kubeadm on three nodes. Run it with scripts/etcd-programs.
 
     etcd_programs.py LOGRAFT TOOLS_DIRECTORY PROGRAM...
 """
 
 import contextlib
+import ctypes
 import http.client
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -22,6 +24,7 @@ from pathlib import Path
 
 PROGRAM_LIMIT_S = 300
 STEP_LIMIT_S = 120
+CLONE_NEWNET = 0x40000000
 
 
 class Failure(Exception):
@@ -106,7 +109,7 @@ def stop(process):
 
 
 class Cluster:
-    def __init__(self, sandbox, lograft):
+    def __init__(self, sandbox, lograft, subcommand="serve"):
         self.lograft = lograft
         peers = {name: f"http://127.0.0.1:{sandbox.port()}" for name in ("n1", "n2", "n3")}
         members = ",".join(f"{name}={url}" for name, url in peers.items())
@@ -114,7 +117,7 @@ class Cluster:
         for name, peer_url in peers.items():
             endpoint = f"127.0.0.1:{sandbox.port()}"
             self.nodes[endpoint] = sandbox.start(
-                name, lograft, "serve", f"--name={name}", f"--initial-cluster={members}",
+                name, lograft, subcommand, f"--name={name}", f"--initial-cluster={members}",
                 f"--listen-client-urls=http://{endpoint}", f"--listen-peer-urls={peer_url}",
             )
         self.endpoints = list(self.nodes)
@@ -311,6 +314,145 @@ def check_patroni(sandbox, endpoints, tools):
     expect("the old primary has both rows", first.sql("select * from writers order by 1").split(), ["first", "second"])
 
 
+def check_alerts(sandbox, cluster, tools):
+    """The queries have the shape of etcd's standard alerts and dashboard."""
+    address = f"127.0.0.1:{sandbox.port()}"
+    job = {"job_name": "etcd", "scrape_interval": "1s", "static_configs": [{"targets": cluster.endpoints}]}
+    (sandbox.directory / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
+    sandbox.start(
+        "prometheus", tools / "prometheus/usr/bin/prometheus", "--config.file=prometheus.yml",
+        "--storage.tsdb.path=series", f"--web.listen-address={address}",
+    )
+
+    def returns(count, query):
+        def matches():
+            response = request(f"http://{address}/api/v1/query?{urllib.parse.urlencode({'query': query})}")
+            return response.status == 200 and len(json.load(response)["data"]["result"]) == count
+
+        wait_for(f"{count} series of {query}", matches)
+        print(f"ok: {query}", flush=True)
+
+    etcdctl = [tools / "etcd/usr/bin/etcdctl", "--endpoints", cluster.endpoints[0]]
+    returns(3, "etcd_server_has_leader == 1")
+    run(*etcdctl, "put", "key", "value")
+    returns(3, "0 < etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes < 0.95")
+    returns(3, "histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0")
+    returns(6, "histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket[5m])) > 0")
+    returns(1, 'increase(grpc_server_handled_total{grpc_method="Put",grpc_code="OK"}[5m]) > 0')
+    watch = sandbox.start("watch", *etcdctl, "watch", "key")
+    returns(1, 'grpc_server_started_total{grpc_method="Watch",grpc_type="bidi_stream"} == 1')
+    stop(watch)
+    returns(1, 'grpc_server_handled_total{grpc_method="Watch",grpc_code="Canceled"} == 1')
+    cluster.kill_leader()
+    returns(2, "increase(etcd_server_leader_changes_seen_total[5m]) > 0 and on (instance) up == 1")
+    returns(1, "sum by (To) (rate(etcd_network_peer_sent_failures_total[10s])) > 0.01")
+    next(node for node in cluster.nodes.values() if node.poll() is None).kill()
+    returns(1, "etcd_server_has_leader == 0")
+
+
+class ControlPlaneHost:
+    """A directory in which kubeadm runs, and the kubelet that starts its static Pods."""
+
+    API = "10.9.0.1:6443"
+
+    def __init__(self, sandbox, number, tools, image_tag):
+        self.sandbox, self.number, self.name, self.address = sandbox, number, f"cp{number}", f"10.9.0.{number}"
+        self.root = sandbox.directory / self.name
+        self.etc = self.root / "etc/kubernetes"
+        self.kubeadm = [tools / "kubernetes/bin/kubeadm", "--rootfs", self.root]
+        (self.etc / "pki/etcd").mkdir(parents=True)
+        release = re.match(r"v[\d.]+", run(self.kubeadm[0], "version", "-o", "short"))[0]
+        version, endpoint = {"apiVersion": "kubeadm.k8s.io/v1beta4"}, {"localAPIEndpoint": {"advertiseAddress": self.address}}
+        node = {**version, "nodeRegistration": {"name": self.name, "criSocket": "unix:///none"}}
+        cluster = {"kubernetesVersion": release, "controlPlaneEndpoint": self.API, "etcd": {"local": {"imageTag": image_tag}}}
+        init = [{**node, "kind": "InitConfiguration", **endpoint}, {**version, "kind": "ClusterConfiguration", **cluster}]
+        join = {"controlPlane": endpoint, "discovery": {"file": {"kubeConfigPath": "/etc/kubernetes/admin.conf"}}}
+        (self.root / "init.yaml").write_text("\n---\n".join(map(json.dumps, init)))
+        (self.root / "join.yaml").write_text(json.dumps({**node, "kind": "JoinConfiguration", **join}))
+
+    def phases(self, command, *phases):
+        for phase in phases:
+            run(*self.kubeadm, command, "phase", *phase.split(), f"--config=/{command}.yaml")
+
+    def start_pod(self, pod, *command):
+        flags = wait_for(f"the manifest of {pod}", lambda: re.findall(r"- (--.*)", self.manifest(pod)))
+        # The hosts share one network namespace, so each gets a loopback address of its own.
+        flags = [flag.replace("=/", f"={self.root}/").replace("127.0.0.1", f"127.0.0.{self.number}") for flag in flags]
+        return self.sandbox.start(f"{pod}-{self.name}", *command, *flags)
+
+    def start_etcd(self, lograft):
+        self.etcd = self.start_pod("etcd", lograft, "etcd")
+        wait_for("the readiness probe", lambda: request(f"http://127.0.0.{self.number}:2381/readyz").status == 200)
+
+    def manifest(self, pod):
+        return (self.etc / f"manifests/{pod}.yaml").read_text()
+
+    def register(self, post):
+        post("nodes", {"metadata": {"name": self.name, "annotations": {"kubeadm.alpha.kubernetes.io/cri-socket": "unix:///none"}}})
+        for pod in ("etcd", "kube-apiserver"):
+            annotations = dict(re.findall(r"(kubeadm\.kubernetes\.io/\S+): (\S+)", self.manifest(pod)))
+            post("namespaces/kube-system/pods", {
+                "metadata": {
+                    "name": f"{pod}-{self.name}",
+                    "labels": {"component": pod, "tier": "control-plane"},
+                    "annotations": {**annotations, "kubernetes.io/config.mirror": "test"},
+                },
+                "spec": {"nodeName": self.name, "containers": [{"name": pod, "image": pod}]},
+            })
+
+
+def check_kubeadm(sandbox, lograft, tools):
+    # kubeadm has fixed ports, and refuses loopback addresses.
+    expect("a network namespace is created", ctypes.CDLL(None).unshare(CLONE_NEWNET), 0)
+    run("ip", "-batch", "-", stdin="link set lo up\naddress add 10.9.0.1/24 dev lo\n")
+    run("ip", "-batch", "-", stdin="link add host up type bridge\naddress add 10.9.1.1/24 dev host\n")
+    for tag in ("3.5.30-0", "3.6.5-0"):
+        with Sandbox(sandbox.directory / tag) as inner:
+            grow_and_shrink([ControlPlaneHost(inner, number, tools, tag) for number in (1, 2, 3)], lograft, tools)
+
+
+def grow_and_shrink(hosts, lograft, tools):
+    first, headers = hosts[0], {"Authorization": f"Bearer {ApiServer.TOKEN}"}
+
+    def post(path, body):
+        expect(f"POST {path}", request(f"https://{first.API}/api/v1/{path}", "POST", body, headers).status, 201)
+
+    def voters():
+        pki = first.etc / "pki/etcd"
+        tls = [f"--cacert={pki}/ca.crt", f"--cert={pki}/healthcheck-client.crt", f"--key={pki}/healthcheck-client.key"]
+        members = json.loads(run(tools / "etcd/usr/bin/etcdctl", *tls, "member", "list", "-w", "json"))["members"]
+        return sorted(member["name"] for member in members if not member.get("isLearner"))
+
+    first.phases("init", "certs all", "kubeconfig all", "etcd local", "control-plane apiserver")
+    first.start_etcd(lograft)
+    (first.root / "tokens.csv").write_text(f"{ApiServer.TOKEN},tester,1,system:masters\n")
+    first.start_pod("kube-apiserver", tools / "kubernetes/bin/kube-apiserver", f"--token-auth-file={first.root}/tokens.csv")
+    wait_for("kube-apiserver", lambda: request(f"https://{first.API}/readyz", headers=headers).status == 200)
+    first.phases("init", "upload-config kubeadm", "bootstrap-token")
+    kubelet = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n"
+    post("namespaces/kube-system/configmaps", {"metadata": {"name": "kubelet-config"}, "data": {"kubelet": kubelet}})
+    first.register(post)
+    for host in hosts[1:]:
+        for file in [*first.etc.glob("pki/**/*[cs]a.*"), first.etc / "admin.conf"]:
+            shutil.copy(file, host.etc / file.relative_to(first.etc))
+        host.phases("join", "control-plane-prepare certs", "control-plane-prepare control-plane")
+        joining = host.sandbox.start("join", *host.kubeadm, "join", "phase", "etcd-join", "--config=/join.yaml")
+        host.start_etcd(lograft)
+        expect(f"kubeadm adds and promotes {host.name}", joining.wait(STEP_LIMIT_S), 0)
+        host.register(post)
+
+    # As after an upgrade, this manifest lists only the member itself.
+    stop(hosts[1].etcd)
+    hosts[1].phases("init", "etcd local")
+    hosts[1].start_etcd(lograft)
+    expect("three voters remain after a restart", voters(), ["cp1", "cp2", "cp3"])
+
+    hosts[2].phases("init", "kubeconfig kubelet")
+    run(*hosts[2].kubeadm, "reset", "phase", "remove-etcd-member")
+    hosts[2].etcd.wait(STEP_LIMIT_S)
+    expect("kubeadm removes a member", voters(), ["cp1", "cp2"])
+
+
 def interrupt(number, _frame):
     sys.exit(f"timed out after {PROGRAM_LIMIT_S} s" if number == signal.SIGALRM else "interrupted")
 
@@ -318,13 +460,15 @@ def interrupt(number, _frame):
 def main(lograft, tools, *programs):
     lograft, tools = os.path.abspath(shutil.which(lograft) or lograft), Path(tools).resolve()
     checks = {
-        "etcdctl": lambda sandbox, cluster: check_etcdctl(sandbox, cluster.endpoints, tools),
-        "kubernetes": lambda sandbox, cluster: check_kubernetes(sandbox, cluster, tools),
-        "patroni": lambda sandbox, cluster: check_patroni(sandbox, cluster.endpoints, tools),
+        "etcdctl": lambda sandbox: check_etcdctl(sandbox, Cluster(sandbox, lograft).endpoints, tools),
+        "kubernetes": lambda sandbox: check_kubernetes(sandbox, Cluster(sandbox, lograft), tools),
+        "patroni": lambda sandbox: check_patroni(sandbox, Cluster(sandbox, lograft).endpoints, tools),
+        "alerts": lambda sandbox: check_alerts(sandbox, Cluster(sandbox, lograft, "etcd"), tools),
+        "kubeadm": lambda sandbox: check_kubeadm(sandbox, lograft, tools),
     }
     # These variables could direct the programs to a real cluster.
     for name in list(os.environ):
-        if name.startswith(("LOGRAFT_", "ETCDCTL_", "PATRONI", "PG", "DCS_URL")):
+        if name.startswith(("LOGRAFT_", "ETCD_", "ETCDCTL_", "PATRONI", "PG", "DCS_URL")):
             del os.environ[name]
     for number in (signal.SIGALRM, signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, interrupt)
@@ -336,7 +480,7 @@ def main(lograft, tools, *programs):
             with Sandbox(work / program) as sandbox:
                 signal.alarm(PROGRAM_LIMIT_S)
                 try:
-                    checks[program](sandbox, Cluster(sandbox, lograft))
+                    checks[program](sandbox)
                 finally:
                     signal.alarm(0)
     except BaseException:

@@ -21,6 +21,10 @@ async fn every_metric_of_the_alerts_and_of_the_dashboard_exists() {
     let cluster = Cluster::start(3).await;
     let leader = &cluster.nodes[cluster.leader().await];
     leader.set("k", "v").await.expect("the write succeeds");
+    lograft_harness::until("the disk is measured", async || {
+        leader.http("GET", "/metrics", "").await.1.contains("lograft_disk_free_bytes")
+    })
+    .await;
     let (_, metrics) = leader.http("GET", "/metrics", "").await;
     for file in ["prometheus/alerts.yml", "grafana/lograft.json"] {
         let text = read(file);
