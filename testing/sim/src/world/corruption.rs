@@ -215,10 +215,7 @@ impl World<'_> {
             .map(|at| &self.machines[at])
             .filter(|machine| machine.is_used)
             .collect();
-        let must_wait = |(machine, repairing): (&&Machine, &Repairing)| {
-            let Some(index) = repairing.repair.missing().next().map(|range| *range.start()) else {
-                return false;
-            };
+        let is_lost = |machine: &Machine, index| {
             let (own, committed) = (machine.disk.written().entry(index), self.checks.committed_entry(index));
             let Some(entry) = own.or(committed) else { return false };
             let has_copy = |other: &&Machine| {
@@ -245,6 +242,14 @@ impl World<'_> {
                 || 2 * holders > voters.len()
                 || voters.iter().chain(outgoing).any(|voter| disk_of(*voter).is_none());
             may_be_committed && !members.iter().any(has_copy)
+        };
+        let must_wait = |(machine, repairing): (&&Machine, &Repairing)| {
+            let missing =
+                repairing.repair.missing().flat_map(|range| range.start().get()..=range.end().get());
+            let mut missing = missing.map(LogIndex::new);
+            missing.next().is_some_and(|first| is_lost(machine, first))
+                || missing
+                    .any(|index| self.checks.committed_entry(index).is_some() && is_lost(machine, index))
         };
         let mut waiting =
             members.iter().filter_map(|machine| Some((machine, machine.repairing.as_ref()?))).peekable();
