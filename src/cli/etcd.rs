@@ -40,12 +40,13 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
     }
     let Translation { config, force_new_cluster, ignored, warnings } = translate(flags, &env)?;
     let _log = logging::start(config.log_level, config.log_format, colored);
+    info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.data_dir.display(), "starting Lograft in place of etcd");
     if !ignored.is_empty() {
-        info!(settings = ignored.join(", "), "these settings of etcd have no effect in Lograft");
+        warn!(settings = ignored.join(", "), "these settings of etcd have no effect in Lograft");
     }
     warnings.iter().for_each(|warning| warn!("{warning}"));
     serve::log_failure(config.log_format, || {
-        if config.data_dir.join("snap").exists() {
+        if config.data_dir.join("snap").is_dir() {
             let message = format!(
                 "{} holds etcd's files: take a snapshot with etcdctl, and pass it to `lograft restore`",
                 config.data_dir.display()
@@ -61,9 +62,12 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
 
 fn help() -> String {
     let mut text = "Run a Lograft node with etcd's flags, ETCD_* variables or YAML file\n\nUsage: lograft etcd [FLAGS]\n".to_owned();
-    for row in TABLE {
-        text += &format!("\n{}: {}\n", row.effect.title(), row.note);
-        text.extend(row.names().map(|name| format!("  --{name}\n")));
+    for rows in TABLE.chunk_by(|one, next| one.effect.title() == next.effect.title()) {
+        text += &format!("\n{}:\n", rows[0].effect.title());
+        for row in rows {
+            text.extend(row.names().map(|name| format!("  --{name}\n")));
+            text += &format!("      {}\n\n", row.note);
+        }
     }
     text
 }

@@ -34,6 +34,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
     if let Err(error) = raise_descriptor_limit() {
         warn!(%error, "cannot raise the file descriptor limit");
     }
+    let is_etcd = config.is_etcd;
     let mut starting = Server::start(config);
     let (end, _runtime) = loop {
         let runtime = new_runtime()?;
@@ -65,6 +66,11 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
             logging::flush(LOG_FLUSH_TIMEOUT);
             print_stderr(&reason.to_string());
             std::process::abort();
+        }
+        // A unit that was written for etcd would restart the node after any other exit code.
+        ActorEnd::Removed(_) if is_etcd => {
+            warn!("this node was removed from the cluster: delete its data directory");
+            Ok(())
         }
         ActorEnd::Removed(index) => {
             let why = format!(

@@ -146,7 +146,10 @@ pub fn query_each<A>(
 
 /// Returns the member's first client URL as an endpoint, if known.
 pub fn client_endpoint(member: &v1::Member) -> Option<String> {
-    Some(HttpUrl::parse_endpoint(member.client_urls.first()?).ok()?.endpoint())
+    let url = HttpUrl::parse_endpoint(member.client_urls.first()?).ok()?;
+    // A node that was started as etcd may advertise 0.0.0.0, which would lead to this machine.
+    let host = if url.is_unspecified() { &HttpUrl::parse(member.peer_urls.first()?).ok()? } else { &url };
+    Some(host.with_port(url.port()).with_tls(url.is_tls()).endpoint())
 }
 
 /// Returns the exit code as an error if any endpoint failed.

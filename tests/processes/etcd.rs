@@ -114,7 +114,7 @@ async fn only_force_new_cluster_drops_the_other_members() {
     assert_eq!(members(&cluster.etcd(0)).await.len(), 3);
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     assert_eq!(run(&["verify", cluster.nodes[0].data_dir.to_str().unwrap()]).0, 0);
-    cluster.nodes[0].add_flags(&[("force-new-cluster", "true")]);
+    cluster.nodes[0].add_flags(&[("force-new-cluster", "true"), ("name", "elsewhere")]);
     let mut starts = Vec::new();
     for _ in 0..2 {
         cluster.nodes[0].start_as_etcd();

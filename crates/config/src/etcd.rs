@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use lograft_storage::{Directory, MEMBER_DIR};
+use lograft_storage::{Directory, MEMBER_DIR, MemberState};
 
 use crate::cluster::ADVERTISE_PEER;
 use crate::layers::SettingValue;
@@ -128,7 +128,11 @@ impl Translator {
         let dir = Path::new(self.layers.text("data-dir"));
         let data_dir = if Directory::has_data(dir) { dir.to_owned() } else { dir.join(MEMBER_DIR) };
         let advertise_client_urls = self.client_urls()?;
-        self.peer_urls(Directory::is_initialized(&data_dir))?;
+        let stored =
+            Directory::open_for_inspection(&data_dir).ok().and_then(|directory| directory.meta().cloned());
+        self.peer_urls(
+            stored.filter(|meta| meta.member_state != MemberState::Joining).map(|meta| meta.name),
+        )?;
         let mut config = ServerConfig {
             data_dir,
             advertise_client_urls,
@@ -160,7 +164,7 @@ impl Translator {
 
     /// Moves this node's peer URL into `--initial-cluster`. From there it does not overrule a MemberUpdate at the next
     /// start, as `serve`'s own flag would.
-    fn peer_urls(&mut self, is_restart: bool) -> Result<(), ConfigError> {
+    fn peer_urls(&mut self, stored_name: Option<String>) -> Result<(), ConfigError> {
         const CLUSTER: &str = "initial-cluster";
         let (name, mut used) =
             (self.layers.text("name").to_owned(), self.listen("listen-peer-urls", Vec::new())?);
@@ -187,12 +191,18 @@ impl Translator {
         {
             self.warnings.push(format!("--{ADVERTISE_PEER} is {own}, but --{CLUSTER} has {name}={listed}"));
         }
-        // On a restart, etcd does not read the list.
-        if (members.is_empty() || is_restart && (advertised.is_some() || !members.contains_key(&name)))
-            && let Some(own) = advertised.or_else(|| used.first().cloned())
+        // On a restart, etcd takes neither the members nor its own identity from the flags.
+        if (members.is_empty() || stored_name.is_some())
+            && let Some(own) = advertised.or(members.remove(&name)).or_else(|| used.first().cloned())
         {
+            if let Some(stored) = stored_name.filter(|stored| *stored != name) {
+                self.warnings.push(format!(
+                    "--name is {name}, but the data directory belongs to {stored}, which keeps its name"
+                ));
+                self.set("name", &stored);
+            }
             members.retain(|_, url| *url != own);
-            members.insert(name, own);
+            members.insert(self.layers.text("name").to_owned(), own);
         }
         for url in members.values_mut().filter(|url| url.is_unspecified()) {
             self.warnings.push(format!(

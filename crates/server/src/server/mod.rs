@@ -355,6 +355,9 @@ async fn members_directory(config: &ServerConfig, tls: &PortsTls) -> Result<Dire
         }
         return Err(error);
     }
+    if config.is_etcd {
+        directory.block_etcd()?;
+    }
     Ok(directory)
 }
 
