@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use lograft_client::{Error, Options, RawClient, TlsFiles, v1};
 use lograft_harness::process::{Cluster, Node, program, run};
 use lograft_harness::{TIMEOUT, pause};
-use lograft_server::ca;
+use rcgen::{CertificateParams, Issuer, KeyPair};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
@@ -131,13 +131,13 @@ async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports
     let certs = cluster.dir.join("certs");
     let file = |name: &str| certs.join(name).into_os_string().into_string().expect("text");
     // `lograft cert` would add the loopback address, at which all members are.
-    let mut web1 = ca::params("web1", 1000 * TIMEOUT);
-    web1.subject_alt_names = vec![rcgen::SanType::DnsName("web1".try_into().expect("ASCII"))];
-    ca::CertificateAuthority::open(&certs).expect("a CA").issue("web1", web1).expect("a certificate");
+    let read = |name| fs::read_to_string(certs.join(name)).expect("the file exists");
+    let ca = Issuer::from_ca_cert_pem(&read("ca.crt"), KeyPair::from_pem(&read("ca.key")).unwrap()).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let certificate = CertificateParams::new(["web1".to_owned()]).unwrap().signed_by(&key, &ca).unwrap();
     for node in ["n1", "n2", "n3"] {
-        for end in ["key", "crt"] {
-            let wrong = fs::read(certs.join("web1").with_extension(end)).expect("the file exists");
-            replace(&certs.join(node).with_extension(end), &wrong);
+        for (end, wrong) in [("key", key.serialize_pem()), ("crt", certificate.pem())] {
+            replace(&certs.join(node).with_extension(end), wrong.as_bytes());
         }
     }
     let client = ["--cacert", &file("ca.crt"), "--cert", &file("admin.crt"), "--key", &file("admin.key")];
