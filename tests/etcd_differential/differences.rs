@@ -70,7 +70,7 @@ differences! {
             Defragment has nothing to do.",
             "Lograft serves from memory, and keeps a log and snapshots on disk.";
         HISTORY_LIMIT: "History is also bounded in bytes, so a revision can be reported as compacted without a \
-            Compact. `lograft history keep` sets the limit.",
+            Compact, and never causes NOSPACE. `lograft history keep` or the quota sets the limit.",
             "A cluster whose clients never compact must not run out of memory.";
         KEY_SIZE: "Keys and range bounds may have 4 KiB, unless `--max-key-bytes` allows more.",
             "Keys are held in indexes, tombstones and leases. etcd limits only the whole request.";
@@ -122,8 +122,8 @@ differences! {
             "Both APIs share one set of permissions.";
         BOOTSTRAP: "A new cluster serves once all initial members have started, not a majority of them.",
             "A member that has lost its disk must not be taken for a new one.";
-        NEW_VOTER: "A member that is added as a voter is listed as one, but votes only two seconds after it has \
-            caught up. Names must be unique.",
+        NEW_VOTER: "A member that is added as a voter is listed as one, but votes only once it has \
+            caught up. Its name must be unique, and its peer URL spelled as it was added, with the cluster's scheme.",
             "A member that never starts cannot cost the quorum.";
         MEMBER_UPDATE: "MemberUpdate leaves a learner a learner, and does not move a running member to or from TLS.",
             "The member would be unreachable. Restart it with its new URL, which it then registers itself.";

@@ -13,6 +13,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use lograft_storage::{Directory, MEMBER_DIR, MemberState};
+use lograft_types::LARGEST_VALUE_BYTES;
 
 use crate::cluster::ADVERTISE_PEER;
 use crate::layers::SettingValue;
@@ -102,6 +103,9 @@ impl Translator {
                 return;
             }
             ("quota-backend-bytes", _) if text.starts_with('-') => "0".to_owned(),
+            ("max-request-bytes", _) if let Ok(bytes) = text.parse() => {
+                LARGEST_VALUE_BYTES.min(bytes).to_string()
+            }
             ("log-level", "dpanic" | "panic" | "fatal") => "error".to_owned(),
             ("log-level", _) => text.to_ascii_lowercase(),
             // In YAML, a duration is a number of nanoseconds.
@@ -126,6 +130,12 @@ impl Translator {
         }
         self.default("data-dir", &format!("{}.etcd", self.layers.text("name")));
         let dir = Path::new(self.layers.text("data-dir"));
+        if Directory::has_data(dir) && dir.join(MEMBER_DIR).is_dir() {
+            return Err(self.layers.invalid(
+                "data-dir",
+                "both it and its subdirectory `member` hold data: move the older files away",
+            ));
+        }
         let data_dir = if Directory::has_data(dir) { dir.to_owned() } else { dir.join(MEMBER_DIR) };
         let advertise_client_urls = self.client_urls()?;
         let stored =
@@ -139,6 +149,8 @@ impl Translator {
             is_etcd: true,
             ..ServerConfig::from_layers(&self.layers)?
         };
+        // Installers count on a new voter as soon as it serves.
+        config.limits.promote_after_ms = 0;
         if let Some(tls) = &mut config.client_tls {
             tls.policy.names_users = self.layers.is_on("client-cert-auth")?;
         }

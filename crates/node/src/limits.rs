@@ -39,10 +39,10 @@ pub struct Limits {
     pub auto_compaction: Option<AutoCompaction>,
     /// How often an idle watch of etcd's API reports progress if its client has asked for that, in milliseconds.
     pub progress_notify_ms: u64,
-/// The most learners that etcd's API adds.
-pub max_learners: usize,
-/// Whether etcd's API refuses the membership changes that could cost an etcd cluster its quorum.
-pub strict_reconfig_check: bool,
+    /// The most learners that etcd's API adds.
+    pub max_learners: usize,
+    /// Whether etcd's API refuses the membership changes that could cost an etcd cluster its quorum.
+    pub strict_reconfig_check: bool,
 
     // Constants that no operator needs to change.
     /// An entry that changes or compares more keys than this is applied on another thread.
@@ -156,8 +156,8 @@ impl Default for Limits {
             quota_bytes: 0,
             auto_compaction: None,
             progress_notify_ms: 10_000,
-max_learners: 1,
-strict_reconfig_check: true,
+            max_learners: 1,
+            strict_reconfig_check: true,
             long_entry_keys: 5_000,
             max_leases: 200_000,
             watch_response_bytes: 64 * KIB,

@@ -29,7 +29,7 @@ pub enum WriteBlocker {
         nodes: String,
     },
     /// The leader accepts only deletes, because the data has reached the space quota.
-    #[error("the data has reached the space quota")]
+    #[error("the data has reached the space quota (ALARM NOSPACE)")]
     QuotaExceeded,
     /// A flush of the log has not finished within an election timeout.
     #[error("the disk is stalled: a log flush has not completed")]

@@ -54,7 +54,9 @@ impl Service {
             leader,
             commit_index,
             applied_index,
-            is_learner: members.iter().any(|member| member.id == header.node && member.learner && member.no_auto_promote),
+            is_learner: members
+                .iter()
+                .any(|member| member.id == header.node && member.learner && member.no_auto_promote),
             used_bytes,
             write_blockers,
         })

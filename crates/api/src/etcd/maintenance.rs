@@ -17,6 +17,9 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     let size = summary.used_bytes.max(1).cast_signed();
     let error = |blocker: &WriteBlocker| match blocker {
         WriteBlocker::NoLeader => NO_LEADER.to_owned(),
+        _ if let Some(alarm) = alarm_for(blocker) => {
+            format!("memberID:{} alarm:{} ", summary.header.node, alarm.as_str_name())
+        }
         blocker => blocker.to_string(),
     };
     Ok(pb::StatusResponse {
@@ -110,11 +113,16 @@ pub(crate) async fn move_leader(
     call: Call,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, Failure> {
-    match call.service().transfer_leadership(&call.context, &request.target_id.to_string()).await {
-        Ok(reply) => Ok(pb::MoveLeaderResponse { header: header(reply.header) }),
-        Err(error) if error.reason == Reason::MemberNotFound => {
-            Err(Failure::Protocol(Code::FailedPrecondition, "etcdserver: bad leader transferee"))
-        }
-        Err(error) => Err(error.into()),
-    }
+    let error = match call.service().transfer_leadership(&call.context, &request.target_id.to_string()).await
+    {
+        Ok(reply) => return Ok(pb::MoveLeaderResponse { header: header(reply.header) }),
+        Err(error) if matches!(error.reason, Reason::MemberNotFound | Reason::TransferFailed) => error,
+        Err(error) => return Err(error.into()),
+    };
+    let members = call.service().members_for_client(&call.context, true).await?.value.membership;
+    Err(if members.is_voter(NodeId::new(request.target_id)) {
+        error.into()
+    } else {
+        Failure::precondition("etcdserver: bad leader transferee")
+    })
 }
