@@ -49,12 +49,8 @@ pub enum RoleCommand {
     Set {
         /// Role name
         name: String,
-        /// Allow reading keys with this prefix ('' for all keys)
-        #[arg(long, value_name = "PREFIX")]
-        read: Vec<String>,
-        /// Allow setting and deleting keys with this prefix ('' for all keys)
-        #[arg(long, value_name = "PREFIX")]
-        write: Vec<String>,
+        #[command(flatten)]
+        keys: Box<KeyArgs>,
         /// Allow managing members, leadership and permissions; implies --observer, --backup and --lease
         #[arg(long)]
         operator: bool,
@@ -79,13 +75,64 @@ pub enum RoleCommand {
     Remove(NameArgs),
 }
 
+/// The keys that a role may read and write.
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    /// Allow reading keys with this prefix ('' for all keys)
+    #[arg(long, value_name = "PREFIX")]
+    read: Vec<String>,
+    /// Allow setting and deleting keys with this prefix ('' for all keys)
+    #[arg(long, value_name = "PREFIX")]
+    write: Vec<String>,
+    /// Allow reading this key
+    #[arg(long, value_name = "KEY")]
+    read_key: Vec<String>,
+    /// Allow setting and deleting this key
+    #[arg(long, value_name = "KEY")]
+    write_key: Vec<String>,
+    /// Allow reading the keys from START to before END ('' for no end)
+    #[arg(long, num_args = 2, value_names = ["START", "END"])]
+    read_range: Vec<String>,
+    /// Allow setting and deleting the keys from START to before END ('' for no end)
+    #[arg(long, num_args = 2, value_names = ["START", "END"])]
+    write_range: Vec<String>,
+}
+
+impl KeyArgs {
+    fn permissions(&self) -> Vec<v1::KeyPermission> {
+        let range = |from: &String, to| v1::KeyPermission {
+            range: Some(v1::KeyBounds { from: from.clone(), to, ..Default::default() }),
+            ..Default::default()
+        };
+        let listed = |prefixes: &[String], keys: &[String], bounds: &[String]| -> Vec<_> {
+            let prefixes = prefixes
+                .iter()
+                .map(|prefix| v1::KeyPermission { prefix: prefix.clone(), ..Default::default() });
+            let keys = keys.iter().map(|key| range(key, format!("{key}\0")));
+            prefixes
+                .chain(keys)
+                .chain(bounds.chunks_exact(2).map(|bounds| range(&bounds[0], bounds[1].clone())))
+                .collect()
+        };
+        let reads = listed(&self.read, &self.read_key, &self.read_range);
+        let writes = listed(&self.write, &self.write_key, &self.write_range);
+        let all = reads.iter().chain(writes.iter().filter(|keys| !reads.contains(keys)));
+        all.map(|keys| v1::KeyPermission {
+            read: reads.contains(keys),
+            write: writes.contains(keys),
+            ..keys.clone()
+        })
+        .collect()
+    }
+}
+
 /// The quota of a role, shared by all of its users.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct QuotaArgs {
-    /// Quota: maximum number of keys under the role's writable prefixes
+    /// Quota: maximum number of keys that the role may write
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
     max_keys: Option<u64>,
-    /// Quota: maximum size of keys and values under the role's writable prefixes, such as 1GiB
+    /// Quota: maximum size of keys and values that the role may write, such as 1GiB
     #[arg(long, value_name = "BYTES", value_parser = size)]
     max_bytes: Option<u64>,
     /// Quota: maximum number of leases held by all of the role's users
@@ -181,26 +228,8 @@ pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
 /// Runs a subcommand of `role`.
 pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
     match subcommand {
-        &RoleCommand::Set {
-            ref name,
-            ref read,
-            ref write,
-            operator,
-            observer,
-            backup,
-            lease,
-            quota,
-            ref client,
-        } => {
-            let permission = |prefix: &String, read, write| v1::KeyPermission {
-                prefix: prefix.clone(),
-                read,
-                write,
-                ..Default::default()
-            };
-            let reads = read.iter().map(|prefix| permission(prefix, true, write.contains(prefix)));
-            let writes = write.iter().filter(|prefix| !read.contains(prefix));
-            let keys = reads.chain(writes.map(|prefix| permission(prefix, false, true))).collect();
+        &RoleCommand::Set { ref name, ref keys, operator, observer, backup, lease, quota, ref client } => {
+            let keys = keys.permissions();
             let QuotaArgs { max_keys, max_bytes, max_leases, max_watches } = quota;
             let quota = v1::Resources {
                 keys: max_keys.unwrap_or(0),

@@ -3,7 +3,7 @@
 //! Permissions are checked when a command is applied, so a change takes effect at the same entry on every node. Reads
 //! are checked against the [`Access`] of the store that serves them.
 //!
-//! A user has roles. A role grants read or write permission on key prefixes. Write permission on a key also allows
+//! A user has roles. A role grants read or write permission on key ranges. Write permission on a key also allows
 //! reading its metadata, but not its value. In addition, an operator may reconfigure the cluster, and an observer may
 //! view its status; see [`Privilege`].
 //!
@@ -16,15 +16,17 @@
 //! The state holds no secrets: a user authenticates with a certificate, or with a token of which only the SHA-256 is
 //! stored. The state machine has no clock either, so the node that authenticates a request checks token expiry.
 
+mod permission;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
-use crate::base64_bytes;
 use crate::effect::Refusal;
 use crate::selection::{KeyRange, joined};
+pub use permission::KeyPermission;
 
 /// The maximum size of all roles and users in a snapshot, in bytes. Must never change: nodes with different limits
 /// would diverge.
@@ -53,7 +55,7 @@ pub struct Access {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Role {
-    /// The role's permissions on key prefixes.
+    /// The role's permissions on keys.
     pub keys: Vec<KeyPermission>,
     /// Allows changing membership, auth settings and the leader. Implies `observer`, `backup` and `lease`.
     pub operator: bool,
@@ -74,10 +76,10 @@ pub struct Role {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Resources {
-    /// The number of keys under the prefixes that the role may write.
+    /// The number of keys that the role may write.
     #[serde(skip_serializing_if = "is_zero")]
     pub keys: u64,
-    /// The bytes of keys and values under the prefixes that the role may write.
+    /// The bytes of keys and values that the role may write.
     #[serde(skip_serializing_if = "is_zero")]
     pub bytes: u64,
     /// The number of leases owned by the role's users.
@@ -98,19 +100,6 @@ impl Resources {
     pub const fn parts(self) -> [(&'static str, u64); 4] {
         [("keys", self.keys), ("bytes", self.bytes), ("leases", self.leases), ("watches", self.watches)]
     }
-}
-
-/// A permission on all keys that begin with a prefix.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct KeyPermission {
-    /// The key prefix. The empty prefix matches every key.
-    #[serde(rename = "prefix64", with = "base64_bytes")]
-    pub prefix: Bytes,
-    /// Allows reading the keys.
-    pub read: bool,
-    /// Allows writing and deleting the keys.
-    pub write: bool,
 }
 
 /// A user's roles and tokens.
@@ -240,7 +229,7 @@ impl Access {
     /// Returns the keys covered by the user's permissions that match `is_granted`, as sorted, non-adjacent ranges.
     pub(crate) fn granted(&self, user: &str, is_granted: impl Fn(&KeyPermission) -> bool) -> Vec<KeyRange> {
         let permissions = self.roles_of(user).flat_map(|role| &role.keys);
-        joined(prefixes(permissions.filter(|keys| is_granted(keys))))
+        joined(ranges(permissions.filter(|keys| is_granted(keys))))
     }
 
     /// The roles of a user that have a quota, with their names.
@@ -334,7 +323,7 @@ impl Access {
 impl Role {
     /// Returns the keys that the role may write, as sorted, non-adjacent ranges.
     pub(crate) fn writable(&self) -> Vec<KeyRange> {
-        joined(prefixes(self.keys.iter().filter(|keys| keys.write)))
+        joined(ranges(self.keys.iter().filter(|keys| keys.write)))
     }
 }
 
@@ -392,8 +381,8 @@ mod stored_tokens {
     }
 }
 
-fn prefixes<'r>(permissions: impl Iterator<Item = &'r KeyPermission>) -> Vec<KeyRange> {
-    permissions.map(|keys| KeyRange::prefix(&keys.prefix)).collect()
+fn ranges<'r>(permissions: impl Iterator<Item = &'r KeyPermission>) -> Vec<KeyRange> {
+    permissions.map(|keys| keys.range.clone()).collect()
 }
 
 #[cfg(test)]

@@ -53,6 +53,11 @@ impl KeyRange {
         (self.end.as_ref()?.strip_suffix(&[0])? == self.start).then_some(&self.start)
     }
 
+    /// Whether the range has exactly the keys that begin with its start.
+    pub fn is_prefix(&self) -> bool {
+        *self == Self::prefix(&self.start)
+    }
+
     /// Returns the total size of the range's bounds, in bytes.
     pub fn size_bytes(&self) -> usize {
         self.start.len() + self.end.as_ref().map_or(0, Bytes::len)

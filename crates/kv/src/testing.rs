@@ -152,8 +152,16 @@ fn tokens() -> impl Strategy<Value = String> {
 /// Generates auth changes with permissions on these keys.
 fn access_changes(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = AccessChange> {
     let role = || prop::sample::select(vec!["r", "s"]).prop_map(str::to_owned);
-    let permission = (prop_oneof![key, Just(Bytes::new())], any::<bool>(), any::<bool>())
-        .prop_map(|(prefix, read, write)| KeyPermission { prefix, read, write });
+    let range = prop_oneof![
+        2 => Just(KeyRange::default()),
+        1 => key.clone().prop_map(|prefix| KeyRange::prefix(&prefix)),
+        1 => (key.clone(), prop::option::of(key)).prop_map(|(start, end)| KeyRange { start, end }),
+    ];
+    let permission = (range, any::<bool>(), any::<bool>()).prop_map(|(range, read, write)| KeyPermission {
+        range,
+        read,
+        write,
+    });
     let switches = prop::array::uniform4(any::<bool>());
     let quota = prop_oneof![
         2 => Just(Resources::default()),

@@ -58,7 +58,7 @@ impl Service {
             None => vec![KeyPermission { read: true, write: true, ..KeyPermission::default() }],
         };
         context
-            .reserve_response(keys.iter().map(|keys| PAIR_OVERHEAD_BYTES + keys.prefix.len()).sum())
+            .reserve_response(keys.iter().map(|keys| PAIR_OVERHEAD_BYTES + keys.range.size_bytes()).sum())
             .await?;
         let permissions = Role {
             keys,
@@ -219,6 +219,13 @@ impl Service {
         Ok((header, store))
     }
 
+    fn validate_permission(&self, KeyPermission { range, .. }: &KeyPermission) -> Result<(), Error> {
+        if range.is_empty() {
+            return Err(Error::invalid("the range of a permission must end after its start"));
+        }
+        validate::bound("prefix", &range.start, self.limits())
+    }
+
     fn validate_change(&self, change: &AccessChange) -> Result<(), Error> {
         let digest = |sha256: &str, min_digits| match sha256.len() >= min_digits
             && token::is_digest_prefix(sha256)
@@ -231,9 +238,7 @@ impl Service {
         };
         match change {
             AccessChange::SetRole { name, role } => {
-                role.keys
-                    .iter()
-                    .try_for_each(|keys| validate::bound("prefix", &keys.prefix, self.limits()))?;
+                role.keys.iter().try_for_each(|keys| self.validate_permission(keys))?;
                 validate::name(name)
             }
             AccessChange::SetUser { name, .. } => validate::name(name),

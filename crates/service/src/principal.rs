@@ -180,7 +180,7 @@ fn describe(range: &KeyRange) -> String {
     match (range.key(), &range.end) {
         (Some(key), _) => format!("the key {}", quote(key)),
         (None, None) if range.start.is_empty() => "all keys".to_owned(),
-        _ if *range == KeyRange::prefix(&range.start) => {
+        _ if range.is_prefix() => {
             format!("all keys that begin with {}", quote(&range.start))
         }
         (None, None) => format!("all keys from {} on", quote(&range.start)),

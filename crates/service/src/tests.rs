@@ -65,7 +65,7 @@ impl Fixture {
     /// Enables auth. The users root and ann may write all keys.
     async fn with_auth() -> Self {
         let fixture = Self::new(LONG_MS).await;
-        let keys = vec![KeyPermission { prefix: "".into(), read: true, write: true }];
+        let keys = vec![KeyPermission::for_prefix("", true, true)];
         let mut changes = Vec::new();
         for (name, operator) in [("root", true), ("ann", false)] {
             let role = Role { keys: keys.clone(), operator, ..Role::default() };

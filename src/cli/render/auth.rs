@@ -97,16 +97,10 @@ fn user_table(auth: &v1::ShowAuthResponse) -> String {
 
 fn role_table(auth: &v1::ShowAuthResponse) -> String {
     let rows = auth.roles.iter().map(|role| {
-        let prefixes = |has: fn(&v1::KeyPermission) -> bool| {
-            let prefix =
-                |permission: &v1::KeyPermission| match (&*permission.prefix, &*permission.prefix_bytes) {
-                    ("", b"") => "all keys".to_owned(),
-                    ("", bytes) => cell(bytes),
-                    (text, _) => cell(text.as_bytes()),
-                };
-            role.keys.iter().filter(|permission| has(permission)).map(prefix).collect::<Vec<_>>().join(", ")
+        let granted = |has: fn(&v1::KeyPermission) -> bool| {
+            role.keys.iter().filter(|permission| has(permission)).map(keys).collect::<Vec<_>>().join(", ")
         };
-        let (read, write) = (prefixes(|permission| permission.read), prefixes(|permission| permission.write));
+        let (read, write) = (granted(|permission| permission.read), granted(|permission| permission.write));
         let switches = [
             (role.operator, "operator"),
             (role.observer, "observer"),
@@ -117,6 +111,16 @@ fn role_table(auth: &v1::ShowAuthResponse) -> String {
         [role.name.clone(), read, write, also.join(", "), used(role)]
     });
     table(&["ROLE", "READ", "WRITE", "PRIVILEGES", "QUOTA USAGE"], rows)
+}
+
+fn keys(permission: &v1::KeyPermission) -> String {
+    match permission.range.as_ref().map(|range| (range.raw_from(), range.raw_to())) {
+        None if permission.raw_prefix().is_empty() => "all keys".to_owned(),
+        None => cell(permission.raw_prefix()),
+        Some((from, [])) => format!("from {} on", cell(from)),
+        Some((from, [key @ .., 0])) if key == from => format!("only {}", cell(key)),
+        Some((from, to)) => format!("from {} to {}", cell(from), cell(to)),
+    }
 }
 
 /// How much of its quota a role uses: `12 of 1000 keys`.

@@ -188,7 +188,7 @@ impl Clients {
     fn draw_auth_change(&mut self, model: &Model, scenario: &Scenario) -> ClientRequest {
         let auth = model.auth();
         let role = |keys, operator| Role { keys, operator, ..Role::default() };
-        let all = KeyPermission { prefix: Bytes::new(), read: true, write: true };
+        let all = KeyPermission::for_prefix(Bytes::new(), true, true);
         let set_role = |name: &str, role| AccessChange::SetRole { name: name.to_owned(), role };
         let set_user = |name: &str, roles: &[&str]| {
             let roles = roles.iter().map(|role| (*role).to_owned()).collect();
@@ -201,10 +201,12 @@ impl Clients {
         } else if !auth.enabled {
             AccessChange::Enable
         } else if !auth.roles.contains_key("some") || self.chance.percent(50) {
-            let mut permission = || KeyPermission {
-                prefix: key_of(self.chance.below(scenario.keys)),
-                read: self.chance.percent(50),
-                write: self.chance.percent(70),
+            let mut permission = || {
+                KeyPermission::for_prefix(
+                    key_of(self.chance.below(scenario.keys)),
+                    self.chance.percent(50),
+                    self.chance.percent(70),
+                )
             };
             set_role("some", role(vec![permission(), permission()], false))
         } else {

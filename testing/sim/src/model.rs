@@ -175,7 +175,7 @@ impl Model {
         let Some(user) = access.users.get(name) else { return Some(Refusal::Unauthenticated) };
         let roles: Vec<_> = user.roles.iter().filter_map(|role| access.roles.get(role)).collect();
         let may = |key: &Bytes, reads: bool, writes: bool| {
-            let has = |permission: &&KeyPermission| key.starts_with(&permission.prefix);
+            let has = |permission: &&KeyPermission| permission.range.contains(key);
             let auth = || roles.iter().flat_map(|role| &role.keys).filter(has);
             (!reads || auth().any(|permission| permission.read))
                 && (!writes || auth().any(|permission| permission.write))

@@ -73,7 +73,7 @@ async fn an_idle_watch_ends_when_its_read_permission_is_revoked() {
 async fn a_denial_names_the_attempted_action_and_starts_with_the_forbidden_key() {
     let log = NamedTempFile::new().unwrap();
     let api = audited(log.path(), false).with_auth().await;
-    let keys = vec![KeyPermission { prefix: "a".into(), read: true, write: true }];
+    let keys = vec![KeyPermission::for_prefix("a", true, true)];
     let role = Role { keys, ..Role::default() };
     api.apply_as_root(AccessChange::SetRole { name: "ann".to_owned(), role }).await;
     let setup_lines = read(&log).lines().count();

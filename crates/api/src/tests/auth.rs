@@ -319,7 +319,7 @@ async fn watches_backups_and_member_lists_are_denied_only_by_confirmed_auth_stat
 #[tokio::test]
 async fn the_watch_quota_of_a_role_is_enforced_and_exported() {
     let api = Client::new().with_auth().await;
-    let keys = vec![KeyPermission { prefix: "a".into(), read: true, write: false }];
+    let keys = vec![KeyPermission::for_prefix("a", true, false)];
     let role = Role { keys, quota: Resources { watches: 1, ..Resources::default() }, ..Role::default() };
     api.apply_as_root(AccessChange::SetRole { name: "ann".to_owned(), role }).await;
     let ann = api.user("ann");

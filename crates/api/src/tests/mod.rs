@@ -143,8 +143,7 @@ impl Client {
     /// Adds users: root may do everything, ann may read the prefix `a` and grant leases, eyes is an observer, and saver
     /// may take backups. Sets the keys `a` and `b`.
     async fn with_users(self) -> Self {
-        let permission =
-            |prefix: &'static str, write| KeyPermission { prefix: prefix.into(), read: true, write };
+        let permission = |prefix: &'static str, write| KeyPermission::for_prefix(prefix, true, write);
         for (name, role) in [
             ("root", Role { keys: vec![permission("", true)], operator: true, ..Role::default() }),
             ("ann", Role { keys: vec![permission("a", false)], lease: true, ..Role::default() }),

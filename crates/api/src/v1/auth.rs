@@ -1,6 +1,6 @@
 //! Roles, users and tokens.
 
-use lograft_kv::{AccessChange, KeyPermission, Resources, Role, Token, User};
+use lograft_kv::{AccessChange, KeyPermission, KeyRange, Resources, Role, Token, User};
 use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
 use lograft_service::{AuthOverview, Caller, Error};
@@ -49,10 +49,7 @@ fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> 
         Some(Change::Enabled(true)) => AccessChange::Enable,
         Some(Change::Enabled(false)) => AccessChange::Disable,
         Some(Change::SetRole(v1::Role { name, keys, operator, observer, backup, lease, quota, used: _ })) => {
-            let keys = keys.into_iter().map(|v1::KeyPermission { prefix, prefix_bytes, read, write }| {
-                Ok(KeyPermission { prefix: either("prefix", (prefix, prefix_bytes))?, read, write })
-            });
-            let keys = keys.collect::<Result<_, Error>>()?;
+            let keys = keys.into_iter().map(parse_permission).collect::<Result<_, _>>()?;
             let v1::Resources { keys: max_keys, bytes, leases, watches } = quota.unwrap_or_default();
             let quota = Resources { keys: max_keys, bytes, leases, watches };
             AccessChange::SetRole { name, role: Role { keys, operator, observer, backup, lease, quota } }
@@ -75,11 +72,30 @@ fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> 
     })
 }
 
-fn role(name: &str, role: &Role, used: Option<Resources>) -> v1::Role {
-    let permission = |permission: &KeyPermission| {
-        let (prefix, prefix_bytes) = text_or_bytes(&permission.prefix);
-        v1::KeyPermission { prefix, prefix_bytes, read: permission.read, write: permission.write }
+fn parse_permission(permission: v1::KeyPermission) -> Result<KeyPermission, Error> {
+    let v1::KeyPermission { prefix, prefix_bytes, read, write, range } = permission;
+    let prefix = either("prefix", (prefix, prefix_bytes))?;
+    let Some(v1::KeyBounds { from, from_bytes, to, to_bytes }) = range else {
+        return Ok(KeyPermission::for_prefix(prefix, read, write));
     };
+    if !prefix.is_empty() {
+        return Err(Error::invalid("a permission has either a prefix or a range"));
+    }
+    let end = Some(either("to", (to, to_bytes))?).filter(|end| !end.is_empty());
+    Ok(KeyPermission { range: KeyRange { start: either("from", (from, from_bytes))?, end }, read, write })
+}
+
+fn permission(&KeyPermission { ref range, read, write }: &KeyPermission) -> v1::KeyPermission {
+    let (from, from_bytes) = text_or_bytes(&range.start);
+    if range.is_prefix() {
+        return v1::KeyPermission { prefix: from, prefix_bytes: from_bytes, read, write, range: None };
+    }
+    let (to, to_bytes) = text_or_bytes(&range.end.clone().unwrap_or_default());
+    let range = Some(v1::KeyBounds { from, from_bytes, to, to_bytes });
+    v1::KeyPermission { read, write, range, ..Default::default() }
+}
+
+fn role(name: &str, role: &Role, used: Option<Resources>) -> v1::Role {
     let resources =
         |Resources { keys, bytes, leases, watches }| v1::Resources { keys, bytes, leases, watches };
     let &Role { ref keys, operator, observer, backup, lease, quota } = role;

@@ -11,7 +11,7 @@ fn bytes(text: &str) -> Bytes {
 }
 
 fn permission(prefix: &str, read: bool, write: bool) -> KeyPermission {
-    KeyPermission { prefix: bytes(prefix), read, write }
+    KeyPermission::for_prefix(bytes(prefix), read, write)
 }
 
 fn role(keys: Vec<KeyPermission>) -> Role {

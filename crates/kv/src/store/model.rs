@@ -149,7 +149,7 @@ impl Model {
             let role = &access.roles[name];
             let held = |model: &Self| {
                 let may_write = |key: &Bytes| {
-                    role.keys.iter().any(|permission| permission.write && key.starts_with(&permission.prefix))
+                    role.keys.iter().any(|permission| permission.write && permission.range.contains(key))
                 };
                 let pairs: Vec<_> = model.map.iter().filter(|(key, _)| may_write(key)).collect();
                 let bytes = pairs.iter().map(|(key, stored)| key.len() + stored.value.len()).sum::<usize>();
@@ -317,9 +317,9 @@ impl Model {
         let may = |range: &KeyRange, is_write: bool| {
             let granted =
                 || keys.iter().filter(|permission| if is_write { permission.write } else { permission.read });
-            let ends = granted().filter_map(|permission| KeyRange::prefix(&permission.prefix).end);
+            let ends = granted().filter_map(|permission| permission.range.end.clone());
             let mut bounds = ends.chain([range.start.clone()]).filter(|bound| range.contains(bound));
-            bounds.all(|bound| granted().any(|permission| bound.starts_with(&permission.prefix)))
+            bounds.all(|bound| granted().any(|permission| permission.range.contains(&bound)))
         };
         let mut needs = Vec::new();
         let is_allowed = match command {
@@ -378,10 +378,7 @@ impl Model {
         let may = |role: &String| {
             let role = &access.roles[role];
             role.operator
-                || role
-                    .keys
-                    .iter()
-                    .any(|permission| permission.write && first.starts_with(&permission.prefix))
+                || role.keys.iter().any(|permission| permission.write && permission.range.contains(first))
         };
         !access.enabled || self.leases[&lease].owner != 0 || roles.any(may)
     }

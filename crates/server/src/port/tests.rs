@@ -78,7 +78,7 @@ async fn change_auth(port: &Port, change: AccessChange) {
 /// Enables auth, and returns the token of the user `root`, who has all permissions.
 async fn enable_auth(port: &Port) -> String {
     let (root, secret) = (|| "root".to_owned(), token::new());
-    let keys = vec![KeyPermission { prefix: Default::default(), read: true, write: true }];
+    let keys = vec![KeyPermission::for_prefix("", true, true)];
     let sha256 = token::digest(&secret).unwrap();
     for change in [
         AccessChange::SetRole { name: root(), role: Role { operator: true, keys, ..Default::default() } },

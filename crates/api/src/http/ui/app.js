@@ -131,7 +131,8 @@ function signOut() {
 
 /** The prefixes with a permission, without those that another one includes. */
 function prefixes(me, permission) {
-  const all = [...new Set(me.permissions.keys.filter((keys) => keys[permission]).map((keys) => keyOf(keys, "prefix")))];
+  const granted = me.permissions.keys.filter((keys) => keys[permission] && !keys.range);
+  const all = [...new Set(granted.map((keys) => keyOf(keys, "prefix")))];
   return all.filter((prefix) => !all.some((other) => other !== prefix && prefix.startsWith(other))).sort();
 }
 

@@ -103,11 +103,18 @@ async function quotaTable(signal) {
   return table("Quotas", ["Role", "Resource", "Usage", ">Used"], rows);
 }
 
+function describeKeys(keys) {
+  const code = (key) => h("code.key", showKey(key));
+  if (!keys.range) return keyOf(keys, "prefix") ? code(keyOf(keys, "prefix")) : "all keys";
+  const [from, to] = [keyOf(keys.range, "from"), keyOf(keys.range, "to")];
+  if (to === `${from}\0`) return ["only ", code(from)];
+  return to ? ["from ", code(from), " to ", code(to)] : ["from ", code(from), " on"];
+}
+
 function permissionList(role) {
   const keys = role.keys.map((keys) => {
     const verb = keys.read && keys.write ? "Read and write" : keys.read ? "Read" : "Write";
-    const prefix = keyOf(keys, "prefix");
-    return h("div", `${verb} `, prefix ? h("code.key", showKey(prefix)) : "all keys");
+    return h("div", `${verb} `, describeKeys(keys));
   });
   const others = ["operator", "observer", "backup", "lease"].filter((name) => role[name]);
   return keys.length || others.length ? [keys, others.map((label) => badge({ label }))] : h("span.soft", "None");
