@@ -239,9 +239,9 @@ impl Service {
         match change {
             AccessChange::SetRole { name, role } => {
                 role.keys.iter().try_for_each(|keys| self.validate_permission(keys))?;
-                validate::name(name)
+                validate::auth_name(name)
             }
-            AccessChange::SetUser { name, .. } => validate::name(name),
+            AccessChange::SetUser { name, .. } => validate::auth_name(name),
             AccessChange::AddToken { sha256, .. } => digest(sha256, token::DIGEST_CHARS),
             AccessChange::RemoveToken { sha256, .. } => digest(sha256, token::ID_CHARS),
             AccessChange::Enable
@@ -267,7 +267,8 @@ fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<()
             | Denial::Forbidden(_)
             | Denial::LeaseKeys,
         ) => {
-            let operators: Vec<_> = access.operators().map(|(name, _)| name.as_str()).collect();
+            let operators: Vec<_> =
+                access.operators().map(|(name, _)| name.escape_debug().to_string()).collect();
             let advice = match operators.is_empty() {
                 true => "first give a user an operator role".to_owned(),
                 false => format!(

@@ -157,6 +157,7 @@ impl Error {
     }
 
     pub(crate) fn over_quota(reason: Reason, role: &str, what: &str, quota: u64) -> Self {
+        let role = role.escape_debug();
         let message = format!(
             "the role {role} has a quota of {quota} {what}, which this request would exceed: reduce usage, or ask an \
              operator for a larger quota"

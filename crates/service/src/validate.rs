@@ -88,10 +88,24 @@ pub(crate) fn request_id(request_id: &RequestId) -> Result<(), Error> {
     }
 }
 
-/// Checks the name of a member, a role or a user.
+/// Checks the name of a member.
 pub(crate) fn name(name: &str) -> Result<(), Error> {
     // Check only the start of the name, to keep the error short. A name that gets truncated here is too long anyway.
     check_name(&name[..name.floor_char_boundary(MAX_QUOTED_BYTES / 2)]).map_err(Error::invalid)
+}
+
+/// The longest name of a role or a user. Any common name of a certificate fits: 64 characters of UTF-8.
+pub const MAX_AUTH_NAME_BYTES: usize = 256;
+
+/// Checks the name of a role or a user.
+pub(crate) fn auth_name(name: &str) -> Result<(), Error> {
+    if (1..=MAX_AUTH_NAME_BYTES).contains(&name.len()) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "invalid name {}: it must have 1 to {MAX_AUTH_NAME_BYTES} bytes",
+        crate::quote(name)
+    )))
 }
 
 /// Checks membership changes, and normalizes their URLs.

@@ -26,7 +26,7 @@ pub(in super::super) fn enabled(format: Format, auth: v1::ShowAuthResponse) -> S
         0 => "there are no tokens: users need certificates\n".to_owned(),
         _ => token_table(&auth),
     };
-    format!("OK\noperators: {}\n{tokens}", operators.join(", "))
+    format!("OK\noperators: {}\n{tokens}", name(&operators.join(", ")))
 }
 
 /// Renders the token list.
@@ -34,7 +34,7 @@ pub(in super::super) fn tokens(format: Format, auth: v1::ShowAuthResponse) -> St
     match format {
         Format::Simple => {
             let line = |token: &v1::Token| {
-                format!("{}, {}, expires {}\n", id(token), token.user, at(token.expires_s, "never"))
+                format!("{}, {}, expires {}\n", id(token), name(&token.user), at(token.expires_s, "never"))
             };
             auth.tokens.iter().map(line).collect()
         }
@@ -48,6 +48,11 @@ fn id(token: &v1::Token) -> String {
     token.sha256.chars().take(ID_CHARS).collect()
 }
 
+/// Names may contain control characters.
+fn name(name: &str) -> String {
+    cell(name.as_bytes())
+}
+
 fn at(seconds: u64, otherwise: &str) -> String {
     if seconds == 0 { otherwise.to_owned() } else { date(seconds) }
 }
@@ -55,7 +60,7 @@ fn at(seconds: u64, otherwise: &str) -> String {
 fn token_table(auth: &v1::ShowAuthResponse) -> String {
     let rows = auth.tokens.iter().map(|token| {
         let (created, expires) = (at(token.created_s, ""), at(token.expires_s, "never"));
-        [id(token), token.user.clone(), created, expires]
+        [id(token), name(&token.user), created, expires]
     });
     table(&["TOKEN", "USER", "CREATED", "EXPIRES"], rows)
 }
@@ -90,7 +95,7 @@ fn user_table(auth: &v1::ShowAuthResponse) -> String {
         let roles = auth.roles.iter().filter(|role| user.roles.contains(&role.name));
         let quotas = roles.map(|role| (&role.name, used(role))).filter(|(_, used)| !used.is_empty());
         let quotas: Vec<_> = quotas.map(|(role, used)| format!("{role}: {used}")).collect();
-        [user.name.clone(), user.roles.join(", "), quotas.join("; ")]
+        [name(&user.name), name(&user.roles.join(", ")), name(&quotas.join("; "))]
     });
     table(&["USER", "ROLES", "QUOTA USAGE"], rows)
 }
@@ -108,7 +113,7 @@ fn role_table(auth: &v1::ShowAuthResponse) -> String {
             (role.lease, "lease"),
         ];
         let also: Vec<_> = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, name)| name).collect();
-        [role.name.clone(), read, write, also.join(", "), used(role)]
+        [name(&role.name), read, write, also.join(", "), used(role)]
     });
     table(&["ROLE", "READ", "WRITE", "PRIVILEGES", "QUOTA USAGE"], rows)
 }

@@ -83,7 +83,7 @@ pub(in super::super) fn list(format: Format, header: Option<v1::Header>, leases:
                     ttl_ms.to_string(),
                     left_ms.to_string(),
                     keys,
-                    owner,
+                    cell(owner.as_bytes()),
                     visible(&name, ""),
                     granted,
                 ]
@@ -103,7 +103,7 @@ fn lease_line(LeaseStatus { info, left_ms }: &LeaseStatus) -> String {
         Some(id_text(info.id)),
         Some(format!("{left} left of {ttl}")),
         info.keys.map(|keys| count_keys(usize::try_from(keys).unwrap_or(usize::MAX))),
-        (!info.owner.is_empty()).then(|| format!("of {}", info.owner)),
+        (!info.owner.is_empty()).then(|| format!("of {}", cell(info.owner.as_bytes()))),
         (!info.name.is_empty()).then(|| visible(&info.name, "")),
         (info.granted_s > 0).then(|| format!("since {}", date(info.granted_s))),
     ];

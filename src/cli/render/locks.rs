@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::lease::seconds;
-use super::{Format, line, table, visible};
+use super::{Format, cell, line, table, visible};
 
 /// The candidates of a lock or election.
 #[derive(Debug, Serialize)]
@@ -56,7 +56,7 @@ pub(in super::super) fn locks(format: Format, queues: &[Queue]) -> String {
                     if position == 0 { "holder".to_owned() } else { format!("waiter {position}") },
                     candidate.lease.clone(),
                     candidate.client(name),
-                    candidate.owner.clone(),
+                    cell(candidate.owner.as_bytes()),
                     candidate.age_s.map(seconds).unwrap_or_default(),
                 ]
             });
@@ -75,7 +75,7 @@ impl Candidate {
         let known = [
             Some(self.client(lock)).filter(|client| !client.is_empty()),
             Some(format!("lease {}", self.lease)),
-            (!self.owner.is_empty()).then(|| format!("user {}", self.owner)),
+            (!self.owner.is_empty()).then(|| format!("user {}", cell(self.owner.as_bytes()))),
             self.age_s.map(|age_s| format!("age {}", seconds(age_s))),
         ];
         known.into_iter().flatten().collect::<Vec<_>>().join(", ")
