@@ -41,7 +41,9 @@ pub(crate) const fn code(error: &Error) -> Code {
         | Reason::UserNotFound
         | Reason::TokenNotFound
         | Reason::MemberNotFound => Code::NotFound,
-        Reason::LeaseExists | Reason::TokenExists => Code::AlreadyExists,
+        Reason::LeaseExists | Reason::TokenExists | Reason::UserExists | Reason::RoleExists => {
+            Code::AlreadyExists
+        }
         Reason::ConditionFailed
         | Reason::TxnTooLarge
         | Reason::RequestIdExpired
@@ -49,6 +51,9 @@ pub(crate) const fn code(error: &Error) -> Code {
         | Reason::LeaseFull
         | Reason::QuotaExceeded
         | Reason::WouldLockOut
+        | Reason::RoleNotGranted
+        | Reason::PermissionNotGranted
+        | Reason::AuthDisabled
         | Reason::MemberChangeRejected
         | Reason::TransferFailed => Code::FailedPrecondition,
         Reason::Compacted | Reason::FutureRevision => Code::OutOfRange,

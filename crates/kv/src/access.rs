@@ -13,26 +13,33 @@
 //! A role may have a quota: once it is reached, the role's users cannot add to the resources that it covers. Other
 //! users who may write the same keys are not limited by the quota, but their writes count towards it.
 //!
-//! The state holds no secrets: a user authenticates with a certificate, or with a token of which only the SHA-256 is
-//! stored. The state machine has no clock either, so the node that authenticates a request checks token expiry.
+//! A user authenticates with a certificate, with a token of which only the SHA-256 is stored, or with a password of which
+//! only the bcrypt hash is stored. The state machine has no clock, so the node that authenticates a request checks expiry.
 
+mod change;
 mod permission;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
-use crate::effect::Refusal;
 use crate::selection::{KeyRange, joined};
+pub use change::AccessChange;
 pub use permission::KeyPermission;
 
-/// The maximum size of all roles and users in a snapshot, in bytes. Must never change: nodes with different limits
-/// would diverge.
+/// The maximum size of all roles and users in a snapshot, without their logins, in bytes. Must never change: nodes with
+/// different limits would diverge.
 ///
 /// 256 KiB: about a thousand users with a token each.
 pub const MAX_ACCESS_BYTES: u64 = 256 << 10;
+
+/// The administrator's role. Unless a role with this name has been defined otherwise, it allows everything.
+pub const ROOT: &str = "root";
+
+static ROOT_ROLE: LazyLock<Role> = LazyLock::new(Role::root);
 
 /// Returns the owner id that a lease stores: the XXH3-64 of the user's name. Must never change between versions.
 pub fn owner_id(user: &str) -> u64 {
@@ -49,6 +56,19 @@ pub struct Access {
     pub roles: BTreeMap<String, Role>,
     /// The users by name.
     pub users: BTreeMap<String, User>,
+    /// The logins, keyed by the SHA-256 of their token in hexadecimal.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub logins: BTreeMap<String, Login>,
+}
+
+/// A token that a user has received in exchange for their current password.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Login {
+    /// The user's name.
+    pub user: String,
+    /// The expiry time in Unix seconds.
+    pub expires_s: u64,
 }
 
 /// A set of permissions that can be granted to users.
@@ -102,7 +122,7 @@ impl Resources {
     }
 }
 
-/// A user's roles and tokens.
+/// A user's roles and credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct User {
@@ -111,6 +131,16 @@ pub struct User {
     /// The user's tokens, keyed by their SHA-256 in hexadecimal.
     #[serde(with = "stored_tokens")]
     pub tokens: BTreeMap<String, Token>,
+    /// The bcrypt hash of the user's password, such as `$2a$10$…`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
+}
+
+impl User {
+    /// Identifies the current password: the XXH3-64 of its salted hash. Must never change between versions.
+    pub fn password_id(&self) -> Option<u64> {
+        self.password.as_ref().map(|hash| XxHash3_64::oneshot(hash.as_bytes()))
+    }
 }
 
 /// The creation and expiry times of a token.
@@ -127,60 +157,6 @@ impl Token {
     pub const fn end_s(&self) -> u64 {
         if self.expires_s == 0 { u64::MAX } else { self.expires_s }
     }
-}
-
-/// A change of the roles and users.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum AccessChange {
-    /// Enables auth.
-    Enable,
-    /// Disables auth: every client may do everything.
-    Disable,
-    /// Adds a role, or replaces it.
-    SetRole {
-        /// The role's name.
-        name: String,
-        /// The role's permissions and quota.
-        role: Role,
-    },
-    /// Removes a role, also from its users.
-    RemoveRole {
-        /// The role's name.
-        name: String,
-    },
-    /// Adds a user, or replaces an existing user's roles and keeps their tokens.
-    SetUser {
-        /// The user's name.
-        name: String,
-        /// The user's roles, all of which must exist.
-        roles: BTreeSet<String>,
-    },
-    /// Removes a user.
-    RemoveUser {
-        /// The user's name.
-        name: String,
-    },
-    /// Adds a token.
-    AddToken {
-        /// The user who owns the token.
-        user: String,
-        /// The token's SHA-256, in hexadecimal.
-        sha256: String,
-        /// The creation time in Unix seconds; 0 if unknown.
-        #[serde(default, skip_serializing_if = "is_zero")]
-        created_s: u64,
-        /// The expiry time in Unix seconds; 0 if the token never expires.
-        #[serde(default, skip_serializing_if = "is_zero")]
-        expires_s: u64,
-    },
-    /// Removes a token.
-    RemoveToken {
-        /// The user who owns the token.
-        user: String,
-        /// The token's SHA-256, in hexadecimal.
-        sha256: String,
-    },
 }
 
 /// An action that requires permission.
@@ -269,58 +245,26 @@ impl Access {
     /// Returns the roles of a user; none if there is no such user.
     pub fn roles_of(&self, user: &str) -> impl Iterator<Item = &Role> {
         let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
-        roles.filter_map(|role| self.roles.get(role))
+        roles.filter_map(|role| self.role(role))
     }
 
-    /// Returns the roles and users with `change` applied.
-    ///
-    /// # Errors
-    /// Fails if the change names an unknown role, user or token, adds another user's token, or would leave auth enabled
-    /// without an operator.
-    pub(crate) fn with(mut self, change: &AccessChange) -> Result<Self, Refusal> {
-        let no_user = |name: &String| Refusal::NoUser(name.clone());
-        match change {
-            AccessChange::Enable => self.enabled = true,
-            AccessChange::Disable => self.enabled = false,
-            AccessChange::SetRole { name, role } => {
-                self.roles.insert(name.clone(), role.clone());
-            }
-            AccessChange::RemoveRole { name } => {
-                self.roles.remove(name).ok_or_else(|| Refusal::NoRole(name.clone()))?;
-                self.users.values_mut().for_each(|user| {
-                    user.roles.remove(name);
-                });
-            }
-            AccessChange::SetUser { name, roles } => {
-                if let Some(missing) = roles.iter().find(|role| !self.roles.contains_key(*role)) {
-                    return Err(Refusal::NoRole(missing.clone()));
-                }
-                self.users.entry(name.clone()).or_default().roles = roles.clone();
-            }
-            AccessChange::RemoveUser { name } => {
-                self.users.remove(name).ok_or_else(|| no_user(name))?;
-            }
-            &AccessChange::AddToken { ref user, ref sha256, created_s, expires_s } => {
-                if self.token(sha256).is_some_and(|(owner, _)| owner != user) {
-                    return Err(Refusal::OtherToken);
-                }
-                let tokens = &mut self.users.get_mut(user).ok_or_else(|| no_user(user))?.tokens;
-                tokens.insert(sha256.clone(), Token { created_s, expires_s });
-            }
-            AccessChange::RemoveToken { user, sha256 } => {
-                let tokens = &mut self.users.get_mut(user).ok_or_else(|| no_user(user))?.tokens;
-                tokens.remove(sha256).ok_or(Refusal::NoToken)?;
-            }
-        }
-        // Without an operator, the auth settings could never be changed again.
-        if self.enabled && self.operators().next().is_none() {
-            return Err(Refusal::NoOperator);
-        }
-        Ok(self)
+    /// Returns a role, including [`ROOT`] if that is not defined.
+    pub fn role(&self, name: &str) -> Option<&Role> {
+        self.roles.get(name).or_else(|| (name == ROOT).then(|| &*ROOT_ROLE))
     }
 }
 
 impl Role {
+    /// Returns a role that allows everything.
+    pub fn root() -> Self {
+        Self { keys: vec![KeyPermission::for_prefix("", true, true)], operator: true, ..Self::default() }
+    }
+
+    /// Whether the role has all permissions of [`Self::root`].
+    pub fn allows_everything(&self) -> bool {
+        self.operator && self.keys.contains(&ROOT_ROLE.keys[0])
+    }
+
     /// Returns the keys that the role may write, as sorted, non-adjacent ranges.
     pub(crate) fn writable(&self) -> Vec<KeyRange> {
         joined(ranges(self.keys.iter().filter(|keys| keys.write)))

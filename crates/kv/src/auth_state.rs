@@ -16,7 +16,7 @@ pub(crate) struct AuthState {
     access: Arc<Access>,
     /// The hash of the `access` snapshot line; 0 if there is no such line.
     hash: u128,
-    /// The length of the `access` snapshot line. A change that takes it above [`MAX_ACCESS_BYTES`] is refused.
+    /// The length of the `access` snapshot line.
     size_bytes: u32,
     /// The roles with a quota, by name.
     quotas: Arc<BTreeMap<String, Quota>>,
@@ -60,10 +60,23 @@ impl AuthState {
     /// Returns the auth state with `change` applied.
     ///
     /// # Errors
-    /// Fails if the change is invalid, or if the result exceeds [`MAX_ACCESS_BYTES`].
+    /// Fails if the change is invalid, or grows the state beyond [`MAX_ACCESS_BYTES`]. An imported state may be larger.
     pub(crate) fn changed(&self, change: &AccessChange) -> Result<Self, Refusal> {
         let changed = Self::new(Access::clone(&self.access).with(change)?);
-        if changed.size_bytes() > MAX_ACCESS_BYTES { Err(Refusal::AccessFull) } else { Ok(changed) }
+        // Disabling auth adds a byte, but must always work.
+        let is_full = changed.size_bytes() > MAX_ACCESS_BYTES
+            && *change != AccessChange::Disable
+            && changed.limited_bytes() > self.limited_bytes().max(MAX_ACCESS_BYTES);
+        if is_full { Err(Refusal::AccessFull) } else { Ok(changed) }
+    }
+
+    /// The size without the logins, which have their own limit.
+    fn limited_bytes(&self) -> u64 {
+        if self.access.logins.is_empty() {
+            return self.size_bytes();
+        }
+        let logins = serde_json::to_vec(&self.access.logins).expect("logins should serialize");
+        self.size_bytes() - (r#","logins":"#.len() + logins.len()) as u64
     }
 }
 

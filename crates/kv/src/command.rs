@@ -109,13 +109,20 @@ pub enum UserRef {
         /// The first digits of the token's SHA-256.
         token: String,
     },
+    /// A user who logged in with a password. The password must be the same when the command is applied.
+    Password {
+        /// The user's name.
+        user: String,
+        /// See [`User::password_id`](crate::User::password_id).
+        password_id: u64,
+    },
 }
 
 impl UserRef {
     /// The user's name.
     pub fn user(&self) -> &str {
         match self {
-            Self::User(user) | Self::Token { user, .. } => user,
+            Self::User(user) | Self::Token { user, .. } | Self::Password { user, .. } => user,
         }
     }
 }
@@ -173,7 +180,7 @@ impl Command {
         }
     }
 
-    /// Whether the command can only shrink the state.
+    /// Whether the command can only shrink the state, apart from passwords and logins, whose size is bounded.
     pub fn only_deletes(&self) -> bool {
         match self {
             Self::Delete { .. } | Self::Revoke { .. } | Self::CompactTombstones { .. } => true,
@@ -181,11 +188,15 @@ impl Command {
             Self::Compact { .. } | Self::EvictHistory { .. } | Self::LimitHistory { .. } => true,
             Self::Txn(txn) => txn.only_deletes(),
             Self::Authenticated(_, command) | Self::Idempotent(_, command) => command.only_deletes(),
-            // A leaked token must be revocable even when the store is full.
+            // Leaked credentials must be revocable even when the store is full, and who deletes may have to log in first.
             Self::Access(
                 AccessChange::RemoveToken { .. }
                 | AccessChange::RemoveUser { .. }
-                | AccessChange::RemoveRole { .. },
+                | AccessChange::RemoveRole { .. }
+                | AccessChange::RevokeRole { .. }
+                | AccessChange::RevokePermission { .. }
+                | AccessChange::SetPassword { .. }
+                | AccessChange::Login { .. },
             ) => true,
             Self::Set { .. }
             | Self::Bump { .. }

@@ -104,6 +104,14 @@ pub enum Refusal {
     NoRole(String),
     /// There is no such user.
     NoUser(String),
+    /// A user with this name exists already.
+    UserExists(String),
+    /// A role with this name exists already.
+    RoleExists(String),
+    /// The user does not have the role.
+    RoleNotGranted,
+    /// The role has no permission on exactly this range.
+    PermissionNotGranted,
     /// The user has no such token.
     NoToken,
     /// The token is another user's.

@@ -38,7 +38,8 @@ mod txn;
 mod watcher;
 
 pub use access::{
-    Access, AccessChange, KeyPermission, MAX_ACCESS_BYTES, Privilege, Resources, Role, Token, User, owner_id,
+    Access, AccessChange, KeyPermission, Login, MAX_ACCESS_BYTES, Privilege, ROOT, Resources, Role, Token,
+    User, owner_id,
 };
 pub use command::{Command, CommandError, RequestId, UserRef};
 pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};

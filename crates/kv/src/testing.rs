@@ -168,7 +168,7 @@ fn access_changes(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = AccessChan
         1 => (0..4_u64, 0..90_u64, 0..3_u64)
             .prop_map(|(keys, bytes, leases)| Resources { keys, bytes, leases, watches: 0 }),
     ];
-    let role_settings = (prop::collection::vec(permission, 0..4), switches, quota).prop_map(
+    let role_settings = (prop::collection::vec(permission.clone(), 0..4), switches, quota).prop_map(
         |(keys, [operator, observer, backup, lease], quota)| Role {
             keys,
             operator,
@@ -190,6 +190,9 @@ fn access_changes(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = AccessChan
             AccessChange::AddToken { user, sha256, created_s, expires_s }
         }),
         1 => (users(), tokens()).prop_map(|(user, sha256)| AccessChange::RemoveToken { user, sha256 }),
+        1 => (users(), prop::option::of(tokens())).prop_map(|(name, password)| AccessChange::AddUser { name, password }),
+        1 => (users(), role()).prop_map(|(user, role)| AccessChange::GrantRole { user, role }),
+        1 => (role(), permission).prop_map(|(role, keys)| AccessChange::GrantPermission { role, keys }),
     ]
 }
 

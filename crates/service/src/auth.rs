@@ -160,7 +160,15 @@ impl Service {
             | AccessChange::SetRole { .. }
             | AccessChange::RemoveRole { .. }
             | AccessChange::SetUser { .. }
-            | AccessChange::RemoveUser { .. } => {}
+            | AccessChange::RemoveUser { .. }
+            | AccessChange::AddUser { .. }
+            | AccessChange::SetPassword { .. }
+            | AccessChange::GrantRole { .. }
+            | AccessChange::RevokeRole { .. }
+            | AccessChange::AddRole { .. }
+            | AccessChange::GrantPermission { .. }
+            | AccessChange::RevokePermission { .. }
+            | AccessChange::Login { .. } => {}
         }
         drop(store);
         Ok(self.write(context, Command::Access(change)).await?.header)
@@ -241,13 +249,21 @@ impl Service {
                 role.keys.iter().try_for_each(|keys| self.validate_permission(keys))?;
                 validate::auth_name(name)
             }
-            AccessChange::SetUser { name, .. } => validate::auth_name(name),
+            AccessChange::GrantPermission { keys, .. } => self.validate_permission(keys),
+            AccessChange::Login { .. } => Err(Error::invalid("a login needs the user's password")),
+            AccessChange::SetUser { name, .. }
+            | AccessChange::AddUser { name, .. }
+            | AccessChange::AddRole { name } => validate::auth_name(name),
             AccessChange::AddToken { sha256, .. } => digest(sha256, token::DIGEST_CHARS),
             AccessChange::RemoveToken { sha256, .. } => digest(sha256, token::ID_CHARS),
             AccessChange::Enable
             | AccessChange::Disable
             | AccessChange::RemoveRole { .. }
-            | AccessChange::RemoveUser { .. } => Ok(()),
+            | AccessChange::RemoveUser { .. }
+            | AccessChange::SetPassword { .. }
+            | AccessChange::GrantRole { .. }
+            | AccessChange::RevokeRole { .. }
+            | AccessChange::RevokePermission { .. } => Ok(()),
         }
     }
 }

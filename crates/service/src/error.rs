@@ -262,6 +262,16 @@ impl From<&Refusal> for Error {
             Refusal::NoUser(name) => {
                 Self::new(Reason::UserNotFound, format!("there is no user {}", quote(name)))
             }
+            Refusal::UserExists(name) => {
+                Self::new(Reason::UserExists, format!("the user {} exists already", quote(name)))
+            }
+            Refusal::RoleExists(name) => {
+                Self::new(Reason::RoleExists, format!("the role {} exists already", quote(name)))
+            }
+            Refusal::RoleNotGranted => Self::new(Reason::RoleNotGranted, "the user does not have this role"),
+            Refusal::PermissionNotGranted => {
+                Self::new(Reason::PermissionNotGranted, "the role has no permission on exactly this range")
+            }
             Refusal::NoToken => Self::new(Reason::TokenNotFound, "there is no such token"),
             Refusal::OtherToken => Self::new(
                 Reason::TokenExists,

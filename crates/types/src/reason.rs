@@ -95,6 +95,16 @@ reasons! {
     TokenNotFound = "TOKEN_NOT_FOUND",
     /// The token belongs to another user.
     TokenExists = "TOKEN_EXISTS",
+    /// A user with this name exists already.
+    UserExists = "USER_EXISTS",
+    /// A role with this name exists already.
+    RoleExists = "ROLE_EXISTS",
+    /// The user does not have the role.
+    RoleNotGranted = "ROLE_NOT_GRANTED",
+    /// The role has no permission on exactly this range.
+    PermissionNotGranted = "PERMISSION_NOT_GRANTED",
+    /// A login is not possible, because authentication is disabled.
+    AuthDisabled = "AUTH_DISABLED",
     /// The change would lock out the caller or all operators.
     WouldLockOut = "WOULD_LOCK_OUT",
     /// Roles, users and tokens have reached their size limit.

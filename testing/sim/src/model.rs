@@ -307,7 +307,15 @@ impl Model {
             AccessChange::RemoveRole { .. }
             | AccessChange::RemoveUser { .. }
             | AccessChange::AddToken { .. }
-            | AccessChange::RemoveToken { .. } => {
+            | AccessChange::RemoveToken { .. }
+            | AccessChange::AddUser { .. }
+            | AccessChange::SetPassword { .. }
+            | AccessChange::GrantRole { .. }
+            | AccessChange::RevokeRole { .. }
+            | AccessChange::AddRole { .. }
+            | AccessChange::GrantPermission { .. }
+            | AccessChange::RevokePermission { .. }
+            | AccessChange::Login { .. } => {
                 panic!("simulated clients never send this auth change: {change:?}")
             }
         }

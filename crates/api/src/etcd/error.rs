@@ -83,6 +83,7 @@ impl ToStatus for Failure {
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
+pub(super) const INVALID_MANAGEMENT: &str = "etcdserver: invalid auth management";
 const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
@@ -113,6 +114,16 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         }
         Reason::LeaseExpired => (Code::NotFound, LEASE_NOT_FOUND),
         Reason::LeaseExists => (Code::FailedPrecondition, "etcdserver: lease already exists"),
+        Reason::UserExists => (Code::FailedPrecondition, "etcdserver: user name already exists"),
+        Reason::RoleExists => (Code::FailedPrecondition, "etcdserver: role name already exists"),
+        Reason::RoleNotGranted => (Code::FailedPrecondition, "etcdserver: role is not granted to the user"),
+        Reason::PermissionNotGranted => {
+            (Code::FailedPrecondition, "etcdserver: permission is not granted to the role")
+        }
+        Reason::AuthDisabled => (Code::FailedPrecondition, "etcdserver: authentication is not enabled"),
+        Reason::UserNotFound => (Code::FailedPrecondition, "etcdserver: user name not found"),
+        Reason::RoleNotFound => (Code::FailedPrecondition, "etcdserver: role name not found"),
+        Reason::WouldLockOut => (Code::InvalidArgument, INVALID_MANAGEMENT),
         Reason::MemberNotFound => (Code::NotFound, "etcdserver: member not found"),
         Reason::Unauthenticated | Reason::TokenExpired => match error.detail {
             Some(Detail::NoCredentials) => (Code::InvalidArgument, "etcdserver: user name is empty"),
@@ -150,11 +161,8 @@ fn equivalent(error: &Error) -> Option<(Code, &'static str)> {
         | Reason::RequestIdExpired
         | Reason::PartiallyApplied
         | Reason::LeaseFull
-        | Reason::RoleNotFound
-        | Reason::UserNotFound
         | Reason::TokenNotFound
         | Reason::TokenExists
-        | Reason::WouldLockOut
         | Reason::AuthStateFull
         | Reason::MemberChangeRejected
         | Reason::TransferFailed

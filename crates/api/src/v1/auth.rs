@@ -1,5 +1,7 @@
 //! Roles, users and tokens.
 
+use std::collections::BTreeSet;
+
 use lograft_kv::{AccessChange, KeyPermission, KeyRange, Resources, Role, Token, User};
 use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
@@ -12,7 +14,12 @@ impl Call {
     pub(crate) async fn show_auth(self) -> Result<v1::ShowAuthResponse, Error> {
         let reply = self.service().show_auth(&self.context).await?;
         let AuthOverview { access, usage } = reply.value;
-        let roles = access.roles.iter().map(|(name, stored)| role(name, stored, usage.get(name).copied()));
+        // The built-in role is listed once a user has it.
+        let names: BTreeSet<_> =
+            access.roles.keys().chain(access.users.values().flat_map(|user| &user.roles)).collect();
+        let roles = names
+            .into_iter()
+            .filter_map(|name| Some(role(name, access.role(name)?, usage.get(name).copied())));
         Ok(v1::ShowAuthResponse {
             header: header(reply.header),
             enabled: access.enabled,

@@ -2,6 +2,7 @@ use lograft_types::{LeaseId, Revision};
 
 use super::*;
 use crate::command::{Command, UserRef};
+use crate::effect::Refusal;
 use crate::store::Store;
 use crate::txn::{CompareTarget, Op, Txn};
 use crate::{Attachment, Compare, Effect, Operand, Ordering, Outcome, Selection};
@@ -462,7 +463,8 @@ fn several_permissions_may_cover_a_range_together() {
         vec![permission("b", true, false), permission("a", true, false), permission("cc", true, false)];
     let roles = BTreeMap::from([("r".to_owned(), role(keys))]);
     let user = User { roles: BTreeSet::from(["r".to_owned()]), ..User::default() };
-    let access = Access { enabled: true, roles, users: BTreeMap::from([("u".to_owned(), user)]) };
+    let access =
+        Access { enabled: true, roles, users: BTreeMap::from([("u".to_owned(), user)]), ..Access::default() };
     let range = |start: &str, end: Option<&str>| KeyRange { start: bytes(start), end: end.map(bytes) };
     for (start, end, may) in [
         ("a", Some("c"), true),

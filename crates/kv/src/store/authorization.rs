@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, mark};
 
 use super::Store;
-use crate::access::{Access, Privilege, owner_id};
+use crate::access::{Access, AccessChange, Privilege, owner_id};
 use crate::command::{Command, UserRef};
 use crate::effect::Refusal;
 use crate::lease::Lease;
@@ -112,11 +112,12 @@ impl Access {
         (matches!(command, Command::Txn(_)) && !writes()).then(|| Privilege::Write(KeyRange::default()))
     }
 
-    /// Whether the user exists and, if they authenticated with a token, still has that token.
+    /// Whether the user exists and still has the token or password with which they authenticated.
     fn is_valid_user(&self, user_ref: &UserRef) -> bool {
         let Some(user) = self.users.get(user_ref.user()) else { return false };
         match user_ref {
             UserRef::User(_) => true,
+            UserRef::Password { password_id, .. } => user.password_id() == Some(*password_id),
             UserRef::Token { token, .. } => {
                 let mut from = user.tokens.range::<str, _>((Bound::Included(&**token), Bound::Unbounded));
                 from.next().is_some_and(|(sha256, _)| sha256.starts_with(token))
@@ -135,6 +136,7 @@ impl Access {
             Command::Txn(txn) => self.missing_for_txn(user, txn),
             Command::Grant { .. } => self.missing_privilege(user, Privilege::Lease),
             Command::Revoke { .. } => None,
+            Command::Access(AccessChange::Login { login, .. }) if login.user == user => None,
             // Kubernetes compacts periodically, and should not need an operator role for that.
             Command::Compact { .. } if self.has(user, &Privilege::Write(KeyRange::default())) => None,
             Command::Access(_) | Command::Compact { .. } | Command::LimitHistory { .. } => {

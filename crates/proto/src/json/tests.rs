@@ -217,7 +217,14 @@ fn auth() -> v1::ShowAuthResponse {
     let user = v1::User { name: "ann".into(), roles: vec!["app".into()], tokens: Vec::new() };
     let token = v1::Token { user: "ann".into(), sha256: "ab".into(), ..Default::default() };
     let tokens = vec![v1::Token { created_s: 1, expires_s: 2, ..token.clone() }, token];
-    v1::ShowAuthResponse { header: HEADER, enabled: true, roles: vec![role], users: vec![user], tokens }
+    v1::ShowAuthResponse {
+        users_with_password: Vec::new(),
+        header: HEADER,
+        enabled: true,
+        roles: vec![role],
+        users: vec![user],
+        tokens,
+    }
 }
 
 #[test]

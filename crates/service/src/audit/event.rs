@@ -224,5 +224,13 @@ fn describe_auth_change(change: &AccessChange) -> (&'static str, Option<&String>
         AccessChange::RemoveUser { name } => ("user remove", Some(name)),
         AccessChange::AddToken { user, .. } => ("token new", Some(user)),
         AccessChange::RemoveToken { user, .. } => ("token remove", Some(user)),
+        AccessChange::AddUser { name, .. } => ("user add", Some(name)),
+        AccessChange::SetPassword { user, .. } => ("user passwd", Some(user)),
+        AccessChange::GrantRole { user, .. } => ("user grant-role", Some(user)),
+        AccessChange::RevokeRole { user, .. } => ("user revoke-role", Some(user)),
+        AccessChange::AddRole { name } => ("role add", Some(name)),
+        AccessChange::GrantPermission { role, .. } => ("role grant-permission", Some(role)),
+        AccessChange::RevokePermission { role, .. } => ("role revoke-permission", Some(role)),
+        AccessChange::Login { login, .. } => ("login", Some(&login.user)),
     }
 }

@@ -1,0 +1,246 @@
+//! Changes of the roles and users.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Access, KeyPermission, Login, ROOT, Role, Token, User, is_zero};
+use crate::effect::Refusal;
+use crate::selection::KeyRange;
+
+/// A login beyond these limits replaces the one that expires first. They must never change: nodes would diverge.
+const MAX_LOGINS: usize = 2048;
+const MAX_LOGINS_PER_USER: usize = 64;
+
+/// A change of the roles and users.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum AccessChange {
+    /// Enables auth.
+    Enable,
+    /// Disables auth: every client may do everything.
+    Disable,
+    /// Adds a role, or replaces it.
+    SetRole {
+        /// The role's name.
+        name: String,
+        /// The role's permissions and quota.
+        role: Role,
+    },
+    /// Removes a role, also from its users.
+    RemoveRole {
+        /// The role's name.
+        name: String,
+    },
+    /// Adds a user, or replaces an existing user's roles and keeps their tokens.
+    SetUser {
+        /// The user's name.
+        name: String,
+        /// The user's roles, all of which must exist.
+        roles: BTreeSet<String>,
+    },
+    /// Removes a user.
+    RemoveUser {
+        /// The user's name.
+        name: String,
+    },
+    /// Adds a token.
+    AddToken {
+        /// The user who owns the token.
+        user: String,
+        /// The token's SHA-256, in hexadecimal.
+        sha256: String,
+        /// The creation time in Unix seconds; 0 if unknown.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        created_s: u64,
+        /// The expiry time in Unix seconds; 0 if the token never expires.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        expires_s: u64,
+    },
+    /// Removes a token.
+    RemoveToken {
+        /// The user who owns the token.
+        user: String,
+        /// The token's SHA-256, in hexadecimal.
+        sha256: String,
+    },
+    /// Adds a user without roles. The name must be new.
+    AddUser {
+        /// The user's name.
+        name: String,
+        /// See [`User::password`].
+        password: Option<String>,
+    },
+    /// Sets or removes a user's password, and ends their logins.
+    SetPassword {
+        /// The user's name.
+        user: String,
+        /// See [`User::password`].
+        password: Option<String>,
+    },
+    /// Gives a user one more role.
+    GrantRole {
+        /// The user's name.
+        user: String,
+        /// The role's name.
+        role: String,
+    },
+    /// Takes a role from a user who has it.
+    RevokeRole {
+        /// The user's name.
+        user: String,
+        /// The role's name.
+        role: String,
+    },
+    /// Adds a role without permissions, or [`ROOT`] with all. The name must be new.
+    AddRole {
+        /// The role's name.
+        name: String,
+    },
+    /// Adds a permission to a role, in place of those with the same range.
+    GrantPermission {
+        /// The role's name.
+        role: String,
+        /// The permission.
+        keys: KeyPermission,
+    },
+    /// Removes a role's permissions on exactly one range.
+    RevokePermission {
+        /// The role's name.
+        role: String,
+        /// The permission, of which only the range counts.
+        keys: KeyPermission,
+    },
+    /// Adds or extends a login, and removes the expired ones. A user may propose this for themselves.
+    Login {
+        /// The SHA-256 of the login's token, in hexadecimal.
+        sha256: String,
+        /// The user and the expiry time.
+        login: Login,
+        /// The current time in Unix seconds.
+        now_s: u64,
+    },
+}
+
+impl Access {
+    /// Returns the roles and users with `change` applied.
+    ///
+    /// # Errors
+    /// Fails if the change names something unknown, adds what exists, or would leave auth enabled without an operator.
+    pub fn with(mut self, change: &AccessChange) -> Result<Self, Refusal> {
+        match change {
+            AccessChange::Enable => self.enabled = true,
+            AccessChange::Disable => {
+                self.enabled = false;
+                self.logins.clear();
+            }
+            AccessChange::SetRole { name, role } => {
+                self.roles.insert(name.clone(), role.clone());
+            }
+            AccessChange::RemoveRole { name } => {
+                self.roles.remove(name).ok_or_else(|| Refusal::NoRole(name.clone()))?;
+                self.users.values_mut().for_each(|user| {
+                    user.roles.remove(name);
+                });
+            }
+            AccessChange::SetUser { name, roles } => {
+                if let Some(missing) = roles.iter().find(|role| self.role(role).is_none()) {
+                    return Err(Refusal::NoRole(missing.clone()));
+                }
+                self.users.entry(name.clone()).or_default().roles = roles.clone();
+            }
+            AccessChange::RemoveUser { name } => {
+                self.users.remove(name).ok_or_else(|| Refusal::NoUser(name.clone()))?;
+                self.logins.retain(|_, login| login.user != *name);
+            }
+            &AccessChange::AddToken { ref user, ref sha256, created_s, expires_s } => {
+                if self.token(sha256).is_some_and(|(owner, _)| owner != user) {
+                    return Err(Refusal::OtherToken);
+                }
+                let tokens = &mut self.user_mut(user)?.tokens;
+                tokens.insert(sha256.clone(), Token { created_s, expires_s });
+            }
+            AccessChange::RemoveToken { user, sha256 } => {
+                let tokens = &mut self.user_mut(user)?.tokens;
+                tokens.remove(sha256).ok_or(Refusal::NoToken)?;
+            }
+            AccessChange::AddUser { name, password } => {
+                if self
+                    .users
+                    .insert(name.clone(), User { password: password.clone(), ..User::default() })
+                    .is_some()
+                {
+                    return Err(Refusal::UserExists(name.clone()));
+                }
+            }
+            AccessChange::SetPassword { user, password } => {
+                self.user_mut(user)?.password.clone_from(password);
+                self.logins.retain(|_, login| login.user != *user);
+            }
+            AccessChange::GrantRole { user, role } => {
+                self.user_mut(user)?.roles.insert(role.clone());
+                self.role(role).ok_or_else(|| Refusal::NoRole(role.clone()))?;
+            }
+            AccessChange::RevokeRole { user, role } => {
+                self.user_mut(user)?.roles.take(role).ok_or(Refusal::RoleNotGranted)?;
+            }
+            AccessChange::AddRole { name } => {
+                if self.roles.insert(name.clone(), self.role(name).cloned().unwrap_or_default()).is_some() {
+                    return Err(Refusal::RoleExists(name.clone()));
+                }
+            }
+            AccessChange::GrantPermission { role, keys } => {
+                if let Some(granted) = self.permissions_mut(role, &keys.range)? {
+                    granted.retain(|other| other.range != keys.range);
+                    granted.push(keys.clone());
+                }
+            }
+            AccessChange::RevokePermission { role, keys } => {
+                if let Some(granted) = self.permissions_mut(role, &keys.range)?
+                    && granted.extract_if(.., |other| other.range == keys.range).count() == 0
+                {
+                    return Err(Refusal::PermissionNotGranted);
+                }
+            }
+            AccessChange::Login { sha256, login, now_s } => self.log_in(sha256, login, *now_s)?,
+        }
+        // Without an operator, the auth settings could never be changed again.
+        if self.enabled && self.operators().next().is_none() {
+            return Err(Refusal::NoOperator);
+        }
+        Ok(self)
+    }
+
+    fn user_mut(&mut self, name: &str) -> Result<&mut User, Refusal> {
+        self.users.get_mut(name).ok_or_else(|| Refusal::NoUser(name.to_owned()))
+    }
+
+    /// Returns the permissions of a role, to change those on `range`; `None` if that would restrict [`ROOT`].
+    fn permissions_mut(
+        &mut self,
+        name: &str,
+        range: &KeyRange,
+    ) -> Result<Option<&mut Vec<KeyPermission>>, Refusal> {
+        let role = self.roles.get_mut(name).ok_or_else(|| Refusal::NoRole(name.to_owned()))?;
+        let is_fixed = name == ROOT && role.allows_everything() && *range == KeyRange::default();
+        Ok((!is_fixed).then_some(&mut role.keys))
+    }
+
+    fn log_in(&mut self, sha256: &str, login: &Login, now_s: u64) -> Result<(), Refusal> {
+        // While auth is disabled, nothing has checked that the password is still the same.
+        if !self.enabled {
+            return Err(Refusal::Unauthenticated);
+        }
+        self.logins.retain(|other, login| other != sha256 && login.expires_s > now_s);
+        for (max, user) in [(MAX_LOGINS_PER_USER, Some(&login.user)), (MAX_LOGINS, None)] {
+            let counted = self.logins.iter().filter(|(_, login)| user.is_none_or(|user| login.user == *user));
+            if counted.clone().count() >= max
+                && let Some((first, _)) = counted.min_by_key(|(_, login)| login.expires_s)
+            {
+                self.logins.remove(&first.clone());
+            }
+        }
+        self.logins.insert(sha256.to_owned(), login.clone());
+        Ok(())
+    }
+}
