@@ -45,6 +45,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("LeaseInfo", &["owner", "name", "granted_s"]),
     ("StatusResponse", &["leader_id", "others", "write_blockers", "incidents"]),
     ("OtherMember", &["error"]),
+    ("ShowAuthResponse", &["users_with_password"]),
     ("NodeSamples", &["error"]),
     ("TreeEntry", &["keys", "lease"]),
     ("LockCandidate", &["since_ms", "lease_name", "owner"]),
@@ -72,6 +73,7 @@ const REQUIRED: Fields = &[
     ("Role", &["name"]),
     ("User", &["name"]),
     ("Token", &["sha256"]),
+    ("Password", &["user", "password"]),
 ];
 
 /// Fields that are rejected in a request, because they belong to the enclosing transaction or to a response.

@@ -71,7 +71,8 @@ impl FrontEnd {
     }
 
     /// Registers a new connection.
-    pub fn connect(self: &Arc<Self>, remote: Remote) -> Session {
+    pub fn connect(self: &Arc<Self>, mut remote: Remote) -> Session {
+        remote.is_private |= self.service.limits().allows_plaintext_auth;
         let is_observer = remote.is_observer;
         Session { front_end: Arc::clone(self), connection: self.admission.connect(remote), is_observer }
     }

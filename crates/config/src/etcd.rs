@@ -121,6 +121,7 @@ impl Translator {
         for (name, default) in DEFAULTS {
             self.default(name, default);
         }
+        self.default("allow-plaintext-auth", "true");
         if self.layers.is_on("debug")? {
             self.set("log-level", "debug");
         }

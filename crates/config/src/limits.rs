@@ -45,6 +45,9 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         auto_compaction: auto_compaction(layers)?,
         max_learners: layers.number("max-learners", 0, u32::MAX.into())?,
         strict_reconfig_check: layers.is_on("strict-reconfig-check")?,
+        auth_token_ttl_s: layers.number("auth-token-ttl", 1, u32::MAX.into())?,
+        bcrypt_cost: layers.number("bcrypt-cost", 4, 31)?,
+        allows_plaintext_auth: layers.is_on("allow-plaintext-auth")?,
         min_segment_bytes: defaults.min_segment_bytes.min(max_segment_bytes),
         ..defaults
     };

@@ -43,6 +43,12 @@ pub struct Limits {
     pub max_learners: usize,
     /// Whether etcd's API refuses the membership changes that could cost an etcd cluster its quorum.
     pub strict_reconfig_check: bool,
+    /// A login ends when its token has been unused for this many seconds.
+    pub auth_token_ttl_s: u64,
+    /// The cost of new password hashes, from 4 to 31. Each step doubles the time.
+    pub bcrypt_cost: u32,
+    /// Whether passwords and tokens are accepted from other machines without TLS.
+    pub allows_plaintext_auth: bool,
 
     // Constants that no operator needs to change.
     /// An entry that changes or compares more keys than this is applied on another thread.
@@ -158,6 +164,9 @@ impl Default for Limits {
             progress_notify_ms: 10_000,
             max_learners: 1,
             strict_reconfig_check: true,
+            auth_token_ttl_s: 300,
+            bcrypt_cost: 10,
+            allows_plaintext_auth: false,
             long_entry_keys: 5_000,
             max_leases: 200_000,
             watch_response_bytes: 64 * KIB,

@@ -85,36 +85,6 @@ impl Service {
         Ok((is_trusted.then(|| self.handle().feed().present()), auth.is_some()))
     }
 
-    /// Checks that `token` authenticates `user`, whatever credential the request itself has. Returns false, without a
-    /// check, if auth is disabled.
-    ///
-    /// A failure is handled like that of any other request: it is confirmed with a majority, counted and audited.
-    ///
-    /// # Errors
-    /// Fails if the token is not a valid one of this user, was sent without TLS, or no leader responds in time.
-    pub async fn check_token(
-        &self,
-        context: &RequestContext,
-        user: &str,
-        token: &str,
-    ) -> Result<Reply<bool>, Error> {
-        let mut context = context.clone();
-        context.principal = Principal::from_token(token, context.reservation.remote());
-        context.admitted_user = None;
-        let check = || {
-            let Some(access) = self.0.node.auth() else { return Ok(false) };
-            match context.principal.user(&access)? {
-                owner if owner == user => Ok(true),
-                _ => Err(Denial::Unknown("the token belongs to another user")),
-            }
-        };
-        if check() != Ok(true) {
-            self.0.node.confirm().await?;
-        }
-        let value = check().map_err(|denial| self.0.audit.denied(&context, denial.into(), None))?;
-        Ok(Reply { header: self.handle().feed().present(), value })
-    }
-
     /// Returns all roles, users and tokens.
     ///
     /// # Errors
@@ -271,6 +241,11 @@ impl Service {
 /// Checks that the caller would still have operator permissions once auth is enabled, so that callers cannot lock
 /// themselves out.
 fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<(), Error> {
+    // No login is possible yet, so the caller cannot prove that they know the password.
+    let has_password = access.operators().any(|(_, user)| user.password.is_some());
+    if has_password && context.reservation.remote().is_private {
+        return Ok(());
+    }
     match Permission::Operate.check(context, Some(access)) {
         Ok(_) => Ok(()),
         Err(denial @ (Denial::Insecure | Denial::Invalid(_) | Denial::Expired(..))) => {
@@ -314,8 +289,10 @@ fn find_token(access: &Access, user: &str, digits: &str) -> Result<(String, Stri
 
 /// A warning if the last operator token is about to expire, after which the auth state could no longer be changed.
 pub(crate) fn expiry_warning(access: &Access) -> Option<String> {
-    // An operator without tokens is assumed to authenticate with a certificate, and counts as never expiring.
-    let last_s = |(_, user): (_, &User)| user.tokens.values().map(Token::end_s).max().unwrap_or(u64::MAX);
+    // An operator without tokens is assumed to authenticate with a certificate. Neither that nor a password expires.
+    let last_s = |(_, user): (_, &User)| {
+        user.tokens.values().map(Token::end_s).max().filter(|_| user.password.is_none()).unwrap_or(u64::MAX)
+    };
     let last_s = access.operators().map(last_s).max()?;
     (last_s < now_s() + EXPIRY_WARNING_S).then(|| {
         let end = date(last_s);

@@ -176,7 +176,7 @@ impl Authorizer {
     ) -> Result<Command, Error> {
         let user_ref = |auth: Option<Arc<Access>>, command: &Command| {
             let user = Permission::Write(command).check(context, auth.as_ref())?;
-            Ok(user.map(|user| context.principal.user_ref(user)))
+            Ok(auth.as_deref().zip(user).map(|(access, user)| context.principal.user_ref(access, user)))
         };
         let local = self.node.has_caught_up().then(|| user_ref(self.node.auth(), &command));
         let decision = match local {

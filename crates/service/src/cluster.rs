@@ -128,6 +128,15 @@ impl Service {
             if node.disk_full { blocking(move || file_system::usage(files.dir())).await } else { None };
         let mut warnings = self.0.environment.warnings();
         warnings.extend(self.0.node.auth().and_then(|access| auth::expiry_warning(&access)));
+        let is_exposed = |port: &PortStatus| port.audience == "clients" && !port.is_tls;
+        if self.limits().allows_plaintext_auth
+            && self.0.node.auth().is_some()
+            && self.0.environment.ports().iter().any(is_exposed)
+        {
+            let warning =
+                "passwords and tokens are accepted without TLS, so anyone on the network can read them";
+            warnings.push(format!("{warning}; use https://"));
+        }
         let data = lograft_kv::Usage { keys: node.keys, bytes: node.data_bytes };
         let history_limit_bytes = self.handle().feed().history().limit_bytes;
         warnings.extend(

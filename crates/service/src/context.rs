@@ -116,6 +116,7 @@ impl Service {
     ) -> Result<RequestContext, Error> {
         let (remote, MethodPolicy { is_public, is_stream }) = (&connection.remote, head.policy);
         let principal = Principal::new(head.authorization, remote);
+        let principal = self.resume_login(&principal).unwrap_or(principal);
         let identity = self.0.authorizer.authenticate(&principal, remote);
         let is_anonymous =
             remote.is_observer || identity.denial.is_some() || is_public && identity.user.is_none();

@@ -31,6 +31,7 @@ mod history;
 mod keep_alive;
 mod kv;
 mod lease;
+mod login;
 mod maintenance;
 mod memory;
 mod metrics;
@@ -73,6 +74,7 @@ pub use history::{Changes, ChangesPage, ChangesToken, Diff, DiffPage, Since};
 pub use keep_alive::KeptAlive;
 pub use kv::{DeleteRange, RangeDeleted, WriteOptions};
 pub use lease::{LeaseInfo, LeaseStatus, Listed};
+pub use login::parse_password_hash;
 pub use maintenance::{NodeSummary, PairsHash};
 pub use monitor::{Event, Recording, SAMPLE_INTERVAL_MS, Sample};
 pub use offload::offload;
@@ -107,6 +109,7 @@ struct Parts {
     environment: Box<dyn Environment>,
     backups: Arc<Semaphore>,
     undos: Arc<Pool>,
+    logins: login::Logins,
     /// Whether campaigns must end because the node is about to stop. Each running campaign holds a receiver.
     campaigns_end: tokio::sync::watch::Sender<bool>,
     leader_blockers: cluster::LeaderBlockers,
@@ -173,6 +176,7 @@ impl Service {
             environment,
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             undos: Pool::new(undo::UNDOS_PER_TENANT),
+            logins: login::Logins::new(),
             campaigns_end: tokio::sync::watch::Sender::default(),
             leader_blockers: cluster::LeaderBlockers::default(),
             quota_gauges,

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use lograft_actor::tenants::Tenant;
-use lograft_kv::{Access, KeyRange, Privilege, Token, UserRef};
+use lograft_kv::{Access, KeyRange, Privilege, Token, User, UserRef};
 use lograft_os::clock::{date, system_time};
 use lograft_types::{Reason, token};
 
@@ -22,7 +22,7 @@ pub struct Remote {
     pub address: Option<IpAddr>,
     /// The common name in the client's verified certificate.
     pub certificate_name: Option<Arc<str>>,
-    /// Whether the connection uses TLS or loopback, and may therefore carry tokens.
+    /// Whether the connection may carry passwords and tokens: it uses TLS or loopback, or the operator allows plaintext.
     pub is_private: bool,
     /// Whether the client connected to the metrics listener, where status and metrics need no authentication.
     pub is_observer: bool,
@@ -36,6 +36,8 @@ pub(crate) enum Principal {
     Certificate(Arc<str>),
     /// A token's SHA-256.
     Token(Arc<str>),
+    /// A user who has logged in, and the [id](User::password_id) of their password at that time.
+    Password(Arc<str>, u64),
     /// A token that was sent over an insecure connection.
     Insecure,
     /// The credential is unusable, for this reason.
@@ -59,6 +61,9 @@ pub(crate) enum Denial {
     /// The user lacks a permission for a key attached to a lease. The error must not reveal which key.
     LeaseKeys,
 }
+
+const UNKNOWN_TOKEN: Denial =
+    Denial::Unknown("unknown token: it was revoked, its login has ended, or it belongs to another cluster");
 
 impl Principal {
     /// A token in the `authorization` header takes precedence over the connection's certificate.
@@ -95,8 +100,17 @@ impl Principal {
                     Err(Denial::Expired(user.to_owned(), token))
                 }
                 Some((user, _)) => Ok(user),
-                None => Err(Denial::Unknown("unknown token: it was revoked, or belongs to another cluster")),
+                None => match access.logins.get(&**digest) {
+                    Some(login) if now_s() < login.expires_s => Ok(&login.user),
+                    Some(_) | None => Err(UNKNOWN_TOKEN),
+                },
             },
+            Self::Password(user, id)
+                if access.users.get(&**user).and_then(User::password_id) == Some(*id) =>
+            {
+                Ok(user)
+            }
+            Self::Password(..) => Err(UNKNOWN_TOKEN),
             Self::Insecure => Err(Denial::Insecure),
             Self::Invalid(why) => Err(Denial::Invalid(why)),
         }
@@ -118,9 +132,14 @@ impl Principal {
 
     /// Returns the user reference to store in a command, so that the state machine can check the credential again when
     /// it applies the command.
-    pub(crate) fn user_ref(&self, user: &str) -> UserRef {
+    pub(crate) fn user_ref(&self, access: &Access, user: &str) -> UserRef {
         let user = user.to_owned();
         match self {
+            &Self::Password(_, password_id) => UserRef::Password { user, password_id },
+            Self::Token(digest) if access.logins.contains_key(&**digest) => {
+                let password_id = access.users.get(&user).and_then(User::password_id).unwrap_or_default();
+                UserRef::Password { user, password_id }
+            }
             Self::Token(digest) => UserRef::Token { user, token: digest[..token::ID_CHARS].to_owned() },
             Self::Anonymous | Self::Certificate(_) | Self::Insecure | Self::Invalid(_) => UserRef::User(user),
         }
@@ -148,7 +167,8 @@ impl From<Denial> for Error {
             .with_detail(Detail::UnknownCertificate),
             Denial::Insecure => Self::new(
                 Reason::Unauthenticated,
-                "tokens are accepted only over TLS or loopback: use https://",
+                "passwords and tokens are accepted only over TLS or loopback: use https://, or start the \
+                 node with --allow-plaintext-auth",
             )
             .with_detail(Detail::InsecureToken),
             Denial::Unknown(why) | Denial::Invalid(why) => Self::new(Reason::Unauthenticated, why),

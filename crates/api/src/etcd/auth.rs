@@ -1,6 +1,4 @@
 //! The Auth service, and the ways in which etcd's clients send a token.
-//!
-//! A user's password is one of their Lograft tokens. Authenticate checks it and returns it, so there are no sessions.
 
 use std::borrow::Cow;
 
@@ -8,7 +6,6 @@ use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_service::{Detail, Reason, Reply};
-use tonic::Code;
 
 use super::error::Failure;
 use super::header;
@@ -27,14 +24,8 @@ pub(crate) async fn authenticate(
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, Failure> {
     let pb::AuthenticateRequest { name, password } = request;
-    match call.service().check_token(&call.context, &name, &password).await {
-        Ok(Reply { header: at, value: true }) => {
-            // The check ignores surrounding whitespace, such as a file's last newline, which metadata cannot carry.
-            Ok(pb::AuthenticateResponse { header: header(at), token: password.trim().to_owned() })
-        }
-        Ok(_) => {
-            Err(Failure::Protocol(Code::FailedPrecondition, "etcdserver: authentication is not enabled"))
-        }
+    match call.service().login(&call.context, &name, &password).await {
+        Ok(Reply { header: at, value: token }) => Ok(pb::AuthenticateResponse { header: header(at), token }),
         Err(error)
             if matches!(error.reason, Reason::Unauthenticated | Reason::TokenExpired)
                 && error.detail != Some(Detail::InsecureToken) =>

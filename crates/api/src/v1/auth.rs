@@ -26,6 +26,21 @@ impl Call {
             roles: roles.collect(),
             users: access.users.iter().map(|(name, stored)| user(name, stored)).collect(),
             tokens: access.users.iter().flat_map(|(name, stored)| tokens(name, stored)).collect(),
+            users_with_password: access
+                .users
+                .iter()
+                .filter(|(_, user)| user.password.is_some())
+                .map(|(name, _)| name.clone())
+                .collect(),
+        })
+    }
+
+    pub(crate) async fn login(self, request: v1::LoginRequest) -> Result<v1::LoginResponse, Error> {
+        let reply = self.service().login(&self.context, &request.user, &request.password).await?;
+        Ok(v1::LoginResponse {
+            header: header(reply.header),
+            token: reply.value,
+            ttl_s: self.limits().auth_token_ttl_s,
         })
     }
 
@@ -45,12 +60,13 @@ impl Call {
         self,
         request: v1::ChangeAuthRequest,
     ) -> Result<v1::ChangeAuthResponse, Error> {
-        let reply_header = self.service().change_auth(&self.context, access_change(request)?).await?;
+        let reply_header =
+            self.service().change_auth(&self.context, access_change(&self, request).await?).await?;
         Ok(v1::ChangeAuthResponse { header: header(reply_header) })
     }
 }
 
-fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> {
+async fn access_change(call: &Call, request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> {
     use v1::change_auth_request::Change;
     Ok(match request.change {
         Some(Change::Enabled(true)) => AccessChange::Enable,
@@ -74,6 +90,13 @@ fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> 
         }
         Some(Change::RemoveToken(v1::Token { user, sha256, .. })) => {
             AccessChange::RemoveToken { user, sha256 }
+        }
+        Some(Change::SetPassword(v1::Password { user, password })) if password.is_empty() => {
+            AccessChange::SetPassword { user, password: None }
+        }
+        Some(Change::SetPassword(v1::Password { user, password })) => {
+            let password = Some(call.service().hash_password(&call.context, password).await?);
+            AccessChange::SetPassword { user, password }
         }
         None => return Err(Error::invalid("the auth change is missing, or unknown to this server version")),
     })

@@ -82,7 +82,7 @@ pub static TABLE: &[Row] = &[
          initial-cluster-state initial-cluster-token heartbeat-interval election-timeout snapshot-count \
          max-request-bytes max-txn-ops max-learners experimental-max-learners strict-reconfig-check? \
          auto-compaction-mode auto-compaction-retention watch-progress-notify-interval \
-         experimental-watch-progress-notify-interval log-level log-format",
+         experimental-watch-progress-notify-interval log-level log-format auth-token-ttl bcrypt-cost",
         "as in `lograft serve`, with etcd's defaults",
     ),
     row(
@@ -213,6 +213,4 @@ pub static TABLE: &[Row] = &[
         "auth-token",
         "remove it, because tokens are valid on every member without a signing key",
     ),
-    row(Unsupported("300"), "auth-token-ttl", "set a token's lifetime with `lograft token new`"),
-    row(Unsupported("10"), "bcrypt-cost", "remove it, because no passwords are stored"),
 ];

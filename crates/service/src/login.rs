@@ -1,0 +1,239 @@
+//! Passwords, and the logins that exchange them for tokens.
+//!
+//! A login is part of the replicated state, so its token is valid on every member. As in etcd, it lasts until it has
+//! been unused for `--auth-token-ttl`. Most logins and uses need no log entry: a login is granted for a quarter longer
+//! than that, and during this margin a node gives the same token to all logins of the user.
+//!
+//! Hashing is slow on purpose. At most two hashes are computed at a time, off the request threads, and only one for
+//! each client address. The addresses take turns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use bcrypt::{HashParts, Version};
+use lograft_actor::RequestOptions;
+use lograft_actor::tasks::{blocking, spawn};
+use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
+use lograft_kv::{Access, AccessChange, Command, Effect, Login, Outcome, User, UserRef};
+use lograft_node::{ClientRequest, ResponseBody};
+use lograft_types::{Reason, token};
+use ring::hmac;
+
+use crate::authorizer::{Freshness, Permission};
+use crate::principal::{Denial, Principal, now_s};
+use crate::stream::lock;
+use crate::{Error, Reply, RequestContext, Service};
+
+/// bcrypt ignores the rest of a longer password.
+const MAX_PASSWORD_BYTES: usize = 72;
+
+/// How many logins from one client address may wait for their turn.
+const MAX_WAITING_LOGINS: usize = 256;
+
+/// The same for an unknown user, so that it does not reveal which users exist.
+const WRONG_PASSWORD: Denial = Denial::Unknown("wrong user name or password");
+
+/// A node's own part of the logins.
+pub(crate) struct Logins {
+    waiting: Arc<Pool>,
+    hashing: Arc<Pool>,
+    /// The token that this node has last issued to each user, while it may be issued again.
+    issued: Mutex<BTreeMap<String, Issued>>,
+    /// The digests of the tokens whose extension is in flight.
+    extending: Mutex<BTreeSet<Arc<str>>>,
+}
+
+struct Issued {
+    token: String,
+    sha256: String,
+    until_s: u64,
+    /// The password, signed with the token. It spares a crowd of reconnecting clients the slow hash.
+    password: hmac::Tag,
+}
+
+impl Logins {
+    pub(crate) fn new() -> Self {
+        Self {
+            waiting: Pool::new(MAX_WAITING_LOGINS),
+            hashing: Pool::new(1),
+            issued: Mutex::default(),
+            extending: Mutex::default(),
+        }
+    }
+
+    async fn turn(&self, context: &RequestContext, tenant: Tenant) -> Result<PoolPermit, Error> {
+        let overloaded = || Error::overloaded("waiting logins", MAX_WAITING_LOGINS);
+        let _waiting = self.waiting.take(tenant, 1).ok_or_else(overloaded)?;
+        self.hashing.wait(tenant, 1, context.deadline).await.ok_or_else(overloaded)
+    }
+
+    /// Returns the token that was recently issued for this password, unless its login has ended.
+    fn reusable(&self, access: &Access, user: &str, password: &str) -> Option<String> {
+        let (mut issued, now_s) = (lock(&self.issued), now_s());
+        issued.retain(|_, issued| now_s < issued.until_s);
+        let issued = issued.get(user).filter(|issued| access.logins.contains_key(&issued.sha256))?;
+        hmac::verify(&key(&issued.token), password.as_bytes(), issued.password.as_ref()).ok()?;
+        Some(issued.token.clone())
+    }
+}
+
+fn key(token: &str) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes())
+}
+
+/// Returns `bytes` as text if they are a bcrypt hash.
+pub fn parse_password_hash(bytes: &[u8]) -> Option<String> {
+    str::from_utf8(bytes)
+        .ok()
+        .filter(|text| text.is_ascii() && text.parse::<HashParts>().is_ok())
+        .map(str::to_owned)
+}
+
+fn hash(password: &str, cost: u32) -> String {
+    let hash = bcrypt::hash_with_salt(password, cost, rand::random());
+    hash.expect("the configuration should have a valid cost").format_for_version(Version::TwoA)
+}
+
+/// Takes as long without a hash as with one.
+fn verify(password: &str, stored: Option<&str>, cost: u32) -> bool {
+    let Some(stored) = stored else {
+        std::hint::black_box(hash(password, cost));
+        return false;
+    };
+    bcrypt::verify(password, stored).unwrap_or(false)
+}
+
+impl Service {
+    /// Hashes a new password for [`Self::change_auth`].
+    ///
+    /// # Errors
+    /// Fails if the principal is not an operator, or the password is too long or was sent without TLS.
+    pub async fn hash_password(&self, context: &RequestContext, password: String) -> Result<String, Error> {
+        self.0
+            .authorizer
+            .authorize(context, Permission::Operate, Freshness::ConfirmDenial)
+            .await
+            .map_err(Error::not_applied)?;
+        if !context.reservation.remote().is_private {
+            return Err(Error::from(Denial::Insecure).not_applied());
+        }
+        if password.len() > MAX_PASSWORD_BYTES {
+            return Err(Error::invalid(format!("a password has at most {MAX_PASSWORD_BYTES} bytes")));
+        }
+        let (turn, cost) =
+            (self.0.logins.turn(context, context.reservation.tenant()).await?, self.limits().bcrypt_cost);
+        Ok(blocking(move || (hash(&password, cost), turn)).await.0)
+    }
+
+    /// Returns a token for `user`, whatever credential the request itself has. One of the user's tokens is accepted as
+    /// the password too, and is returned.
+    ///
+    /// # Errors
+    /// Fails if auth is disabled, the password is wrong or was sent without TLS, too many logins are waiting, or no
+    /// leader responds in time.
+    pub async fn login(
+        &self,
+        context: &RequestContext,
+        user: &str,
+        password: &str,
+    ) -> Result<Reply<String>, Error> {
+        let (mut context, remote) = (context.clone(), context.reservation.remote());
+        (context.principal, context.admitted_user) = (Principal::from_token(password, remote), None);
+        let is_token = || context.principal.known_user(self.0.node.auth().as_ref()) == Some(user);
+        if !is_token() {
+            self.0.node.confirm().await?;
+        }
+        // A token may have surrounding whitespace, such as a file's last newline, which metadata cannot carry.
+        let value = if is_token() {
+            password.trim().to_owned()
+        } else {
+            self.issue_token(context, user, password).await?
+        };
+        Ok(Reply { header: self.handle().feed().present(), value })
+    }
+
+    async fn issue_token(
+        &self,
+        mut context: RequestContext,
+        user: &str,
+        password: &str,
+    ) -> Result<String, Error> {
+        let access = || {
+            self.0.node.auth().ok_or_else(|| {
+                Error::new(Reason::AuthDisabled, "authentication is disabled: no login is needed")
+            })
+        };
+        // The audit log names only existing users, because anything else may be a mistyped password.
+        context.admitted_user = access()?.users.contains_key(user).then(|| user.into());
+        let denied = |denial: Denial| self.0.audit.denied(&context, denial.into(), None);
+        let (logins, remote) = (&self.0.logins, context.reservation.remote());
+        if !remote.is_private {
+            return Err(denied(Denial::Insecure));
+        }
+        // Even the quick comparison waits for its turn. Otherwise, it would allow guessing at any rate.
+        let turn = logins.turn(&context, Principal::Anonymous.tenant(None, remote)).await?;
+        let access = access()?;
+        if let Some(token) = logins.reusable(&access, user, password) {
+            return Ok(token);
+        }
+        let found = access.users.get(user);
+        let (given, stored, cost) =
+            (password.to_owned(), found.and_then(|user| user.password.clone()), self.limits().bcrypt_cost);
+        // The thread holds the turn, because it goes on if the client disconnects.
+        let (matches, _turn) = blocking(move || (verify(&given, stored.as_deref(), cost), turn)).await;
+        let password_id =
+            found.and_then(User::password_id).filter(|_| matches).ok_or_else(|| denied(WRONG_PASSWORD))?;
+
+        let (token, until_s) = (token::new(), now_s() + self.login_margin_s());
+        let sha256 = token::digest(&token).expect("a new token should be well-formed");
+        let response = self.0.node.request(&context, self.login_request(user, password_id, &sha256)).await?;
+        if !matches!(response.body, ResponseBody::Applied(Outcome { effect: Effect::Noted, .. })) {
+            return Err(denied(WRONG_PASSWORD));
+        }
+        // The next login in line can reuse the token only once this node has applied the entry.
+        self.0.node.confirm().await?;
+        let password = hmac::sign(&key(&token), password.as_bytes());
+        lock(&logins.issued)
+            .insert(user.to_owned(), Issued { token: token.clone(), sha256, until_s, password });
+        Ok(token)
+    }
+
+    /// If `principal` is the token of a login, extends the login when that is due, and returns the principal for its
+    /// password. A stream therefore outlasts the token with which it was opened, but not the password.
+    pub(crate) fn resume_login(&self, principal: &Principal) -> Option<Principal> {
+        let Principal::Token(digest) = principal else { return None };
+        let access = self.0.node.auth()?;
+        let login = access.logins.get(&**digest).filter(|login| now_s() < login.expires_s)?;
+        let password_id = access.users.get(&login.user)?.password_id()?;
+        if login.expires_s <= now_s() + self.limits().auth_token_ttl_s
+            && lock(&self.0.logins.extending).insert(Arc::clone(digest))
+        {
+            let request = self.login_request(&login.user, password_id, digest);
+            let (service, digest) = (self.clone(), Arc::clone(digest));
+            spawn(async move {
+                // After a failure, the next use of the token tries again.
+                let _ = service.handle().request(request, RequestOptions::default()).await;
+                let _ = service.0.node.confirm().await;
+                lock(&service.0.logins.extending).remove(&digest);
+            });
+        }
+        Some(Principal::Password(login.user.as_str().into(), password_id))
+    }
+
+    fn login_margin_s(&self) -> u64 {
+        self.limits().auth_token_ttl_s.div_ceil(4)
+    }
+
+    fn login_request(&self, user: &str, password_id: u64, sha256: &str) -> ClientRequest {
+        let now_s = now_s();
+        let login = Login {
+            user: user.to_owned(),
+            expires_s: now_s + self.limits().auth_token_ttl_s + self.login_margin_s(),
+        };
+        let command = Command::Access(AccessChange::Login { sha256: sha256.to_owned(), login, now_s });
+        ClientRequest::Write(Command::Authenticated(
+            UserRef::Password { user: user.to_owned(), password_id },
+            Box::new(command),
+        ))
+    }
+}
