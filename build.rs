@@ -22,7 +22,8 @@ const PROTOS: [&str; 5] = [
     "lograft/v1/auth.proto",
 ];
 const PEER_PROTO: &str = "lograft/v1/raft.proto";
-const ETCD_PROTOS: [&str; 4] = ["etcd/kv.proto", "etcd/rpc.proto", "etcd/lock.proto", "etcd/election.proto"];
+const ETCD_PROTOS: [&str; 5] =
+    ["etcd/auth.proto", "etcd/kv.proto", "etcd/rpc.proto", "etcd/lock.proto", "etcd/election.proto"];
 const PACKAGE: &str = "lograft.v1.";
 
 /// The requests that are accepted as HTTP bodies. Only these and their nested messages get deserializers.

@@ -5,6 +5,7 @@
 //!
 //! Names, field numbers and error texts follow etcd 3.5. `docs/reference/etcd-compatibility.md` lists the differences.
 
+pub mod access;
 pub(crate) mod auth;
 pub(crate) mod election;
 pub(crate) mod error;

@@ -109,6 +109,21 @@ pub(crate) static METHODS: &[Method] = methods! {
             => unary(maintenance::move_leader);
         "Auth/Authenticate" ["/auth/authenticate"]: Unary, Public, Name, None => unary(auth::authenticate);
         "Auth/AuthStatus" ["/auth/status"]: Unary, Public, Name, None => unary(auth::status);
+        "Auth/AuthEnable" ["/auth/enable"]: Unary, Users, Name, None => unary(auth::enable);
+        "Auth/AuthDisable" ["/auth/disable"]: Unary, Users, Name, None => unary(auth::disable);
+        "Auth/UserAdd" ["/auth/user/add"]: Unary, Users, Name, None => unary(auth::add_user);
+        "Auth/UserGet" ["/auth/user/get"]: Unary, Users, Name, None => unary(auth::get_user);
+        "Auth/UserList" ["/auth/user/list"]: Unary, Users, Name, None => unary(auth::list_users);
+        "Auth/UserDelete" ["/auth/user/delete"]: Unary, Users, Name, None => unary(auth::delete_user);
+        "Auth/UserChangePassword" ["/auth/user/changepw"]: Unary, Users, Name, None => unary(auth::change_password);
+        "Auth/UserGrantRole" ["/auth/user/grant"]: Unary, Users, Name, None => unary(auth::grant_role);
+        "Auth/UserRevokeRole" ["/auth/user/revoke"]: Unary, Users, Name, None => unary(auth::revoke_role);
+        "Auth/RoleAdd" ["/auth/role/add"]: Unary, Users, Name, None => unary(auth::add_role);
+        "Auth/RoleGet" ["/auth/role/get"]: Unary, Users, Name, None => unary(auth::get_role);
+        "Auth/RoleList" ["/auth/role/list"]: Unary, Users, Name, None => unary(auth::list_roles);
+        "Auth/RoleDelete" ["/auth/role/delete"]: Unary, Users, Name, None => unary(auth::delete_role);
+        "Auth/RoleGrantPermission" ["/auth/role/grant"]: Unary, Users, Range, None => unary(auth::grant_permission);
+        "Auth/RoleRevokePermission" ["/auth/role/revoke"]: Unary, Users, Range, None => unary(auth::revoke_permission);
     }
     Etcd "v3lockpb" {
         "Lock/Lock" ["/lock/lock"]: Waiting, Users, Range, None => unary(election::lock);

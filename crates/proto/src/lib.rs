@@ -20,6 +20,9 @@ pub mod v1 {
 #[cfg(feature = "server")]
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 pub mod etcd {
+    pub mod authpb {
+        tonic::include_proto!("authpb");
+    }
     pub mod mvccpb {
         tonic::include_proto!("mvccpb");
     }

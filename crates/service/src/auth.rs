@@ -96,6 +96,47 @@ impl Service {
         Ok(Reply { header, value: AuthOverview { access: Arc::clone(store.access()), usage } })
     }
 
+    /// Returns the auth state to an operator, or to a user for whom `is_own` holds. The caller must pass on only what
+    /// is that user's own.
+    ///
+    /// # Errors
+    /// Fails for any other principal, or if no leader responds in time.
+    pub async fn view_auth(
+        &self,
+        context: &RequestContext,
+        is_own: impl Fn(&str, &User) -> bool,
+    ) -> Result<Reply<Arc<Access>>, Error> {
+        self.deny_unauthenticated(context)?;
+        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let user = context.principal.known_user(store.enabled_access());
+        if !user
+            .and_then(|name| store.access().users.get_key_value(name))
+            .is_some_and(|(name, user)| is_own(name, user))
+        {
+            self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Operate)?;
+        }
+        let value = Arc::clone(store.access());
+        drop(store);
+        context.reserve_response(MAX_ACCESS_BYTES as usize).await?;
+        Ok(Reply { header, value })
+    }
+
+    /// Enables auth as etcd does: without a check that the caller could still act as an operator.
+    ///
+    /// # Errors
+    /// Fails if there is no operator, or the write fails.
+    pub async fn enable_auth_unchecked(&self, context: &RequestContext) -> Result<Header, Error> {
+        Ok(self.write(context, Command::Access(AccessChange::Enable)).await?.header)
+    }
+
+    /// Checks that the caller is an operator. Only a denial needs a majority.
+    ///
+    /// # Errors
+    /// Fails if they are not.
+    pub async fn require_operator(&self, context: &RequestContext) -> Result<(), Error> {
+        self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await
+    }
+
     /// Applies one change to the roles, users or tokens.
     ///
     /// For a new token, `expires_s` is given as a lifetime, and this node converts it to an expiry time using its own
@@ -191,7 +232,7 @@ impl Service {
     }
 
     async fn view_as_operator(&self, context: &RequestContext) -> Result<(Header, Store), Error> {
-        self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await?;
+        self.require_operator(context).await?;
         let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Operate)?;
         Ok((header, store))

@@ -19,7 +19,6 @@ use lograft_node::{ClientRequest, ResponseBody};
 use lograft_types::{Reason, token};
 use ring::hmac;
 
-use crate::authorizer::{Freshness, Permission};
 use crate::principal::{Denial, Principal, now_s};
 use crate::stream::lock;
 use crate::{Error, Reply, RequestContext, Service};
@@ -109,11 +108,7 @@ impl Service {
     /// # Errors
     /// Fails if the principal is not an operator, or the password is too long or was sent without TLS.
     pub async fn hash_password(&self, context: &RequestContext, password: String) -> Result<String, Error> {
-        self.0
-            .authorizer
-            .authorize(context, Permission::Operate, Freshness::ConfirmDenial)
-            .await
-            .map_err(Error::not_applied)?;
+        self.require_operator(context).await.map_err(Error::not_applied)?;
         if !context.reservation.remote().is_private {
             return Err(Error::from(Denial::Insecure).not_applied());
         }

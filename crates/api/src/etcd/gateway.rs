@@ -38,25 +38,8 @@ const JSON: &str = "application/json";
 const JSON_FACTOR: usize = 2;
 
 /// The gateway paths of the methods that are not served, with their gRPC names.
-const NOT_OFFERED: &[(&str, &str)] = &[
-    ("/maintenance/snapshot", "Maintenance/Snapshot"),
-    ("/maintenance/downgrade", "Maintenance/Downgrade"),
-    ("/auth/enable", "Auth/AuthEnable"),
-    ("/auth/disable", "Auth/AuthDisable"),
-    ("/auth/user/add", "Auth/UserAdd"),
-    ("/auth/user/get", "Auth/UserGet"),
-    ("/auth/user/list", "Auth/UserList"),
-    ("/auth/user/delete", "Auth/UserDelete"),
-    ("/auth/user/changepw", "Auth/UserChangePassword"),
-    ("/auth/user/grant", "Auth/UserGrantRole"),
-    ("/auth/user/revoke", "Auth/UserRevokeRole"),
-    ("/auth/role/add", "Auth/RoleAdd"),
-    ("/auth/role/get", "Auth/RoleGet"),
-    ("/auth/role/list", "Auth/RoleList"),
-    ("/auth/role/delete", "Auth/RoleDelete"),
-    ("/auth/role/grant", "Auth/RoleGrantPermission"),
-    ("/auth/role/revoke", "Auth/RoleRevokePermission"),
-];
+const NOT_OFFERED: &[(&str, &str)] =
+    &[("/maintenance/snapshot", "Maintenance/Snapshot"), ("/maintenance/downgrade", "Maintenance/Downgrade")];
 
 pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'static, Served> {
     let method = route(&request);

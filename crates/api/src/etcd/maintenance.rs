@@ -82,7 +82,7 @@ pub(crate) async fn defragment(
     call: Call,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Failure> {
-    call.service().summary(&call.context).await?;
+    call.service().require_operator(&call.context).await?;
     Ok(pb::DefragmentResponse { header: None })
 }
 

@@ -1,0 +1,55 @@
+//! Converts users, roles and permissions between etcd's form and Lograft's.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use lograft_kv::{KeyPermission, KeyRange, ROOT, Role};
+use lograft_proto::etcd::authpb::Permission;
+use lograft_proto::etcd::authpb::permission::Type;
+use lograft_service::parse_password_hash;
+
+use super::key_range;
+
+/// As a key, the smallest one. As the end of a range, no end.
+const ZERO: Bytes = Bytes::from_static(&[0]);
+
+/// Whether etcd would grant a permission.
+pub fn is_valid(Permission { key, range_end, .. }: &Permission) -> bool {
+    !key.is_empty() && !key_range(key.clone(), range_end.clone()).is_empty()
+}
+
+/// Converts a permission. One of an unknown type allows nothing.
+pub fn parse_permission(Permission { perm_type, key, range_end }: Permission) -> KeyPermission {
+    let allows = |single: Type| [single as i32, Type::Readwrite as i32].contains(&perm_type);
+    // No key is empty, so a range from the smallest key must also cover the requests for an empty prefix.
+    let start = if key == ZERO && !range_end.is_empty() { Bytes::new() } else { key };
+    KeyPermission { range: key_range(start, range_end), read: allows(Type::Read), write: allows(Type::Write) }
+}
+
+/// Decodes the field `hashedPassword` of a request; `None` if it has no bcrypt hash.
+pub fn parse_hashed_password(base64: &str) -> Option<String> {
+    parse_password_hash(&STANDARD.decode(base64).ok()?)
+}
+
+/// Returns a role's permissions by key, without the one that etcd implies for `root`.
+pub(super) fn permissions(name: &str, role: &Role) -> Vec<Permission> {
+    let is_root = name == ROOT && role.allows_everything();
+    let explicit = role.keys.iter().filter(|keys| !is_root || keys.range != KeyRange::default());
+    let mut permissions: Vec<_> = explicit.filter_map(permission).collect();
+    permissions.sort_by(|one, other| one.key.cmp(&other.key));
+    permissions
+}
+
+/// Returns `None` for a permission that allows nothing.
+fn permission(keys: &KeyPermission) -> Option<Permission> {
+    let perm_type = match (keys.read, keys.write) {
+        (true, true) => Type::Readwrite,
+        (true, false) => Type::Read,
+        (false, true) => Type::Write,
+        (false, false) => return None,
+    };
+    let range =
+        Some(keys.range.and(&KeyRange { start: ZERO, end: None })).filter(|range| !range.is_empty())?;
+    let range_end = if range.key().is_some() { Bytes::new() } else { range.end.unwrap_or(ZERO) };
+    Some(Permission { perm_type: perm_type.into(), key: range.start, range_end })
+}
