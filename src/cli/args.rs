@@ -51,7 +51,10 @@ pub struct ClientArgs {
     /// File containing the authentication token [default: LOGRAFT_TOKEN_FILE, or the token in LOGRAFT_TOKEN]
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Allow sending the token over http:// to remote hosts; use only if the network is otherwise encrypted
+    /// Log in as this user, with the password in LOGRAFT_PASSWORD or from a prompt; --token-file overrides it
+    #[arg(long, value_name = "NAME", env = unless_empty("LOGRAFT_USERNAME"))]
+    pub username: Option<String>,
+    /// Allow sending the token or password over http:// to remote hosts; use only if the network is otherwise encrypted
     #[arg(long, env = unless_empty("LOGRAFT_INSECURE_TOKEN"), value_parser = BoolishValueParser::new())]
     pub insecure_token: bool,
     /// Output format
@@ -81,15 +84,19 @@ impl ClientArgs {
 
     /// Builds the client options for `endpoints`.
     pub fn options(&self, endpoints: Vec<String>) -> Result<Options, Failure> {
-        Ok(Options {
-            endpoints,
-            token: self.token().map_err(|why| Failure::new(Code::InvalidInput, why))?,
+        let options = Options {
+            endpoints: self.endpoints.urls().iter().map(HttpUrl::endpoint).collect(),
             insecure_token: self.insecure_token,
             tls: self.tls(),
             dial_timeout: self.dial_timeout,
             command_timeout: self.timeout(),
             ..Options::default()
-        })
+        };
+        let token = match &self.username {
+            Some(user) if self.token_file.is_none() => super::login::token(user, options.clone())?,
+            Some(_) | None => self.token().map_err(|why| Failure::new(Code::InvalidInput, why))?,
+        };
+        Ok(Options { endpoints, token, ..options })
     }
 
     /// The flags, quoted for a shell, that make another command in the same environment reach the same cluster as the
@@ -112,6 +119,7 @@ impl ClientArgs {
                 flags.push(format!("--{flag} {}", quoted_bytes(path.as_bytes())));
             }
         }
+        flags.extend(self.username.iter().map(|user| format!("--username {}", quoted(user))));
         flags.extend(self.insecure_token.then(|| "--insecure-token".to_owned()));
         flags
     }

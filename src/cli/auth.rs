@@ -22,16 +22,17 @@ use lograft_types::token;
 
 pub const AUTH_NOTES: &str = "\
 Examples:
-  lograft role set all --read '' --write '' --operator     create a role with full access
-  lograft user set admin all                               create the user admin with that role
+  lograft user set admin root                              create a user with the built-in role for full access
+  lograft user passwd admin                                set a password, for use with --username admin
   lograft token new admin admin.token                      write a token for admin to a new file
   lograft auth enable --token-file admin.token             enable authentication
   lograft role set saver --backup                          create a role that can only take backups
   lograft role set app --write app/ --max-bytes 1GiB       create a role with a 1 GiB quota
   lograft token new saver saver.token --expires-in 30d     create a token that expires in 30 days
   lograft token revoke 3f2a91c4d07e                        revoke a token by its ID
-A client with a certificate needs no token: its common name is the user name. Tokens are accepted only over
-TLS or from the same machine. While auth is enabled, at least one user must have an operator role.";
+A client with a certificate needs no token: its common name is the user name. Passwords and tokens are
+accepted only over TLS or from the same machine.
+While auth is enabled, at least one user must have an operator role.";
 
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
@@ -162,6 +163,14 @@ pub enum UserCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Set a user's password, from a prompt or the first line of stdin; this ends the user's logins
+    Passwd {
+        /// Remove the password instead
+        #[arg(long)]
+        remove: bool,
+        #[command(flatten)]
+        user: NameArgs,
+    },
     /// List users, their roles and their quota usage
     #[command(visible_alias = "ls")]
     List(ClientArgs),
@@ -215,8 +224,10 @@ pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
         AuthCommand::Enable(args) => {
             let client = raw_client(args)?;
             let shown = async {
-                client.change_auth(Change::Enabled(true)).await?;
-                Ok(client.show_auth().await?)
+                // Afterwards, a caller with a password would have to log in first.
+                let auth = client.show_auth().await?;
+                let header = client.change_auth(Change::Enabled(true)).await?.header;
+                Ok(v1::ShowAuthResponse { header, enabled: true, ..auth })
             };
             output::print(&render::auth::enabled(args.write_out, run(shown, INTERRUPTED_WRITE)?))
         }
@@ -253,6 +264,10 @@ pub fn user(subcommand: &UserCommand) -> Result<(), Failure> {
         UserCommand::Set { name, roles, client } => {
             let user = v1::User { name: name.clone(), roles: roles.clone(), tokens: Vec::new() };
             change(client, Change::SetUser(user))
+        }
+        UserCommand::Passwd { remove, user } => {
+            let password = if *remove { String::new() } else { super::login::new_password()? };
+            change(&user.client, Change::SetPassword(v1::Password { user: user.name.clone(), password }))
         }
         UserCommand::List(args) => output::print(&render::auth::users(args.write_out, show(args)?)),
         UserCommand::Remove(args) => change(&args.client, Change::RemoveUser(args.name.clone())),

@@ -42,6 +42,7 @@ pub mod lock;
 pub mod locks;
 mod log;
 pub mod logging;
+mod login;
 pub mod member;
 mod node;
 pub mod output;

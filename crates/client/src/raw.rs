@@ -206,6 +206,26 @@ impl RawClient {
         self.read("/lograft.v1.Auth/Show", &v1::ShowAuthRequest {}).await
     }
 
+    /// Exchanges a password for a token, to be used as [`Options::token`]. The password is sent only where a token would be.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn login(options: &Options, login: v1::LoginRequest) -> Result<v1::LoginResponse, Error> {
+        let client = Self::new(options)?;
+        if !options.insecure_token {
+            client.endpoints.iter().try_for_each(Endpoint::check_token_allowed)?;
+        }
+        client.read("/lograft.v1.Auth/Login", &login).await
+    }
+
+    /// Returns the caller's user and permissions.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn who_am_i(&self) -> Result<v1::WhoAmIResponse, Error> {
+        self.read("/lograft.v1.Auth/WhoAmI", &v1::WhoAmIRequest {}).await
+    }
+
     /// Enables or disables auth, or changes a role, user or token.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ pub(in super::super) fn enabled(format: Format, auth: v1::ShowAuthResponse) -> S
         |user: &&v1::User| auth.roles.iter().any(|role| role.operator && user.roles.contains(&role.name));
     let operators: Vec<_> = auth.users.iter().filter(is_operator).map(|user| &*user.name).collect();
     let tokens = match auth.tokens.len() {
-        0 => "there are no tokens: users need certificates\n".to_owned(),
+        0 => "there are no tokens: users need certificates or passwords\n".to_owned(),
         _ => token_table(&auth),
     };
     format!("OK\noperators: {}\n{tokens}", name(&operators.join(", ")))
@@ -95,9 +95,10 @@ fn user_table(auth: &v1::ShowAuthResponse) -> String {
         let roles = auth.roles.iter().filter(|role| user.roles.contains(&role.name));
         let quotas = roles.map(|role| (&role.name, used(role))).filter(|(_, used)| !used.is_empty());
         let quotas: Vec<_> = quotas.map(|(role, used)| format!("{role}: {used}")).collect();
-        [name(&user.name), name(&user.roles.join(", ")), name(&quotas.join("; "))]
+        let password = if auth.users_with_password.contains(&user.name) { "yes" } else { "no" };
+        [name(&user.name), name(&user.roles.join(", ")), password.to_owned(), name(&quotas.join("; "))]
     });
-    table(&["USER", "ROLES", "QUOTA USAGE"], rows)
+    table(&["USER", "ROLES", "PASSWORD", "QUOTA USAGE"], rows)
 }
 
 fn role_table(auth: &v1::ShowAuthResponse) -> String {

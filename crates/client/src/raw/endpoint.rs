@@ -126,7 +126,7 @@ impl Endpoint {
             return Ok(());
         }
         Err(Error::Invalid(format!(
-            "{}: refusing to send the token unencrypted: use https:// or omit the token; if the connection is encrypted \
+            "{}: refusing to send a token or password unencrypted: use https://; if the connection is encrypted \
              by other means, pass --insecure-token",
             self.address
         ).into()))

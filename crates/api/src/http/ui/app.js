@@ -4,7 +4,7 @@
 // once `signal` is aborted. It may return `update(route)`, to be kept when only its key or parameters change, and
 // `isDirty()`, to ask before unsaved work is left.
 
-import { ApiError, get, href, poll, polling, token } from "./api.js";
+import { ApiError, get, href, poll, polling, send, token } from "./api.js";
 import { clusterView } from "./cluster.js";
 import { h, icon, patch } from "./dom.js";
 import { keyOf, percentDecode, sentence, span } from "./format.js";
@@ -162,11 +162,12 @@ function showSignIn(problem) {
   for (const id of ["nav", "account", "health", "toasts"]) byId(id).replaceChildren();
   document.body.classList.add("signed-out");
   setCluster(null);
-  const input = h("input", { id: "token", type: "password", autocomplete: "off", required: true });
+  const user = h("input", { id: "user", autocomplete: "username", autocapitalize: "none", spellcheck: false });
+  const input = h("input", { id: "token", type: "password", autocomplete: "current-password", required: true });
   const messages = h("div", { role: "alert" }, problem && notice("error", problem));
   const onsubmit = (event) => {
     event.preventDefault();
-    signIn(input.value.trim()).catch((error) => {
+    (user.value ? logIn(user.value, input.value) : signIn(input.value.trim())).catch((error) => {
       token.clear();
       const isInvalid = error.status === 401 && error.reason !== "TOKEN_EXPIRED" && !error.message.includes("TLS");
       patch(
@@ -180,12 +181,24 @@ function showSignIn(problem) {
   };
   // Without TLS, the token would cross the network in the clear before the node could reject it.
   const fields = isSecureContext
-    ? [h("label.field", "Token", input), messages, h("button.button.primary", "Sign in")]
-    : notice("warning", "To sign in with a token, open the console over HTTPS or on localhost.");
+    ? [
+        h("label.field", "User (not needed with a token)", user),
+        h("label.field", "Password or token", input),
+        messages,
+        h("button.button.primary", "Sign in"),
+      ]
+    : notice("warning", "To sign in, open the console over HTTPS or on localhost.");
   const hint = h("p.soft", "An operator creates a token with ", h("code", "lograft token new USER"), ".");
   byId("sign-in").replaceChildren(h("form.card", { onsubmit }, h("h1", "Sign in"), fields, hint));
   byId("sign-in").hidden = false;
-  input.focus();
+  user.focus();
+}
+
+async function logIn(name, password) {
+  const login = await send("POST", "/v3/auth/authenticate", {}, JSON.stringify({ name, password })).catch((error) => {
+    throw error.message.includes("authentication failed") ? new Error("wrong user name or password") : error;
+  });
+  await signIn(login.token);
 }
 
 async function signIn(secret) {
