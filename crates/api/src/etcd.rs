@@ -18,6 +18,7 @@ pub(crate) mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod metrics;
+pub mod snapshot;
 pub(crate) mod watch;
 
 use axum::http::HeaderMap;
@@ -46,18 +47,9 @@ fn gateway_path(path: &str) -> Option<&str> {
         .find_map(|prefix| path.strip_prefix(prefix).filter(|rest| rest.starts_with('/')))
 }
 
-/// Returns the error for a method that is not served. It names the command that has the same purpose.
+/// Returns the error for a method that is not served.
 pub(crate) fn not_offered(path: &str) -> Error {
-    let method = path.rsplit('/').next().unwrap_or_default();
-    let commands = [
-        ("User", "`lograft user` and `lograft token`"),
-        ("Role", "`lograft role`"),
-        ("Auth", "`lograft auth`"),
-        ("Snapshot", "`lograft backup`"),
-    ];
-    let advice = commands.iter().find(|(prefix, _)| method.starts_with(prefix));
-    let advice = advice.map_or_else(String::new, |(_, command)| format!(": use {command}"));
-    Error::new(Reason::UnknownMethod, format!("Lograft does not offer {} of etcd's API{advice}", quote(path)))
+    Error::new(Reason::UnknownMethod, format!("Lograft does not offer {} of etcd's API", quote(path)))
 }
 
 /// Whether a request has the metadata `hasleader`, directly or in the gateway's form.
@@ -88,7 +80,7 @@ fn key_value(key: Bytes, stored: &VersionedValue) -> mvccpb::KeyValue {
 }
 
 /// Converts a key and a range end. An empty end means only the key, and a zero byte means no end.
-fn key_range(key: Bytes, range_end: Bytes) -> KeyRange {
+pub fn key_range(key: Bytes, range_end: Bytes) -> KeyRange {
     match &range_end[..] {
         [] => KeyRange::only(&key),
         [0] => KeyRange { start: key, end: None },

@@ -105,6 +105,8 @@ pub(crate) static METHODS: &[Method] = methods! {
         "Maintenance/Defragment" ["/maintenance/defragment"]: Unary, Users, Name, None => unary(maintenance::defragment);
         "Maintenance/Hash" ["/maintenance/hash"]: Unary, Users, Name, None => unary(maintenance::hash);
         "Maintenance/HashKV" ["/maintenance/hashkv"]: Unary, Users, Name, None => unary(maintenance::hash_kv);
+        "Maintenance/Snapshot" ["/maintenance/snapshot"]: ServerStream, Users, Name, None
+            => server_stream(maintenance::snapshot);
         "Maintenance/MoveLeader" ["/maintenance/transfer-leadership"]: Unary, Users, Name, None
             => unary(maintenance::move_leader);
         "Auth/Authenticate" ["/auth/authenticate"]: Unary, Public, Name, None => unary(auth::authenticate);

@@ -297,8 +297,15 @@ impl RawClient {
     /// # Errors
     /// See [`Error`].
     pub async fn backup(&self, serializable: bool) -> Result<Chunks, Error> {
+        self.backup_with(v1::BackupRequest { serializable, stamped: true, etcd_format: false }).await
+    }
+
+    /// Like [`Self::backup`], with all options.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn backup_with(&self, request: v1::BackupRequest) -> Result<Chunks, Error> {
         let call = Call::streaming("/lograft.v1.Cluster/Backup");
-        let request = v1::BackupRequest { serializable, stamped: true };
         Ok(Chunks { stream: self.call_once(call, &request).await?.1 })
     }
 

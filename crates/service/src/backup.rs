@@ -62,6 +62,47 @@ pub struct BackupOptions {
     pub serializable: bool,
     /// Whether to append a trailer to the backup that records the time of the backup and the Lograft version.
     pub stamped: bool,
+    /// Encodes the backup in another format than that of Lograft's snapshots.
+    pub encoder: Option<fn(&Store) -> Encoded>,
+}
+
+/// A store that is encoded while it is read.
+pub struct Encoded {
+    /// The total size of the chunks.
+    pub size_bytes: u64,
+    /// The parts of the file. None is empty.
+    pub chunks: Box<dyn Iterator<Item = Result<Vec<u8>, SnapshotError>> + Send>,
+}
+
+impl fmt::Debug for Encoded {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Encoded").field("size_bytes", &self.size_bytes).finish_non_exhaustive()
+    }
+}
+
+impl Encoded {
+    /// Encodes a store as a snapshot. This encodes it once in advance, to get the size.
+    ///
+    /// # Errors
+    /// Fails if the header cannot be encoded.
+    pub fn snapshot(header: &SnapshotHeader, store: &Store) -> Result<Self, SnapshotError> {
+        let chunks = || {
+            let (mut stream, mut is_done) =
+                (SnapshotStream::new(header.clone(), snapshot_lines(store.lines())), false);
+            std::iter::from_fn(move || {
+                let mut bytes = Vec::new();
+                while bytes.len() < CHUNK_BYTES && !is_done {
+                    match stream.next(&mut bytes) {
+                        Ok(end) => is_done = end.is_some(),
+                        Err(error) => return Some(Err(error)),
+                    }
+                }
+                (!bytes.is_empty()).then_some(Ok(bytes))
+            })
+        };
+        let size_bytes = chunks().map(|chunk| chunk.map(|bytes| bytes.len() as u64)).sum::<Result<_, _>>()?;
+        Ok(Self { size_bytes, chunks: Box::new(chunks()) })
+    }
 }
 
 /// A backup that is being streamed.
@@ -91,19 +132,14 @@ struct Contents {
 
 enum Source {
     File(SnapshotId, SnapshotBytes<HostOs>),
-    /// The in-memory store, encoded on the fly in the snapshot format.
-    Memory(SnapshotStream),
+    Memory(Encoded),
 }
 
 impl Source {
     fn next_chunk(&mut self) -> Result<Vec<u8>, SnapshotError> {
         match self {
             Self::File(_, file) => file.next(CHUNK_BYTES),
-            Self::Memory(stream) => {
-                let mut bytes = Vec::with_capacity(CHUNK_BYTES);
-                while bytes.len() < CHUNK_BYTES && stream.next(&mut bytes)?.is_none() {}
-                Ok(bytes)
-            }
+            Self::Memory(encoded) => encoded.chunks.next().expect("the chunks should add up to the size"),
         }
     }
 }
@@ -138,13 +174,16 @@ impl Service {
             );
             return Err(Error::new(Reason::Overloaded, message));
         };
-        let (response, contents) = within_client_deadline(context, self.open_snapshot(context)).await?;
+        let (response, contents) = match options.encoder {
+            None => within_client_deadline(context, self.open_snapshot(context)).await?,
+            encoder => self.open_store(context, encoder).await?,
+        };
         // Authorize again, against an auth state that is at least as new as the snapshot.
         self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), Permission::Backup)?;
         self.0.audit.backup(context, &response)?;
         let taken_at = humantime::format_rfc3339_seconds(system_time()).to_string();
         let stamp = BackupStamp { taken_at, version: self.version().to_owned() };
-        let stamp = if options.stamped { stamp.encode() } else { Vec::new() };
+        let stamp = if options.stamped && options.encoder.is_none() { stamp.encode() } else { Vec::new() };
         let (index, size_bytes) = (contents.index, contents.size_bytes + stamp.len() as u64);
         let header = Header { revision: contents.revision, ..response.header };
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
@@ -180,7 +219,7 @@ impl Service {
             let (response, info) = match self.write_snapshot(context).await {
                 Err(RequestError::SnapshotFailed { reason }) => {
                     warn!(reason, "cannot write a snapshot; serving the backup from memory");
-                    return self.open_store(context).await;
+                    return self.open_store(context, None).await;
                 }
                 written => written?,
             };
@@ -210,8 +249,12 @@ impl Service {
         }
     }
 
-    /// Prepares a backup from the in-memory store. Before it is sent, it is checked, and encoded to get the size.
-    async fn open_store(&self, context: &RequestContext) -> Result<(ClientResponse, Contents), Error> {
+    /// Prepares a backup from the in-memory store, which is checked first.
+    async fn open_store(
+        &self,
+        context: &RequestContext,
+        encoder: Option<fn(&Store) -> Encoded>,
+    ) -> Result<(ClientResponse, Contents), Error> {
         let mut response = self.0.node.request(&context.next_step(), ClientRequest::Export).await?;
         let ResponseBody::Exported(exported) = std::mem::replace(&mut response.body, ResponseBody::Reached)
         else {
@@ -224,16 +267,13 @@ impl Service {
         }
         let contents = blocking(move || {
             let (header, store) = *exported;
-            let (mut counted, mut bytes) = (encode(&header, &store), Vec::new());
-            while counted.next(&mut bytes)?.is_none() {
-                bytes.clear();
-            }
-            let source = Source::Memory(encode(&header, &store));
+            let encoded =
+                encoder.map_or_else(|| Encoded::snapshot(&header, &store), |encode| Ok(encode(&store)))?;
             Ok(Contents {
                 index: header.last.index,
                 revision: header.revision,
-                size_bytes: counted.bytes(),
-                source,
+                size_bytes: encoded.size_bytes,
+                source: Source::Memory(encoded),
             })
         });
         Ok((response, contents.await.map_err(|error: SnapshotError| failed(&error))?))
@@ -301,10 +341,6 @@ fn receive_chunks(
         Some((chunk, (receiver, left_bytes)))
     });
     chunks.boxed()
-}
-
-fn encode(header: &SnapshotHeader, store: &Store) -> SnapshotStream {
-    SnapshotStream::new(header.clone(), snapshot_lines(store.lines()))
 }
 
 async fn within_client_deadline<T>(

@@ -62,6 +62,11 @@ impl Service {
         })
     }
 
+    /// Whether a majority confirms within a second that this node is up to date.
+    pub async fn has_majority(&self) -> bool {
+        self.0.node.confirm().await.is_ok()
+    }
+
     /// Whether the caller may see state hashes, which depend on every value. The metrics listener never shows them.
     pub fn may_see_hashes(&self, context: &RequestContext) -> bool {
         !context.reservation.remote().is_observer

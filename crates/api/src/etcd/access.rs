@@ -3,9 +3,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use lograft_kv::{KeyPermission, KeyRange, ROOT, Role};
-use lograft_proto::etcd::authpb::Permission;
+use lograft_kv::{Access, KeyPermission, KeyRange, ROOT, Role};
 use lograft_proto::etcd::authpb::permission::Type;
+use lograft_proto::etcd::authpb::{self, Permission};
 use lograft_service::parse_password_hash;
 
 use super::key_range;
@@ -52,4 +52,42 @@ fn permission(keys: &KeyPermission) -> Option<Permission> {
         Some(keys.range.and(&KeyRange { start: ZERO, end: None })).filter(|range| !range.is_empty())?;
     let range_end = if range.key().is_some() { Bytes::new() } else { range.end.unwrap_or(ZERO) };
     Some(Permission { perm_type: perm_type.into(), key: range.start, range_end })
+}
+
+/// Returns the users and roles for a snapshot, by name.
+///
+/// etcd knows only one privilege, the role `root`, so each operator gets that role: they could grant it to themselves
+/// anyway. A role that has this name without being an operator's is renamed.
+pub(super) fn export(access: &Access) -> (Vec<authpb::User>, Vec<authpb::Role>) {
+    let (mut users, mut roles) = (access.users.clone(), access.roles.clone());
+    if let Some(limited) = access.roles.get(ROOT).filter(|role| !role.operator) {
+        let mut name = ROOT.to_owned();
+        while roles.contains_key(&name) {
+            name += "-limited";
+        }
+        for user in users.values_mut() {
+            if user.roles.remove(ROOT) {
+                user.roles.insert(name.clone());
+            }
+        }
+        roles.remove(ROOT);
+        roles.insert(name, limited.clone());
+    }
+    for (_, user) in users.iter_mut().filter(|(name, _)| access.is_operator(name)) {
+        user.roles.insert(ROOT.to_owned());
+    }
+    // etcd revokes expired leases as this user.
+    if access.enabled && !users.contains_key(ROOT) {
+        users.entry(ROOT.to_owned()).or_default().roles.insert(ROOT.to_owned());
+    }
+    let users = users.into_iter().map(|(name, user)| authpb::User {
+        name: name.into(),
+        options: Some(authpb::UserAddOptions { no_password: user.password.is_none() }),
+        password: user.password.unwrap_or_default().into(),
+        roles: user.roles.into_iter().collect(),
+    });
+    let roles = roles
+        .into_iter()
+        .map(|(name, role)| authpb::Role { key_permission: permissions(&name, &role), name: name.into() });
+    (users.collect(), roles.collect())
 }

@@ -37,10 +37,6 @@ const JSON: &str = "application/json";
 /// escapes and whitespace.
 const JSON_FACTOR: usize = 2;
 
-/// The gateway paths of the methods that are not served, with their gRPC names.
-const NOT_OFFERED: &[(&str, &str)] =
-    &[("/maintenance/snapshot", "Maintenance/Snapshot"), ("/maintenance/downgrade", "Maintenance/Downgrade")];
-
 pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'static, Served> {
     let method = route(&request);
     let admit = Api::Etcd.admit(method.as_ref().ok().copied(), request.headers());
@@ -66,10 +62,8 @@ fn route(request: &Request<Body>) -> Result<&'static Method, Error> {
     match METHODS.iter().find(|method| method.gateway.contains(&path)) {
         Some(method) if request.method() == http::Method::POST => Ok(method),
         Some(_) => Err(Error::new(Reason::UnknownMethod, "Method Not Allowed")),
-        None => Err(match NOT_OFFERED.iter().find(|(known, _)| *known == path) {
-            Some((_, name)) => not_offered(&format!("/etcdserverpb.{name}")),
-            None => Error::new(Reason::NotFound, "Not Found"),
-        }),
+        None if path == "/maintenance/downgrade" => Err(not_offered("/etcdserverpb.Maintenance/Downgrade")),
+        None => Err(Error::new(Reason::NotFound, "Not Found")),
     }
 }
 

@@ -1,14 +1,16 @@
 //! The Maintenance service.
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use lograft_node::WriteBlocker;
 use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
-use lograft_service::{Reason, Reply};
+use lograft_service::{BackupOptions, Reason, Reply};
 use lograft_types::{NodeId, Revision};
+use ring::digest::SHA256_OUTPUT_LEN;
 use tonic::Code;
 
 use super::error::{Failure, NO_LEADER};
-use super::header;
+use super::{Responses, header};
 use crate::call::Call;
 
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
@@ -84,6 +86,28 @@ pub(crate) async fn defragment(
 ) -> Result<pb::DefragmentResponse, Failure> {
     call.service().require_operator(&call.context).await?;
     Ok(pb::DefragmentResponse { header: None })
+}
+
+/// Streams a bbolt file, and then its SHA-256 in a message of its own.
+pub(crate) async fn snapshot(
+    call: Call,
+    _: pb::SnapshotRequest,
+) -> Result<Responses<pb::SnapshotResponse>, Failure> {
+    const BLOB_BYTES: usize = 32 << 10;
+    // As in etcd, this works without a majority. With one, the snapshot has every acknowledged write.
+    let serializable = !call.service().has_majority().await;
+    let options = BackupOptions { serializable, stamped: false, encoder: Some(super::snapshot::encode) };
+    let backup = call.service().backup(&call.context, options).await?;
+    let blobs = backup.chunks.err_into::<Failure>().map_ok(|chunk| {
+        let blobs: Vec<_> = chunk.chunks(BLOB_BYTES).map(|blob| Ok(chunk.slice_ref(blob))).collect();
+        stream::iter(blobs)
+    });
+    let mut remaining_bytes = backup.size_bytes - SHA256_OUTPUT_LEN as u64;
+    let responses = blobs.try_flatten().map_ok(move |blob| {
+        remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
+        pb::SnapshotResponse { remaining_bytes, blob, ..Default::default() }
+    });
+    Ok(responses.boxed())
 }
 
 /// The hash of a store without keys. Any value but 0 will do: JSON omits 0, and tools take it for a missing hash.

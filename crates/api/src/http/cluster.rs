@@ -60,7 +60,10 @@ pub(super) async fn verify(call: Call, _: Parts, query: Query, _: Bytes) -> Hand
 /// Streams a backup. If it fails midway, the connection is aborted, so the body is shorter than its `Content-Length`.
 pub(super) async fn backup(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let serializable = query.flag("serializable")?;
-    let backup = call.service().backup(&call.context, BackupOptions { serializable, stamped: true }).await?;
+    let backup = call
+        .service()
+        .backup(&call.context, BackupOptions { serializable, stamped: true, encoder: None })
+        .await?;
     let (cluster, index) = (backup.header.cluster.get(), backup.index.get());
     let disposition = format!("attachment; filename=\"lograft-{cluster:016x}-{index:016x}.db\"");
     let mut response = respond::stream("application/x-ndjson", Body::from_stream(backup.chunks));

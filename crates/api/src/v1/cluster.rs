@@ -95,7 +95,12 @@ impl Call {
         self,
         request: v1::BackupRequest,
     ) -> Result<BoxStream<'static, Result<v1::BackupChunk, Error>>, Error> {
-        let options = BackupOptions { serializable: request.serializable, stamped: request.stamped };
+        let v1::BackupRequest { serializable, stamped, etcd_format } = request;
+        let options = BackupOptions {
+            serializable,
+            stamped,
+            encoder: etcd_format.then_some(crate::etcd::snapshot::encode),
+        };
         let backup = self.service().backup(&self.context, options).await?;
         let (header, size_bytes, mut sent_bytes) = (header(backup.header), backup.size_bytes, 0);
         let chunks = backup.chunks.map_ok(move |data| {

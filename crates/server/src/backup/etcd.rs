@@ -18,6 +18,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use lograft_api::etcd::snapshot::LeaseRecord;
 use lograft_kv::{Key, Lease, Store, VersionedValue};
 use lograft_node::Limits;
 use lograft_proto::etcd::mvccpb::KeyValue;
@@ -107,16 +108,6 @@ fn read(
         warnings,
     };
     Ok((Store::import(IMPORT_ENTRY.index, state.revision, state.leases, state.pairs), facts))
-}
-
-/// A value of the bucket `lease`. Its third field, the remaining TTL, is ignored: the holders could not renew their
-/// leases during the migration, so each lease starts with its full TTL.
-#[derive(Message)]
-struct LeaseRecord {
-    #[prost(int64, tag = "1")]
-    id: i64,
-    #[prost(int64, tag = "2")]
-    ttl_s: i64,
 }
 
 /// etcd's state, as far as it has been read.

@@ -1,8 +1,6 @@
 //! A reader for bbolt, the B+ tree file in which etcd stores its state. It can only scan a bucket from start to end.
 //!
-//! The file is a sequence of pages, and all numbers are little-endian. A tree node occupies one page and its overflow
-//! pages: a header, a table of elements, then the keys and values to which the elements point. Pages 0 and 1 are meta
-//! pages, which locate the root bucket. The values of the root bucket locate the named buckets.
+//! [`lograft_api::etcd::snapshot::bolt`] describes the layout.
 //!
 //! The file is untrusted. Work is linear in its size, because a reader reads no more pages than the file has, and the
 //! elements of a node cover no more bytes than the node has. One node per level of the tree is in memory at a time.
@@ -11,22 +9,16 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use lograft_api::etcd::snapshot::bolt::{
+    BRANCH_PAGE, ELEMENT_BYTES, FORMAT_VERSION, HEADER_BYTES, LEAF_PAGE, MAGIC, META_CHECKSUM_AT,
+    meta_checksum,
+};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 use super::{EtcdError, corrupt};
 
-const MAGIC: u32 = 0xED0C_DAED;
-const FORMAT_VERSION: u32 = 2;
-
-const HEADER_BYTES: usize = 16;
-const ELEMENT_BYTES: usize = 16;
 /// A bucket's value begins with its root page and a sequence number.
 const BUCKET_BYTES: usize = 16;
-/// The checksum of a meta page begins at this offset, and covers everything between the header and itself.
-const META_CHECKSUM_AT: usize = 72;
-
-const BRANCH_PAGE: u16 = 1;
-const LEAF_PAGE: u16 = 2;
 
 /// The smallest page size. The size of a database is a multiple of it, which reveals whether a SHA-256 follows.
 pub(super) const MIN_PAGE_BYTES: u64 = 512;
@@ -119,12 +111,6 @@ impl MetaPage {
 
 fn page_sizes() -> impl Iterator<Item = u64> {
     (MIN_PAGE_BYTES.ilog2()..=MAX_PAGE_BYTES.ilog2()).map(|exponent| 1 << exponent)
-}
-
-/// The 64-bit FNV-1a hash of a meta page's fields.
-fn meta_checksum(page: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    page[HEADER_BYTES..META_CHECKSUM_AT].iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
 /// Makes the checksum of a meta page match its fields.

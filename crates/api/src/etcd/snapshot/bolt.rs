@@ -1,0 +1,185 @@
+//! The layout of bbolt, the B+ tree file in which etcd stores its state, and a writer for it.
+//!
+//! The file is a sequence of pages, and all numbers are little-endian. A tree node occupies one page and its overflow
+//! pages: a header, a table of elements, then the keys and values to which the elements point. Pages 0 and 1 are meta
+//! pages, which locate the root bucket. The values of the root bucket locate the named buckets.
+//!
+//! The meta pages come first, but depend on the size of everything else. So the writer produces each record twice: to
+//! assign it to a page, and again when that page is due.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The first field of a meta page.
+pub const MAGIC: u32 = 0xED0C_DAED;
+/// The second field of a meta page.
+pub const FORMAT_VERSION: u32 = 2;
+/// A node begins with its page id, type, number of elements and number of overflow pages.
+pub const HEADER_BYTES: usize = 16;
+/// The size of an element, in a leaf or a branch.
+pub const ELEMENT_BYTES: usize = 16;
+/// The checksum of a meta page begins at this offset, and covers everything between the header and itself.
+pub const META_CHECKSUM_AT: usize = 72;
+/// The type of an inner node.
+pub const BRANCH_PAGE: u16 = 1;
+/// The type of a node with values.
+pub const LEAF_PAGE: u16 = 2;
+const META_PAGE: u16 = 4;
+const FREELIST_PAGE: u16 = 16;
+
+const PAGE_BYTES: usize = 4096;
+const FREELIST_AT: u64 = 2;
+/// A node ends once it has this size. With several pages to a node, little space is left unused.
+const NODE_BYTES: usize = 7 * PAGE_BYTES;
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// A key and its value.
+type Record = (Vec<u8>, Vec<u8>);
+
+/// Records in strictly ascending order of their keys.
+#[derive(Clone)]
+pub(super) struct Bucket {
+    len: usize,
+    record: Arc<dyn Fn(usize) -> Record + Send + Sync>,
+}
+
+impl Bucket {
+    pub(super) fn new(len: usize, record: impl Fn(usize) -> Record + Send + Sync + 'static) -> Self {
+        Self { len, record: Arc::new(record) }
+    }
+
+    pub(super) fn listed(records: impl IntoIterator<Item = (impl AsRef<[u8]>, Vec<u8>)>) -> Self {
+        let records: Vec<Record> =
+            records.into_iter().map(|(key, value)| (key.as_ref().to_vec(), value)).collect();
+        Self::new(records.len(), move |number| records[number].clone())
+    }
+
+    pub(super) fn empty() -> Self {
+        Self::listed(Vec::<Record>::new())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Leaf,
+    /// A leaf whose values locate buckets.
+    Root,
+    /// The values are page ids, which are stored in the elements.
+    Branch,
+}
+
+struct Node {
+    kind: Kind,
+    level: Bucket,
+    records: Range<usize>,
+    pages: Range<u64>,
+}
+
+/// Returns the size of a file with these buckets, which must be sorted by name, and its contents in chunks.
+pub(super) fn write(buckets: Vec<(&str, Bucket)>) -> (u64, impl Iterator<Item = Vec<u8>> + use<>) {
+    let mut nodes = Vec::new();
+    let roots = buckets.into_iter().map(|(name, bucket)| {
+        (name, [lay_out(Kind::Leaf, &bucket, &mut nodes), 0].map(u64::to_le_bytes).concat())
+    });
+    let root = lay_out(Kind::Root, &Bucket::listed(roots), &mut nodes);
+    let pages = next_page(&nodes);
+
+    let mut chunk = [0, 1].map(|id| meta_page(id, root, pages)).concat();
+    chunk.extend(padded(header(FREELIST_AT..FREELIST_AT + 1, FREELIST_PAGE, 0)));
+    let mut nodes = nodes.into_iter();
+    let chunks = std::iter::from_fn(move || {
+        while chunk.len() < CHUNK_BYTES
+            && let Some(node) = nodes.next()
+        {
+            chunk.extend(node.encode());
+        }
+        (!chunk.is_empty()).then(|| std::mem::take(&mut chunk))
+    });
+    (pages * PAGE_BYTES as u64, chunks)
+}
+
+fn next_page(nodes: &[Node]) -> u64 {
+    nodes.last().map_or(FREELIST_AT + 1, |last| last.pages.end)
+}
+
+/// Appends the nodes of one level of a tree and of the levels above it. Returns the tree's root page.
+fn lay_out(kind: Kind, level: &Bucket, nodes: &mut Vec<Node>) -> u64 {
+    let (mut children, mut end) = (Vec::new(), 0);
+    loop {
+        let (start, page, mut bytes) = (end, next_page(nodes), HEADER_BYTES);
+        // bbolt needs two children in every branch, so a last record never gets a node of its own.
+        while end < level.len
+            && (bytes < NODE_BYTES || kind == Kind::Branch && (end == start + 1 || end + 1 == level.len))
+        {
+            let (key, value) = (level.record)(end);
+            bytes += ELEMENT_BYTES + key.len() + if kind == Kind::Branch { 0 } else { value.len() };
+            if end == start {
+                children.push((key, page.to_le_bytes().to_vec()));
+            }
+            end += 1;
+        }
+        let pages = page..page + bytes.div_ceil(PAGE_BYTES) as u64;
+        nodes.push(Node { kind, level: level.clone(), records: start..end, pages });
+        if end == level.len {
+            return if start == 0 { page } else { lay_out(Kind::Branch, &Bucket::listed(children), nodes) };
+        }
+    }
+}
+
+impl Node {
+    fn encode(self) -> Vec<u8> {
+        let page_type = if self.kind == Kind::Branch { BRANCH_PAGE } else { LEAF_PAGE };
+        let (mut node, mut data) = (header(self.pages, page_type, self.records.len()), Vec::new());
+        let short = |number: usize| (number as u32).to_le_bytes();
+        for number in self.records.clone() {
+            let (key, value) = (self.level.record)(number);
+            // The offset of the key from its element.
+            let offset = (self.records.end - number) * ELEMENT_BYTES + data.len();
+            data.extend_from_slice(&key);
+            if self.kind == Kind::Branch {
+                node.extend_from_slice([offset, key.len()].map(short).as_flattened());
+                node.extend(value);
+            } else {
+                node.extend_from_slice(
+                    [(self.kind == Kind::Root).into(), offset, key.len(), value.len()]
+                        .map(short)
+                        .as_flattened(),
+                );
+                data.extend(value);
+            }
+        }
+        node.extend(data);
+        padded(node)
+    }
+}
+
+fn header(pages: Range<u64>, page_type: u16, elements: usize) -> Vec<u8> {
+    let overflow = (pages.end - pages.start - 1) as u32;
+    [
+        &pages.start.to_le_bytes()[..],
+        &page_type.to_le_bytes(),
+        &(elements as u16).to_le_bytes(),
+        &overflow.to_le_bytes(),
+    ]
+    .concat()
+}
+
+/// The id of a meta page is also that of its transaction.
+fn meta_page(id: u64, root: u64, pages: u64) -> Vec<u8> {
+    let mut page = header(id..id + 1, META_PAGE, 0);
+    page.extend([MAGIC, FORMAT_VERSION, PAGE_BYTES as u32, 0].map(u32::to_le_bytes).concat());
+    page.extend([root, 0, FREELIST_AT, pages, id].map(u64::to_le_bytes).concat());
+    page.extend(meta_checksum(&page).to_le_bytes());
+    padded(page)
+}
+
+/// The 64-bit FNV-1a hash of a meta page's fields.
+pub fn meta_checksum(page: &[u8]) -> u64 {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    page[HEADER_BYTES..META_CHECKSUM_AT].iter().fold(0xcbf2_9ce4_8422_2325, step)
+}
+
+fn padded(mut node: Vec<u8>) -> Vec<u8> {
+    node.resize(node.len().next_multiple_of(PAGE_BYTES), 0);
+    node
+}
