@@ -4,27 +4,27 @@ mod render;
 mod scrub;
 
 use std::io::{IsTerminal, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 
-use lograft_client::Chunks;
+use lograft_client::v1;
 use lograft_config::ServerConfig;
 use lograft_server::backup::archive::ArchiveError;
 use lograft_server::backup::etcd::{EtcdError, EtcdFacts};
 use lograft_server::backup::receiver::{BackupError, IncomingBackup, PartSequence};
+use lograft_server::backup::recover::Recovery;
 use lograft_server::backup::restore::{EtcdAuth, RestoreError, restore_with};
 use lograft_server::backup::source::{STDIN, SourceError};
 use lograft_server::backup::verify::{FileFacts, VerifyError, verify_with_progress};
 
 use crate::cli::args::{ClientArgs, check_symlinks};
-use crate::cli::command_line::{BackupArgs, RestoreArgs, VerifyArgs};
+use crate::cli::command_line::{BackupArgs, BackupFormat, RestoreArgs, VerifyArgs};
 
-use super::exit::{Code, Failure};
+use super::exit::{Code, Failure, print_stderr};
 use super::subcommands::{raw_client, run};
 use super::{output, serve};
 use lograft_storage::DirectoryError;
-use lograft_storage::snapshot::SnapshotFile;
 
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
@@ -84,56 +84,98 @@ pub(super) fn snapshot(args: &ClientArgs) -> Result<(), Failure> {
 
 /// Takes a backup.
 pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
-    let client = raw_client(&args.client)?;
-    if args.file.as_os_str() == "-" {
+    let etcd_format = args.format == BackupFormat::Etcd;
+    // Create the output file first, so that the node does not write a snapshot in vain if this fails.
+    let (mut target, bar) = (Target::open(&args.file)?, bar("backup"));
+    let mut add = |offset: u64, data: &[u8], size_bytes| {
+        bar.set_length(size_bytes);
+        bar.set_position(offset + data.len() as u64);
+        target.add(offset, data, size_bytes)
+    };
+    let revision = if args.data_dir.is_empty() {
+        let client = raw_client(&args.client)?;
+        let download = async {
+            let request = v1::BackupRequest { serializable: args.serializable, stamped: true, etcd_format };
+            let (mut chunks, mut revision) = (client.backup_with(request).await?, 0);
+            while let Some(chunk) = chunks.next().await? {
+                add(chunk.offset, &chunk.data, chunk.size_bytes)?;
+                revision = chunk.header.unwrap_or_default().revision;
+            }
+            Ok(revision)
+        };
+        run(download, "interrupted: no backup was made")?
+    } else {
+        let state = read_stopped(&args.data_dir)?;
+        let (encoded, mut offset) = (state.backup(etcd_format).map_err(BackupError::Invalid)?, 0);
+        for chunk in encoded.chunks {
+            let chunk = chunk.map_err(BackupError::Invalid)?;
+            add(offset, &chunk, encoded.size_bytes)?;
+            offset += chunk.len() as u64;
+        }
+        state.store.revision().get()
+    };
+    bar.set_prefix("verify");
+    let report = match target {
+        Target::Stdout(arrived) => arrived.finish().map(|()| String::new())?,
+        Target::File(incoming) if etcd_format => {
+            let size_bytes = incoming.bytes();
+            incoming.finish_etcd()?;
+            render::etcd_backup(args.client.write_out, &args.file, revision, size_bytes)
+        }
+        Target::File(incoming) => {
+            render::backup(args.client.write_out, &args.file, &FileFacts::from(&incoming.finish()?))
+        }
+    };
+    bar.finish_and_clear();
+    output::print(&report)
+}
+
+/// Returns the most advanced state in the directories of stopped nodes.
+fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
+    let failed = |why: String| Failure::new(Code::Error, format!("no backup was made: {why}"));
+    let state = Recovery::plan(dirs).map_err(|error| failed(error.to_string()))?;
+    if state.has_diverged || !state.lost.is_empty() {
+        let dir = state.source().display();
+        return Err(failed(format!("{dir} is corrupt: use another member, or run `lograft recover` first")));
+    }
+    if !state.absent.is_empty() {
+        let absent = state.absent.join(", ");
+        print_stderr(&format!(
+            "warning: {absent} may have later writes, unless this node was the last to stop"
+        ));
+    }
+    Ok(state)
+}
+
+/// Where a backup goes.
+enum Target {
+    File(IncomingBackup),
+    Stdout(PartSequence),
+}
+
+impl Target {
+    fn open(file: &Path) -> Result<Self, Failure> {
+        if file.as_os_str() != "-" {
+            check_symlinks(file)?;
+            return Ok(Self::File(IncomingBackup::create(file)?));
+        }
         if std::io::stdout().is_terminal() {
             let message = "refusing to write a backup to a terminal: specify a file or redirect stdout";
             return Err(Failure::new(Code::InvalidInput, message));
         }
-        return run(async { to_stdout(client.backup(args.serializable).await?).await }, INTERRUPTED);
+        Ok(Self::Stdout(PartSequence::default()))
     }
-    check_symlinks(&args.file)?;
-    // Create the output file first, so that the node does not write a snapshot in vain if this fails.
-    let incoming = IncomingBackup::create(&args.file)?;
-    let file = run(async { to_file(client.backup(args.serializable).await?, incoming).await }, INTERRUPTED)?;
-    output::print(&render::backup(args.client.write_out, &args.file, &FileFacts::from(&file)))
-}
 
-const INTERRUPTED: &str = "interrupted: no backup was made";
-
-async fn to_file(
-    mut chunks: Chunks,
-    mut incoming: IncomingBackup,
-) -> Result<SnapshotFile<lograft_storage::HostOs>, Failure> {
-    let bar = bar("backup");
-    while let Some(chunk) = chunks.next().await? {
-        incoming.add(chunk.offset, &chunk.data, chunk.size_bytes)?;
-        bar.set_length(chunk.size_bytes);
-        bar.set_position(incoming.bytes());
+    fn add(&mut self, offset: u64, data: &[u8], size_bytes: u64) -> Result<(), Failure> {
+        match self {
+            Self::File(incoming) => return Ok(incoming.add(offset, data, size_bytes)?),
+            Self::Stdout(arrived) => arrived.add(offset, data.len(), size_bytes)?,
+        }
+        let mut stdout = std::io::stdout().lock();
+        stdout.write_all(data).and_then(|()| stdout.flush()).map_err(|error| {
+            Failure::new(Code::Error, format!("the backup is incomplete: cannot write to stdout: {error}"))
+        })
     }
-    bar.set_prefix("verify");
-    let file = incoming.finish()?;
-    bar.finish_and_clear();
-    Ok(file)
-}
-
-async fn to_stdout(mut chunks: Chunks) -> Result<(), Failure> {
-    let bar = bar("backup");
-    let mut arrived = PartSequence::default();
-    let mut stdout = std::io::stdout().lock();
-    let failed = |error| {
-        Failure::new(Code::Error, format!("the backup is incomplete: cannot write to stdout: {error}"))
-    };
-    while let Some(chunk) = chunks.next().await? {
-        arrived.add(chunk.offset, chunk.data.len(), chunk.size_bytes)?;
-        stdout.write_all(&chunk.data).map_err(failed)?;
-        bar.set_length(chunk.size_bytes);
-        bar.set_position(arrived.bytes());
-    }
-    arrived.finish()?;
-    stdout.flush().map_err(failed)?;
-    bar.finish_and_clear();
-    Ok(())
 }
 
 /// Makes a data directory from a backup.

@@ -23,7 +23,7 @@ use backup::{BACKUP_NOTES, RECOVER_NOTES, RESTORE_NOTES, VERIFY_NOTES};
 use bench::BENCH_NOTES;
 use doctor::DOCTOR_NOTES;
 
-pub use backup::{BackupArgs, RecoverArgs, RestoreArgs, VerifyArgs};
+pub use backup::{BackupArgs, BackupFormat, RecoverArgs, RestoreArgs, VerifyArgs};
 pub use bench::BenchArgs;
 pub use doctor::DoctorArgs;
 

@@ -38,6 +38,18 @@ pub(super) fn backup(format: Format, path: &Path, facts: &FileFacts) -> String {
     }
 }
 
+/// Renders the result of `backup --format etcd`.
+pub(super) fn etcd_backup(format: Format, path: &Path, revision: u64, size_bytes: u64) -> String {
+    let summary = format!("etcd snapshot, revision {revision}, bytes {size_bytes}");
+    match format {
+        Format::Simple => format!("{}: {summary}\n", shown(path)),
+        Format::Json => line(
+            &json!({ "file": path.display().to_string(), "revision": revision, "size_bytes": size_bytes }),
+        ),
+        Format::Table => parts_table(&[part("file", path, Ok(summary))]),
+    }
+}
+
 /// Renders the result of `restore`.
 pub(super) fn restored(format: Format, dir: &Path, restored: &RestoreReport) -> String {
     let (meta, header) = (&restored.meta, &restored.header);

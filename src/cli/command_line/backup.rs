@@ -13,6 +13,8 @@ Examples:
   lograft backup monday.db
   lograft --endpoints n2:2379 backup - | zstd > monday.db.zst
   curl -fOJ http://127.0.0.1:2379/v1/backup      download a backup over HTTP
+  lograft backup --format etcd --data-dir d1 etcd.db
+                                                 a snapshot for etcd, from a stopped node
 
 The backup contains every write acknowledged before it started. The file is created only once it is complete
 and verified; an existing file is never overwritten. A backup written to stdout is not verified: use
@@ -63,8 +65,22 @@ pub struct BackupArgs {
     /// Back up the endpoint's local state without a quorum; the most recent writes may be missing
     #[arg(long)]
     pub serializable: bool,
+    /// File format
+    #[arg(long, value_enum, default_value_t = BackupFormat::Lograft)]
+    pub format: BackupFormat,
+    /// Read a stopped node's data directory instead of the endpoints; repeat it to use the most advanced one
+    #[arg(long, value_name = "DIR", value_parser = crate::cli::args::data_dir(), conflicts_with = "serializable")]
+    pub data_dir: Vec<PathBuf>,
     #[command(flatten)]
     pub client: ClientArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum BackupFormat {
+    /// Everything, for `lograft restore`
+    Lograft,
+    /// For `etcdutl snapshot restore`: without history, tokens and quotas
+    Etcd,
 }
 
 #[derive(Debug, Args)]

@@ -79,6 +79,12 @@ pub(crate) fn is_snapshot(path: &Path) -> bool {
     File::open(path).and_then(|file| file.fill(&mut head, 0)).is_ok() && bolt::has_magic(&head)
 }
 
+/// Checks the SHA-256 at the end of a snapshot, in constant memory.
+pub(crate) fn check_sha256(path: &Path) -> Result<(), EtcdError> {
+    let is_verified = Database::open(&File::open(path)?, &mut |_, _| {})?.has_sha256;
+    if is_verified { Ok(()) } else { Err(corrupt("it does not end with a SHA-256")) }
+}
+
 /// Reads a snapshot of etcd. What exceeds `limits` is imported too, with a warning. `progress` receives the bytes read
 /// and their approximate total, once for the checksum and again for the contents.
 pub(crate) fn import(

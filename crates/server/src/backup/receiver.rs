@@ -194,13 +194,30 @@ impl IncomingBackup {
     ///
     /// # Errors
     /// Fails if the backup is incomplete or corrupt, the target exists, or on an I/O error. Removes the temporary file.
-    pub fn finish(mut self) -> Result<SnapshotFile<HostOs>, BackupError> {
+    pub fn finish(self) -> Result<SnapshotFile<HostOs>, BackupError> {
+        self.install(|path| {
+            let file = SnapshotFile::open(&HostOs, path, None).map_err(BackupError::Invalid)?;
+            lograft_node::verify(&file, load_threads()).map_err(BackupError::Invalid)?;
+            Ok(file)
+        })
+    }
+
+    /// Like [`Self::finish`], for a snapshot in etcd's format.
+    ///
+    /// # Errors
+    /// See [`Self::finish`].
+    pub fn finish_etcd(self) -> Result<(), BackupError> {
+        self.install(|path| {
+            super::etcd::check_sha256(path).map_err(|error| BackupError::Broken { reason: error.to_string() })
+        })
+    }
+
+    fn install<T>(mut self, verify: impl FnOnce(&Path) -> Result<T, BackupError>) -> Result<T, BackupError> {
         self.arrived.finish()?;
         self.file.sync_all().map_err(io_error("sync", &self.temporary))?;
         let cached = HostOs.open(&self.temporary).map_err(io_error("open", &self.temporary))?;
         cached.sync_and_drop_cache().map_err(io_error("sync", &self.temporary))?;
-        let file = SnapshotFile::open(&HostOs, &self.temporary, None).map_err(BackupError::Invalid)?;
-        lograft_node::verify(&file, load_threads()).map_err(BackupError::Invalid)?;
+        let file = verify(&self.temporary)?;
         rename_without_replacing(&self.temporary, &self.path)?;
         self.is_finished = true;
         let dir = parent_of(&self.path);

@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 use lograft_kv::Store;
 use lograft_node::{Repair, RepairError};
 use lograft_os::Os as _;
+use lograft_service::Encoded;
 use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{Directory, DirectoryError, HostOs, LOCK_FILE, LogError, MemberState, Meta, snapshot};
-use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, level};
+use lograft_types::{ClusterId, EntryId, InitialMember, LogIndex, Member, Membership, level};
 
 use super::restore::{Backup, RestoreError, write_directory};
 use crate::server::new_meta;
@@ -180,6 +181,25 @@ impl Recovery {
             lost: last.index.next()..=newest.index,
             has_diverged: chosen.has_diverged,
         })
+    }
+
+    /// Encodes the state as a backup of the old cluster, in etcd's format or in Lograft's.
+    ///
+    /// # Errors
+    /// Fails if the members cannot be encoded.
+    pub fn backup(&self, is_for_etcd: bool) -> Result<Encoded, snapshot::SnapshotError> {
+        if is_for_etcd {
+            return Ok(lograft_api::etcd::snapshot::encode(&self.store));
+        }
+        let header = snapshot::SnapshotHeader {
+            cluster: self.meta.replaces.unwrap_or(self.meta.cluster_id),
+            last: self.last,
+            revision: self.store.revision(),
+            state_hash: self.store.state_hash(),
+            configuration: Membership::first(&self.meta.members),
+            keys: self.store.len() as u64,
+        };
+        Encoded::snapshot(&header, &self.store)
     }
 
     /// The chosen directory.
