@@ -14,7 +14,7 @@ use lograft_server::backup::archive::ArchiveError;
 use lograft_server::backup::etcd::{EtcdError, EtcdFacts};
 use lograft_server::backup::receiver::{BackupError, IncomingBackup, PartSequence};
 use lograft_server::backup::recover::Recovery;
-use lograft_server::backup::restore::{EtcdAuth, RestoreError, restore_with};
+use lograft_server::backup::restore::{self, RestoreError};
 use lograft_server::backup::source::{STDIN, SourceError};
 use lograft_server::backup::verify::{FileFacts, VerifyError, verify_with_progress};
 
@@ -49,7 +49,6 @@ impl From<RestoreError> for Failure {
             }
             RestoreError::Unreadable(_)
             | RestoreError::Etcd(EtcdError::Io(_))
-            | RestoreError::EtcdAuth
             | RestoreError::Inside { .. }
             | RestoreError::Directory(
                 DirectoryError::NotEmpty { .. } | DirectoryError::NotADirectory { .. },
@@ -185,8 +184,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     check_symlinks(&args.file)?;
     check_symlinks(&config.data_dir)?;
     let bar = bar("restore");
-    let etcd_auth = if args.drop_etcd_auth { EtcdAuth::Drop } else { EtcdAuth::Refuse };
-    let restored = restore_with(&args.file, &config, etcd_auth, |done, total| {
+    let restored = restore::restore(&args.file, &config, |done, total| {
         bar.set_length(total);
         bar.set_position(done);
     });
@@ -205,9 +203,7 @@ fn restore_failure(file: &Path, error: RestoreError) -> Failure {
 
 /// Prints to stderr how the state imported from etcd differs from etcd's, or from what the settings allow.
 fn warn_about_import(facts: &EtcdFacts) {
-    let auth = "etcd had authentication enabled, but its users and roles are not imported: any client can use \
-        the restored cluster until you set up authentication";
-    for warning in facts.warnings.iter().map(String::as_str).chain(facts.auth_enabled.then_some(auth)) {
+    for warning in &facts.warnings {
         // A closed stderr must not fail a restore that has succeeded.
         drop(writeln!(std::io::stderr(), "lograft: warning: {warning}"));
     }

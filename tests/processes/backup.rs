@@ -252,7 +252,7 @@ async fn an_etcd_snapshot_is_restored_on_three_nodes_with_its_revisions_and_leas
 }
 
 #[test]
-fn a_piped_etcd_snapshot_with_auth_is_restored_only_with_confirmation() {
+fn a_piped_etcd_snapshot_with_auth_is_restored() {
     let file = Path::new(ETCD_SNAPSHOTS).join("auth.db");
     let (code, reported) = run_with_stdin(&file, &["verify", "-"]);
     assert_eq!(code, Some(0), "{reported}");
@@ -260,9 +260,7 @@ fn a_piped_etcd_snapshot_with_auth_is_restored_only_with_confirmation() {
     let dir = tempfile::tempdir().expect("a directory");
     let data_dir = format!("--data-dir={}", dir.path().join("n1").display());
     let (code, reported) = run_with_stdin(&file, &["restore", "-", &data_dir]);
-    assert!(code == Some(3) && reported.contains("--drop-etcd-auth"), "{reported}");
-    let (code, reported) = run_with_stdin(&file, &["restore", "-", &data_dir, "--drop-etcd-auth"]);
-    assert!(code == Some(0) && reported.contains("warning: etcd had authentication"), "{reported}");
+    assert!(code == Some(0) && !reported.contains("warning"), "{reported}");
 
     let truncated = dir.path().join("truncated.db");
     fs::write(&truncated, &fs::read(&file).expect("readable")[..8192]).expect("writable");

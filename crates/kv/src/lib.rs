@@ -58,6 +58,7 @@ pub use selection::{KeyRange, Revisions, Selection, Sort};
 pub use store::Store;
 pub use store::apply::{ApplyError, DecodedEntry};
 pub use store::browse::{LockCandidate, TreeEntry};
+pub use store::import::{Import, ImportedChange};
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
 pub use store::past::{ChangePosition, KeyDiff, PastChange};
 pub use stored_value::{StoredValue, ValueHeader};

@@ -8,7 +8,7 @@
 pub(crate) mod apply;
 mod authorization;
 pub(crate) mod browse;
-mod import;
+pub(crate) mod import;
 pub(crate) mod lines;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod model;

@@ -28,7 +28,7 @@ Examples:
   zstd -dc monday.db.zst | lograft restore - --name n1 --data-dir d1
       restore a single-node cluster
   lograft restore etcd.db --name n1 --data-dir d1
-      import the keys and leases in a file from `etcdctl snapshot save`
+      import a file from `etcdctl snapshot save`
 
 Restore the same file for every node of the new cluster, with the same --initial-cluster and
 --initial-cluster-token, then start them with `lograft serve` and these flags. This creates a new
@@ -87,9 +87,6 @@ pub enum BackupFormat {
 pub struct RestoreArgs {
     /// Backup file or etcd snapshot, plain or gzip ("-" for stdin)
     pub file: PathBuf,
-    /// Restore an etcd snapshot that has authentication enabled; the new cluster has it disabled
-    #[arg(long)]
-    pub drop_etcd_auth: bool,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
     #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]

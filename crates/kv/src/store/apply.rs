@@ -251,7 +251,7 @@ impl Store {
 
     /// Moves the command's changes into the history, and enforces the limits of the history and the tombstones.
     /// `before` is the size of the data before the command.
-    fn record_changes(
+    pub(super) fn record_changes(
         &mut self,
         user: Option<&str>,
         before: DataSize,
@@ -448,7 +448,7 @@ impl Store {
     }
 
     /// Sets a key. The lease must exist. If `value` is `None`, the key keeps its current value.
-    fn set(
+    pub(super) fn set(
         &mut self,
         key: &[u8],
         value: Option<Bytes>,
@@ -475,7 +475,7 @@ impl Store {
         prev
     }
 
-    fn delete(&mut self, key: &[u8], next: Revision) -> Option<StoredValue> {
+    pub(super) fn delete(&mut self, key: &[u8], next: Revision) -> Option<StoredValue> {
         let prev = self.map.remove(key)?;
         self.revision = next;
         self.tombstones.insert(key, next);

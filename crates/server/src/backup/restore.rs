@@ -54,13 +54,6 @@ pub enum RestoreError {
     /// A snapshot of etcd cannot be imported.
     #[error(transparent)]
     Etcd(#[from] EtcdError),
-    /// A snapshot of etcd has authentication enabled, and the operator has not agreed to lose it.
-    #[error(
-        "the etcd snapshot has authentication enabled, but its users and roles cannot be imported, so any \
-         client could read and write the new cluster: pass --drop-etcd-auth to accept that, and set up \
-         authentication before clients can reach the cluster"
-    )]
-    EtcdAuth,
     /// The directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
@@ -103,27 +96,6 @@ pub struct RestoreReport {
     pub etcd: Option<EtcdFacts>,
 }
 
-/// What to do with a snapshot of etcd that has authentication enabled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EtcdAuth {
-    /// Fail with [`RestoreError::EtcdAuth`].
-    Refuse,
-    /// Restore it as a cluster with authentication disabled.
-    Drop,
-}
-
-/// Calls [`restore_with`] with [`EtcdAuth::Refuse`].
-///
-/// # Errors
-/// See [`restore_with`].
-pub fn restore(
-    file: &Path,
-    config: &ServerConfig,
-    progress: impl FnMut(u64, u64),
-) -> Result<RestoreReport, RestoreError> {
-    restore_with(file, config, EtcdAuth::Refuse, progress)
-}
-
 /// Creates the data directory of `config` from the backup or etcd snapshot in `file`; `-` stands for stdin. Calls
 /// `progress` repeatedly with the number of bytes processed so far and the approximate total. The count restarts for
 /// each pass over an etcd snapshot.
@@ -131,10 +103,10 @@ pub fn restore(
 /// # Errors
 /// See [`RestoreError`]. If the directory is rejected as unsuitable, it is left unchanged. After any other error, a
 /// node refuses to start in the directory, but the restore can be run again.
-pub fn restore_with(
+pub fn restore(
     file: &Path,
     config: &ServerConfig,
-    etcd_auth: EtcdAuth,
+
     mut progress: impl FnMut(u64, u64),
 ) -> Result<RestoreReport, RestoreError> {
     refuse_inside(file, &config.data_dir)?;
@@ -143,9 +115,6 @@ pub fn restore_with(
     let source = Source::new(file)?;
     let backup = if etcd::is_snapshot(&source.path) {
         let (store, facts) = etcd::import(&source.path, &config.limits, &mut progress)?;
-        if facts.auth_enabled && etcd_auth == EtcdAuth::Refuse {
-            return Err(RestoreError::EtcdAuth);
-        }
         Backup { etcd: Some(facts), ..Backup::from_store(&store, IMPORT_ENTRY, None) }
     } else if source.has_snapshot_prefix {
         Backup::open(&source)?
@@ -165,7 +134,7 @@ pub fn restore_with(
 }
 
 /// Creates the data directory of the node that `meta` describes, with `backup` as its state.
-pub(super) fn write_directory(
+pub(crate) fn write_directory(
     dir: &Path,
     backup: Backup,
     meta: Meta,
@@ -197,7 +166,7 @@ pub(super) fn write_directory(
 }
 
 /// A verified state that is ready to be written.
-pub(super) struct Backup {
+pub(crate) struct Backup {
     /// Determines the new cluster's id, together with the settings.
     id: SnapshotId,
     /// The Lograft cluster that the state comes from.
@@ -236,7 +205,7 @@ impl Backup {
         })
     }
 
-    pub(super) fn from_store(store: &Store, last: EntryId, cluster: Option<ClusterId>) -> Self {
+    pub(crate) fn from_store(store: &Store, last: EntryId, cluster: Option<ClusterId>) -> Self {
         let state_hash = store.state_hash();
         Self {
             // No Lograft snapshot exists whose checksum could identify the state, so the state hash does.

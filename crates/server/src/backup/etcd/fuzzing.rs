@@ -1,12 +1,16 @@
-//! The fuzz target for snapshots of etcd.
+//! The fuzz targets for etcd's files.
 
 use std::io;
 
-use lograft_kv::{Store, StoreBlock};
+use lograft_kv::{KeyRange, Store, StoreBlock};
 use lograft_node::Limits;
+use prost::Message;
 
-use super::bolt::{Input, MIN_PAGE_BYTES, seal_meta_page};
-use super::{EtcdError, read};
+use super::bolt::{Database, Input, MIN_PAGE_BYTES, seal_meta_page};
+use super::wal::{Record, Wal};
+use super::{EtcdError, State, convert, member, read};
+
+const HISTORY_BYTES: usize = 4096;
 
 impl Input for Vec<u8> {
     fn size_bytes(&self) -> io::Result<u64> {
@@ -33,11 +37,43 @@ pub fn etcd_snapshot(bytes: &[u8]) -> &'static str {
         Err(EtcdError::TooLarge(_)) => return "too large",
         Err(EtcdError::Io(error)) => unreachable!("reading from memory failed: {error}"),
     };
+    assert_loads(&store);
+    if let Ok(state) = Database::open(&file, &mut |_, _| {})
+        .and_then(|mut database| State::read(&mut database, HISTORY_BYTES))
+    {
+        let (with_history, _) =
+            convert(state, store.applied(), &Limits::default()).expect("the history has no limits");
+        assert!(with_history.range(&KeyRange::default()).eq(store.range(&KeyRange::default())));
+        assert_loads(&with_history);
+    }
+    if facts.warnings.is_empty() { "imported" } else { "warned" }
+}
+
+/// A segment of etcd's log, replayed on an empty database. It is read twice: as it is, and regardless of its checksums,
+/// so that mutations reach the requests.
+pub fn etcd_log(bytes: &[u8]) -> &'static str {
+    let is_intact = Wal::after(0).read(bytes, true).is_ok();
+    let (mut wal, mut rest) = (Wal::after(0), bytes);
+    while let Some((head, frames)) = rest.split_first_chunk::<8>() {
+        let length = usize::from(u16::from_le_bytes([head[0], head[1]]));
+        let Some(Ok(record)) = frames.get(..length).map(Record::decode) else { break };
+        if wal.add(&record).is_err() {
+            break;
+        }
+        rest = frames.get(length.next_multiple_of(8)..).unwrap_or_default();
+    }
+    let Ok(member) = member::replay(State::new(HISTORY_BYTES), wal, &Limits::default()) else {
+        return "refused";
+    };
+    assert_loads(&member.store);
+    if is_intact { "replayed" } else { "corrupt" }
+}
+
+pub(super) fn assert_loads(store: &Store) {
     let (mut lines, mut text) = (store.lines(), Vec::new());
     while lines.next(&mut text) > 0 {}
     assert_eq!(text.len() as u64, store.size_bytes());
     let block = StoreBlock::parse(&text).expect("the lines of an imported store are valid");
     let loaded = Store::assemble([block], store.applied(), store.revision());
-    assert_eq!(loaded.expect("an imported store is consistent"), store);
-    if facts.warnings.is_empty() { "imported" } else { "warned" }
+    assert_eq!(loaded.expect("an imported store is consistent"), *store);
 }

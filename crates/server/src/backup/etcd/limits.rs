@@ -3,20 +3,20 @@
 
 use std::collections::BTreeMap;
 
-use lograft_kv::MAX_LEASE_KEYS;
+use lograft_kv::{Import, MAX_LEASE_KEYS};
 use lograft_node::Limits;
 use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
 use lograft_service::quote;
 use lograft_types::LeaseId;
 
-use super::{EtcdError, State};
+use super::EtcdError;
 
 /// A message names at most this many keys or leases.
 const MAX_EXAMPLES: usize = 5;
 
 /// Detaches keys from leases that do not exist, and returns a warning if there were any. In etcd, too, such keys never
 /// expire.
-pub(super) fn detach_missing_leases(state: &mut State) -> Option<String> {
+pub(super) fn detach_missing_leases(state: &mut Import) -> Option<String> {
     let detached = state.pairs.iter_mut().filter_map(|(key, versioned)| {
         let is_missing = versioned.lease != LeaseId::NONE && !state.leases.contains_key(&versioned.lease);
         is_missing.then(|| format!("{} (lease {})", quote(&**key), std::mem::take(&mut versioned.lease)))
@@ -29,7 +29,7 @@ pub(super) fn detach_missing_leases(state: &mut State) -> Option<String> {
 ///
 /// # Errors
 /// Fails if the state exceeds a limit that no setting raises.
-pub(super) fn check(state: &State, limits: &Limits) -> Result<Vec<String>, EtcdError> {
+pub(super) fn check(state: &Import, limits: &Limits) -> Result<Vec<String>, EtcdError> {
     let fatal =
         [long_keys(state, LARGEST_KEY_BYTES), long_values(state, LARGEST_VALUE_BYTES), full_leases(state)];
     let fatal: Vec<String> = fatal.into_iter().flatten().collect();
@@ -54,25 +54,25 @@ pub(super) fn check(state: &State, limits: &Limits) -> Result<Vec<String>, EtcdE
     Ok(warnings.into_iter().flatten().collect())
 }
 
-fn long_keys(state: &State, max_bytes: usize) -> Option<String> {
+fn long_keys(state: &Import, max_bytes: usize) -> Option<String> {
     let found = state.pairs.keys().filter(|key| key.len() > max_bytes);
     let found = found.map(|key| format!("{} ({} bytes)", quote(&**key), key.len()));
     describe(&format!("keys longer than {max_bytes} bytes"), found)
 }
 
-fn long_values(state: &State, max_bytes: usize) -> Option<String> {
+fn long_values(state: &Import, max_bytes: usize) -> Option<String> {
     let found = state.pairs.iter().filter(|(_, versioned)| versioned.value.len() > max_bytes);
     let found = found.map(|(key, versioned)| format!("{} ({} bytes)", quote(&**key), versioned.value.len()));
     describe(&format!("keys with values longer than {max_bytes} bytes"), found)
 }
 
-fn long_leases(state: &State, max_ttl_ms: u64) -> Option<String> {
+fn long_leases(state: &Import, max_ttl_ms: u64) -> Option<String> {
     let found = state.leases.iter().filter(|(_, lease)| lease.ttl_ms > max_ttl_ms);
     let found = found.map(|(id, lease)| format!("{id} ({} ms)", lease.ttl_ms));
     describe(&format!("leases with a TTL above {max_ttl_ms} ms"), found)
 }
 
-fn full_leases(state: &State) -> Option<String> {
+fn full_leases(state: &Import) -> Option<String> {
     let mut attached: BTreeMap<LeaseId, usize> = BTreeMap::new();
     for versioned in state.pairs.values().filter(|versioned| versioned.lease != LeaseId::NONE) {
         *attached.entry(versioned.lease).or_default() += 1;

@@ -2,12 +2,16 @@
 
 use std::fs;
 
+use lograft_api::etcd::snapshot::LeaseRecord;
 use lograft_config::{Layers, ServerConfig};
 use lograft_kv::MAX_LEASE_KEYS;
 use lograft_node::limits::LARGEST_KEY_BYTES;
+use lograft_proto::etcd::mvccpb::KeyValue;
+use lograft_types::LeaseId;
+use prost::Message;
 
 use super::*;
-use crate::backup::restore::{EtcdAuth, RestoreError, restore_with};
+use crate::backup::restore::restore;
 use crate::backup::verify::verify;
 
 mod live_copy;
@@ -265,24 +269,22 @@ fn exceeding_a_fixed_limit_fails_unless_the_key_was_deleted() {
 }
 
 #[test]
-fn the_cluster_id_follows_the_state_and_dropping_auth_needs_confirmation() {
+fn the_cluster_id_follows_the_state() {
     let dir = tempfile::tempdir().unwrap();
-    let restore = |fixture: &str, name: &str, auth| {
+    let restore = |fixture: &str, name: &str| {
         let data_dir = dir.path().join(name).display().to_string();
         let members =
             "n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380,n4=http://10.0.0.4:2380";
         let flags = [("name", name), ("data-dir", &data_dir), ("initial-cluster", members)];
         let flags = flags.map(|(flag, value)| (flag.to_owned(), value.to_owned()));
         let config = ServerConfig::for_restore(&Layers::load(&flags, &|_| None).unwrap()).unwrap();
-        restore_with(&Path::new(FIXTURES).join(fixture), &config, auth, |_, _| {})
+        restore(&Path::new(FIXTURES).join(fixture), &config, |_, _| {})
     };
-    let [one, two] = ["n1", "n2"].map(|name| restore("keys.db", name, EtcdAuth::Refuse).unwrap());
+    let [one, two] = ["n1", "n2"].map(|name| restore("keys.db", name).unwrap());
     assert_eq!(one.meta.cluster_id, two.meta.cluster_id);
     assert_eq!(fs::read(one.path).unwrap(), fs::read(two.path).unwrap());
-    assert!(matches!(restore("auth.db", "n3", EtcdAuth::Refuse), Err(RestoreError::EtcdAuth)));
-    assert!(!dir.path().join("n3").exists());
     for (fixture, name) in [("auth.db", "n3"), ("empty.db", "n4")] {
-        assert_ne!(restore(fixture, name, EtcdAuth::Drop).unwrap().meta.cluster_id, one.meta.cluster_id);
+        assert_ne!(restore(fixture, name).unwrap().meta.cluster_id, one.meta.cluster_id);
         let findings = verify(&dir.path().join(name)).unwrap();
         assert!(findings.count().1 == 0 && findings.refusal.is_none(), "{findings:?}");
     }

@@ -1,0 +1,307 @@
+//! etcd's state, as its database has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lograft_api::etcd::access::parse_permission;
+use lograft_api::etcd::snapshot::LeaseRecord;
+use lograft_kv::{Import, ImportedChange, Key, Lease, MAX_TOUCHED_KEYS, User, VersionedValue};
+use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
+use lograft_proto::etcd::authpb;
+use lograft_proto::etcd::etcdserverpb::AlarmMember;
+use lograft_proto::etcd::mvccpb::KeyValue;
+use lograft_service::{parse_password_hash, quote};
+use lograft_types::{LeaseId, MAX_COUNTER, Revision};
+use prost::Message;
+use serde::Deserialize;
+
+use super::bolt::{Bucket, Database};
+use super::{EtcdError, IMPORT_ENTRY, corrupt};
+
+/// The longest TTL that etcd grants, in seconds.
+pub(super) const MAX_TTL_S: u64 = 9_000_000_000;
+
+/// etcd's state, as far as it has been read.
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) data: Import,
+    /// The keys of each lease.
+    pub(super) attached: BTreeSet<(LeaseId, Key)>,
+    pub(super) compacted: Revision,
+    /// The index of the last log entry that the database includes.
+    pub(super) index: u64,
+    /// The term of that entry; 0 before etcd 3.5.
+    pub(super) term: u64,
+    /// Counts the changes of users and roles.
+    pub(super) auth_revision: u64,
+    /// The users who cannot be given a password.
+    pub(super) without_password: BTreeSet<String>,
+    pub(super) members: BTreeMap<u64, Member>,
+    /// The active alarms, as their type and their member.
+    pub(super) alarms: BTreeSet<(i32, u64)>,
+    max_history_bytes: usize,
+    history_bytes: usize,
+    /// The history has no changes up to this revision.
+    floor: Revision,
+    /// The keys that the current revision has changed.
+    changed: BTreeSet<Key>,
+}
+
+/// A value of the bucket `members`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Member {
+    pub(crate) id: u64,
+    /// Empty until the member has started.
+    pub(crate) name: String,
+    #[serde(rename = "peerURLs")]
+    pub(crate) peer_urls: Option<Vec<String>>,
+    #[serde(rename = "isLearner")]
+    pub(crate) is_learner: bool,
+}
+
+impl Member {
+    pub(super) fn decode(json: &[u8]) -> Result<Self, EtcdError> {
+        serde_json::from_slice(json).map_err(|_| corrupt("a member is invalid"))
+    }
+}
+
+/// Adds a key and value of a bucket to the state.
+type Add = fn(&mut State, &[u8], &[u8]) -> Result<(), EtcdError>;
+
+/// The buckets that every etcd since 3.0 creates at its first start.
+const REQUIRED: [&str; 4] = ["auth", "meta", "lease", "key"];
+
+/// The buckets that are read, in this order.
+const BUCKETS: [(&str, Add); 8] = [
+    ("alarm", State::add_alarm),
+    ("members", State::add_member),
+    ("authRoles", State::add_role),
+    ("authUsers", State::add_user),
+    ("auth", State::add_auth),
+    ("meta", State::add_meta),
+    ("lease", State::add_lease),
+    ("key", State::add_version),
+];
+
+impl State {
+    pub(super) fn new(max_history_bytes: usize) -> Self {
+        let mut state = Self { max_history_bytes, ..Self::default() };
+        state.skip_to(Revision::EMPTY_STORE);
+        state
+    }
+
+    /// Reads a database, with as many of its latest changes as fit into `max_history_bytes`.
+    pub(super) fn read(database: &mut Database<'_>, max_history_bytes: usize) -> Result<Self, EtcdError> {
+        let mut found = BTreeMap::new();
+        database.scan(database.root(), &mut |name, value| {
+            if let Some((name, _)) = BUCKETS.iter().find(|(wanted, _)| wanted.as_bytes() == name) {
+                found.insert(*name, Bucket::decode(value)?);
+            }
+            Ok(())
+        })?;
+        if let Some(name) = REQUIRED.iter().find(|name| !found.contains_key(*name)) {
+            return Err(corrupt(format!("it has no bucket \"{name}\": another program may have written it")));
+        }
+        let mut state = Self::new(max_history_bytes);
+        for (name, add) in BUCKETS {
+            if let Some(bucket) = found.remove(name) {
+                database.scan(bucket, &mut |key, value| add(&mut state, key, value))?;
+            }
+        }
+        Ok(state)
+    }
+
+    fn add_alarm(&mut self, key: &[u8], _: &[u8]) -> Result<(), EtcdError> {
+        let alarm: AlarmMember = decode("an alarm", key)?;
+        self.alarms.insert((alarm.alarm, alarm.member_id));
+        Ok(())
+    }
+
+    fn add_member(&mut self, _: &[u8], value: &[u8]) -> Result<(), EtcdError> {
+        let member = Member::decode(value)?;
+        self.members.insert(member.id, member);
+        Ok(())
+    }
+
+    fn add_role(&mut self, key: &[u8], value: &[u8]) -> Result<(), EtcdError> {
+        let (name, stored): (_, authpb::Role) = (decode_name(key)?, decode("a role", value)?);
+        let mut role = self.data.access.role(&name).cloned().unwrap_or_default();
+        role.keys.extend(
+            stored.key_permission.into_iter().map(parse_permission).filter(|keys| !keys.range.is_empty()),
+        );
+        self.data.access.roles.insert(name, role);
+        Ok(())
+    }
+
+    fn add_user(&mut self, key: &[u8], value: &[u8]) -> Result<(), EtcdError> {
+        let (name, stored): (_, authpb::User) = (decode_name(key)?, decode("a user", value)?);
+        let has_none = stored.options.is_some_and(|options| options.no_password);
+        self.without_password.extend(has_none.then(|| name.clone()));
+        let roles = stored.roles.into_iter().filter(|role| self.data.access.role(role).is_some()).collect();
+        let password = parse_password_hash(&stored.password).filter(|_| !has_none);
+        self.data.access.users.insert(name, User { roles, password, ..User::default() });
+        Ok(())
+    }
+
+    fn add_auth(&mut self, key: &[u8], value: &[u8]) -> Result<(), EtcdError> {
+        match key {
+            b"authEnabled" => self.data.access.enabled = value != [0],
+            b"authRevision" => self.auth_revision = decode_counter(value)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn add_meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), EtcdError> {
+        match key {
+            // A compaction may have removed the latest change, if that was a deletion. Its revision still counts.
+            b"finishedCompactRev" | b"scheduledCompactRev" => self.compact(decode_revision(value)?.0),
+            b"consistent_index" => self.index = decode_counter(value)?,
+            b"term" => self.term = decode_counter(value)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn add_lease(&mut self, _: &[u8], value: &[u8]) -> Result<(), EtcdError> {
+        self.grant(&decode("a lease", value)?)
+    }
+
+    pub(super) fn grant(&mut self, record: &LeaseRecord) -> Result<(), EtcdError> {
+        let (id, ttl_s) = (LeaseId::new(record.id.cast_unsigned()), record.ttl_s.cast_unsigned());
+        if id == LeaseId::NONE || !(1..=MAX_TTL_S).contains(&ttl_s) {
+            return Err(corrupt(format!("lease {id} has an invalid id or TTL")));
+        }
+        let ttl_ms = ttl_s * 1000;
+        self.data
+            .leases
+            .insert(id, Lease { granted: IMPORT_ENTRY.index, ttl_ms, left_ms: ttl_ms, ..Lease::default() });
+        Ok(())
+    }
+
+    /// Applies one version of a key. The bucket is sorted by revision, so the last version wins.
+    fn add_version(&mut self, position: &[u8], value: &[u8]) -> Result<(), EtcdError> {
+        let (revision, is_tombstone) = decode_revision(position)?;
+
+        // `etcdutl snapshot restore --bump-revision` raises the revision with an empty record.
+        if value.is_empty() {
+            self.skip_to(revision);
+            return Ok(());
+        }
+        let pair =
+            KeyValue::decode(value).map_err(|error| corrupt(format!("revision {revision}: {error}")))?;
+        let key = Key::from(&pair.key[..]);
+        if is_tombstone {
+            self.change(revision, key, None);
+            return Ok(());
+        }
+        let versioned = VersionedValue {
+            value: pair.value,
+            create_revision: Revision::new(pair.create_revision.cast_unsigned()),
+            mod_revision: Revision::new(pair.mod_revision.cast_unsigned()),
+            version: pair.version.cast_unsigned(),
+            lease: LeaseId::new(pair.lease.cast_unsigned()),
+        };
+        let is_possible = !key.is_empty()
+            && Revision::EMPTY_STORE < versioned.create_revision
+            && (versioned.create_revision..=revision).contains(&versioned.mod_revision)
+            && (1..MAX_COUNTER).contains(&versioned.version);
+        if !is_possible {
+            let key = quote(&*key);
+            return Err(corrupt(format!(
+                "revision {revision}: key {key} is empty or has impossible metadata"
+            )));
+        }
+        self.change(revision, key, Some(versioned));
+        Ok(())
+    }
+
+    /// Sets or deletes a key. The history restarts after any change that a store could not have made.
+    pub(super) fn change(&mut self, revision: Revision, key: Key, after: Option<VersionedValue>) {
+        if revision > self.data.revision.next() {
+            self.skip_to(Revision::new(revision.get() - 1));
+        }
+        if revision > self.data.revision {
+            self.data.revision = revision;
+            self.changed.clear();
+        }
+        let before = self.data.pairs.remove(&key);
+        let expected =
+            before.as_ref().map_or((revision, 1), |before| (before.create_revision, before.version + 1));
+        let follows = after.as_ref().map_or(before.is_some(), |after| {
+            (after.create_revision, after.version) == expected && after.mod_revision == revision
+        });
+        let fits = key.len() <= LARGEST_KEY_BYTES
+            && before.as_ref().is_none_or(|before| before.value.len() <= LARGEST_VALUE_BYTES);
+        if let Some(before) = &before {
+            self.attached.remove(&(before.lease, key.clone()));
+        }
+        if let Some(after) = after {
+            self.attached.extend((after.lease != LeaseId::NONE).then(|| (after.lease, key.clone())));
+            self.data.pairs.insert(key.clone(), after);
+        }
+        if !(revision > self.floor
+            && follows
+            && fits
+            && self.changed.len() < MAX_TOUCHED_KEYS
+            && self.changed.insert(key.clone()))
+        {
+            return self.skip_to(revision);
+        }
+        let change = ImportedChange { revision, key, before };
+        self.history_bytes += change_bytes(&change);
+        self.data.history.push_back(change);
+        while self.history_bytes > self.max_history_bytes {
+            self.skip_to(self.data.history[0].revision);
+        }
+    }
+
+    pub(super) fn compact(&mut self, revision: Revision) {
+        self.compacted = self.compacted.max(revision);
+        self.skip_to(revision);
+    }
+
+    /// Drops the history up to a revision, which the state has then reached.
+    pub(super) fn skip_to(&mut self, revision: Revision) {
+        (self.floor, self.data.revision) = (self.floor.max(revision), self.data.revision.max(revision));
+        while let Some(change) = self.data.history.pop_front_if(|change| change.revision <= revision) {
+            self.history_bytes -= change_bytes(&change);
+        }
+    }
+}
+
+fn change_bytes(change: &ImportedChange) -> usize {
+    size_of::<ImportedChange>()
+        + change.key.len()
+        + change.before.as_ref().map_or(0, |before| before.value.len())
+}
+
+pub(super) fn decode<M: Message + Default>(what: &str, bytes: &[u8]) -> Result<M, EtcdError> {
+    M::decode(bytes).map_err(|error| corrupt(format!("{what}: {error}")))
+}
+
+fn decode_name(bytes: &[u8]) -> Result<String, EtcdError> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| corrupt(format!("the name {} is not UTF-8", quote(bytes))))
+}
+
+fn decode_counter(bytes: &[u8]) -> Result<u64, EtcdError> {
+    bytes
+        .try_into()
+        .ok()
+        .map(u64::from_be_bytes)
+        .filter(|number| *number < MAX_COUNTER)
+        .ok_or_else(|| corrupt("a counter is invalid"))
+}
+
+/// Decodes a position in etcd's history: the revision, `_` and the position within the revision (big-endian), then
+/// `t` for a tombstone. Returns the revision, and whether it is a tombstone.
+fn decode_revision(bytes: &[u8]) -> Result<(Revision, bool), EtcdError> {
+    match bytes.split_first_chunk().map(|(revision, rest)| (u64::from_be_bytes(*revision), rest)) {
+        Some((revision @ ..MAX_COUNTER, [b'_', _, _, _, _, _, _, _, _, mark @ ..]))
+            if matches!(mark, [] | [b't']) =>
+        {
+            Ok((Revision::new(revision), !mark.is_empty()))
+        }
+        _ => Err(corrupt("a revision is invalid")),
+    }
+}
