@@ -7,7 +7,7 @@ use lograft_config::etcd::{TABLE, Translation, translate};
 use lograft_types::ETCD_VERSION;
 use tracing::{info, warn};
 
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::{logging, node, output, recover, serve};
 
 /// Selects this subcommand if the program is called `etcd`, and keeps clap from interpreting etcd's flags.
@@ -38,7 +38,7 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
             .map_or(ETCD_VERSION, String::as_str);
         return output::print(&format!("etcd Version: {version}\nlograft {}\n", env!("CARGO_PKG_VERSION")));
     }
-    let Translation { config, force_new_cluster, ignored, warnings } = translate(flags, &env)?;
+    let Translation { config, ignored, warnings } = translate(flags, &env)?;
     let _log = logging::start(config.log_level, config.log_format, colored);
     info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.data_dir.display(), "starting Lograft in place of etcd");
     if !ignored.is_empty() {
@@ -46,14 +46,7 @@ pub(super) fn run(flags: &[String], colored: bool) -> Result<(), Failure> {
     }
     warnings.iter().for_each(|warning| warn!("{warning}"));
     serve::log_failure(config.log_format, || {
-        if config.data_dir.join("snap").is_dir() {
-            let message = format!(
-                "{} holds etcd's files: take a snapshot with etcdctl, and pass it to `lograft restore`",
-                config.data_dir.display()
-            );
-            return Err(Failure::new(Code::InvalidInput, message));
-        }
-        if force_new_cluster {
+        if config.force_new_cluster {
             recover::force_new_cluster(&config.data_dir)?;
         }
         Ok(node::run_node(config)?)

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use lograft_storage::{Directory, MEMBER_DIR, MemberState};
+use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR, MemberState};
 use lograft_types::LARGEST_VALUE_BYTES;
 
 use crate::cluster::ADVERTISE_PEER;
@@ -40,8 +40,6 @@ const DEFAULTS: [(&str, &str); 9] = [
 pub struct Translation {
     /// The validated configuration.
     pub config: ServerConfig,
-    /// Whether to drop the other members before the start.
-    pub force_new_cluster: bool,
     /// The given settings that have no effect.
     pub ignored: Vec<&'static str>,
     /// Likely mistakes that etcd accepts too.
@@ -80,8 +78,7 @@ pub fn translate(arguments: &[String], env: &BTreeMap<String, String>) -> Result
         }
     }
     let config = translator.configure()?;
-    let Translator { layers, warnings } = translator;
-    Ok(Translation { config, force_new_cluster: layers.is_on("force-new-cluster")?, ignored, warnings })
+    Ok(Translation { config, ignored, warnings: translator.warnings })
 }
 
 /// Holds the mapped settings, including those that only etcd has.
@@ -141,13 +138,16 @@ impl Translator {
         let advertise_client_urls = self.client_urls()?;
         let stored =
             Directory::open_for_inspection(&data_dir).ok().and_then(|directory| directory.meta().cloned());
-        self.peer_urls(
-            stored.filter(|meta| meta.member_state != MemberState::Joining).map(|meta| meta.name),
-        )?;
+        let stored = stored.filter(|meta| meta.member_state != MemberState::Joining).map(|meta| meta.name);
+        // A takeover is a restart too.
+        let has_etcd_run = data_dir.join(ETCD_SNAP_DIR).exists();
+        self.peer_urls(stored.or_else(|| has_etcd_run.then(|| self.layers.text("name").to_owned())))?;
         let mut config = ServerConfig {
             data_dir,
             advertise_client_urls,
             is_etcd: true,
+            etcd_wal_dir: self.layers.given("wal-dir").map(|_| self.layers.text("wal-dir").into()),
+            force_new_cluster: self.layers.is_on("force-new-cluster")?,
             ..ServerConfig::from_layers(&self.layers)?
         };
         // Installers count on a new voter as soon as it serves.

@@ -66,6 +66,10 @@ pub struct ServerConfig {
     pub etcd_version: String,
     /// Whether the node was started with [etcd's settings](crate::etcd).
     pub is_etcd: bool,
+    /// Where etcd has kept its log, if not in its data directory.
+    pub etcd_wal_dir: Option<PathBuf>,
+    /// Whether to drop the other members before the start.
+    pub force_new_cluster: bool,
     /// Limits on sizes, queues and timeouts.
     pub limits: Limits,
     /// The client connection limit. `None` derives it from the file descriptor limit.
@@ -225,6 +229,8 @@ impl ServerConfig {
             disable_auth: layers.is_on("disable-auth")?,
             etcd_version: etcd_version(layers)?,
             is_etcd: false,
+            etcd_wal_dir: None,
+            force_new_cluster: false,
             limits: limits::from_layers(layers)?,
             max_connections: limits::max_connections(layers)?,
             client_threads: None,

@@ -35,6 +35,8 @@ pub const LOCK_FILE: &str = "LOCK";
 
 /// The subdirectory for the files of a node that was started as etcd. Installers take it as the sign of a member.
 pub const MEMBER_DIR: &str = "member";
+/// The directory of etcd's database, in its [`MEMBER_DIR`].
+pub const ETCD_SNAP_DIR: &str = "snap";
 const META_FILE: &str = "meta.json";
 
 /// A second copy of [`META_FILE`], which no peer could replace. It exists once the log does, and is written first.
@@ -94,6 +96,9 @@ pub struct Meta {
     /// The backup that the cluster was restored from; `None` if it started empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<SnapshotId>,
+    /// Whether that backup was the data directory of an etcd member. The cluster then continues etcd's ids and revisions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub continues_etcd: bool,
     /// The `--initial-cluster-token` with which the node became a member; `None` if it joined without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_token: Option<String>,
@@ -450,8 +455,8 @@ impl Directory {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn block_etcd(&self) -> Result<(), DirectoryError> {
-        let path = self.path().join(if self.path().ends_with(MEMBER_DIR) { "snap" } else { MEMBER_DIR });
+    pub fn block_etcd(dir: &Path) -> Result<(), DirectoryError> {
+        let path = dir.join(if dir.ends_with(MEMBER_DIR) { ETCD_SNAP_DIR } else { MEMBER_DIR });
         if HostOs.exists(&path) {
             return Ok(());
         }

@@ -38,7 +38,7 @@ mod summary;
 mod testing;
 mod writer;
 
-pub use directory::{Directory, DirectoryError, LOCK_FILE, MEMBER_DIR, MemberState, Meta};
+pub use directory::{Directory, DirectoryError, ETCD_SNAP_DIR, LOCK_FILE, MEMBER_DIR, MemberState, Meta};
 pub use error::{LogError, ReadError};
 pub use evidence::Evidence;
 pub use log::{Credit, FreshLog, Log, LogOptions, RecoveredLog, Removal};

@@ -338,6 +338,7 @@ mod tests {
             peer_url: None,
             reached_at: None,
             restored_from: None,
+            continues_etcd: false,
             cluster_token: None,
         };
         Directory::open(&three.nodes[1].data_dir).unwrap().initialize(meta).unwrap();

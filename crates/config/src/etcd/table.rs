@@ -94,6 +94,7 @@ pub static TABLE: &[Row] = &[
     ),
     row(Mapped, "client-cert-auth?", "the common name of a client's certificate authenticates a user"),
     row(Mapped, "data-dir", "the files are in its subdirectory `member`"),
+    row(Mapped, "wal-dir", "a takeover reads etcd's log there; Lograft's is in the data directory"),
     row(Mapped, "config-file", "a YAML file that replaces all flags and variables"),
     row(Mapped, "initial-advertise-peer-urls", "a member has one peer URL: the first in sorted order"),
     row(
@@ -137,7 +138,7 @@ pub static TABLE: &[Row] = &[
     ),
     row(
         Ignored,
-        "wal-dir max-wals max-snapshots snapshot-catchup-entries experimental-snapshot-catchup-entries \
+        "max-wals max-snapshots snapshot-catchup-entries experimental-snapshot-catchup-entries \
          experimental-snapshot-catch-up-entries unsafe-no-fsync?",
         "the log is in the data directory, is always flushed, and is compacted automatically",
     ),

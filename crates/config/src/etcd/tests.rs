@@ -38,10 +38,10 @@ fn the_defaults_are_those_of_etcd() {
 
 #[test]
 fn flags_override_variables_in_every_spelling() {
-    let Translation { config, ignored, force_new_cluster, .. } = run(
+    let Translation { config, ignored, .. } = run(
 "-name a --name=b ETCD_NAME=c LOGRAFT_NAME=d -force-new-cluster ETCD_AUTO_COMPACTION_RETENTION=8 --max-wals 5 \
          --experimental-watch-progress-notify-interval 1.5s LOGRAFT_MAX_KEY_BYTES=7 --quota-backend-bytes -1").unwrap();
-    assert_eq!((config.name.as_str(), ignored, force_new_cluster), ("b", vec!["max-wals"], true));
+    assert_eq!((config.name.as_str(), ignored, config.force_new_cluster), ("b", vec!["max-wals"], true));
     let limits = config.limits;
     assert_eq!(limits.auto_compaction, Some(AutoCompaction::Periodic(8 * 3_600_000)));
     assert_eq!((limits.progress_notify_ms, limits.max_key_bytes, limits.quota_bytes), (1500, 7, 0));

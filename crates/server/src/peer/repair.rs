@@ -5,6 +5,7 @@
 //! trusts every caller.
 
 mod fetch;
+pub(crate) mod takeover;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -36,6 +37,8 @@ pub(crate) enum Source {
     Node(Arc<RaftService>, LogReader<HostOs>),
     /// A node that is being repaired itself.
     Salvage(Arc<Fetcher>),
+    /// A node that takes over from etcd.
+    Takeover(Arc<takeover::Takeover>),
 }
 
 /// Implements the `lograft.v1.Repair` gRPC service.
@@ -69,6 +72,7 @@ impl RepairService {
                 }
                 raft.actor.offer(range).await.map_err(gone)?
             }
+            Source::Takeover(own) => (own.offer(envelope, request.extensions().get())?, range),
             Source::Salvage(fetcher) => {
                 (fetcher.offer(envelope, request.extensions().get(), range.clone()).await?, range)
             }
@@ -105,7 +109,11 @@ impl RepairApi for RepairService {
                 raft.actor.report(event).await.map_err(gone)?;
             }
         }
-        offer_to_wire(offer).map(Response::new).map_err(|error| Status::internal(error.to_string()))
+        let mut response = offer_to_wire(offer).map_err(|error| Status::internal(error.to_string()))?;
+        if let Source::Takeover(own) = &self.source {
+            response.takeover = Some(own.candidate.state.clone());
+        }
+        Ok(Response::new(response))
     }
 
     type FetchSnapshotStream = BoxStream<'static, Result<v1::FetchSnapshotResponse, Status>>;

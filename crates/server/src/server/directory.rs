@@ -19,6 +19,7 @@ use crate::peer::Dialer;
 use crate::peer::join::{
     InitialMemberInfo, JoinResult, JoinedMember, JoiningNode, JoiningNodeService, MAX_CALLERS,
 };
+use crate::peer::repair::takeover::Takeover;
 use crate::server::systemd;
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
@@ -63,7 +64,8 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
                 name: &meta.name,
                 cluster_token: meta.cluster_token.as_deref(),
                 is_first: matches!(meta.member_state, MemberState::Member | MemberState::Restored)
-                    && meta.added_index == LogIndex::ZERO,
+                    && meta.added_index == LogIndex::ZERO
+                    && !meta.continues_etcd,
                 members: &meta.members,
             };
             if let Some(ignored) = config.reconcile(&existing)? {
@@ -194,7 +196,9 @@ pub(super) async fn become_member(
         callers,
         ignored: Default::default(),
     };
-    let routes = bootstrap_peer_router(service);
+    // The other members may still need the state that this node has chosen.
+    let takeover = new.continues_etcd.then(|| Takeover::open(directory.path(), &new, true)).transpose()?;
+    let routes = bootstrap_peer_router(service, takeover.as_ref().map(Takeover::server));
     let (awaited, missing) = watch::channel(names);
     let (waiting, (_serves, stopping)) = (bootstrap_client_router(missing.clone()), watch::channel(false));
     let listeners = Listeners::bind(config, None).await?;
@@ -259,7 +263,9 @@ fn member_meta(
 /// Fails if the settings list a node that is not a member of the restored cluster. The two nodes would otherwise
 /// bootstrap separate clusters with the same keys.
 fn restored_with(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, String)>, ConfigError> {
-    let listed: BTreeMap<String, String> = config.others().into_iter().collect();
+    // etcd ignores the list after its first start, so it is often outdated.
+    let listed: BTreeMap<String, String> =
+        config.others().into_iter().filter(|_| !meta.continues_etcd).collect();
     if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
         return Err(ConfigError::OtherDirectory(format!(
             "--initial-cluster lists {name}, but the backup was restored for a cluster without that member: \
@@ -319,6 +325,7 @@ pub(crate) fn new_meta(name: &str) -> Meta {
         peer_url: None,
         reached_at: None,
         restored_from: None,
+        continues_etcd: false,
         cluster_token: None,
     }
 }

@@ -26,6 +26,18 @@ pub enum StartError {
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] LogError),
+    /// The data directory of an etcd member cannot be taken over.
+    #[error(
+        "cannot take over etcd's data in {path}: {why}. etcd's files are unchanged. Start etcd again, stop it cleanly \
+         once all members have caught up, and retry. Or run `etcdctl snapshot save`, and restore that file for \
+         every member with `etcdutl snapshot restore` (docs/guide/migrating-from-etcd.md)"
+    )]
+    Takeover {
+        /// The data directory.
+        path: PathBuf,
+        /// What is wrong or uncertain.
+        why: String,
+    },
     /// The only member of a cluster has lost entries.
     #[error(
         "the data is corrupt: {corruption}. This node has lost {entries}, and knows no other member that could have a \

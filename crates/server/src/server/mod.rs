@@ -12,6 +12,7 @@ mod ports;
 mod repair;
 pub(crate) mod routes;
 pub mod systemd;
+mod takeover;
 
 use std::net::SocketAddr;
 use std::num::NonZero;
@@ -344,6 +345,9 @@ fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
 
 /// Locks the data directory. If it is new or restored, bootstraps or joins the cluster.
 async fn members_directory(config: &ServerConfig, tls: &PortsTls) -> Result<Directory, StartError> {
+    if config.is_etcd {
+        takeover::take_over(config, tls).await?;
+    }
     let mut directory = open_directory(config)?;
     check_backup(&directory)?;
     let is_new = |meta: &Meta| matches!(meta.member_state, MemberState::Joining | MemberState::Restored);
@@ -356,7 +360,7 @@ async fn members_directory(config: &ServerConfig, tls: &PortsTls) -> Result<Dire
         return Err(error);
     }
     if config.is_etcd {
-        directory.block_etcd()?;
+        Directory::block_etcd(directory.path())?;
     }
     Ok(directory)
 }
@@ -474,7 +478,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         added_index: meta.added_index,
         name: meta.name.clone(),
         client_urls: config.advertise_client_urls.iter().map(HttpUrl::to_string).collect(),
-        is_restored: meta.restored_from.is_some(),
+        is_restored: meta.restored_from.is_some() && !meta.continues_etcd,
         listed_peers: address::listed_peers(config, meta),
         peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
         has_peer_tls: config.peer_tls.is_some(),

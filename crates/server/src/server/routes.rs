@@ -84,9 +84,17 @@ pub(crate) fn repair_peer_router(
 }
 
 /// The peer port's routes while the node is bootstrapping. They accept only small unary requests, and no streams.
-pub(crate) fn bootstrap_peer_router(service: JoiningNodeService) -> Routes {
+pub(crate) fn bootstrap_peer_router(
+    service: JoiningNodeService,
+    repair: Option<RepairServer<RepairService>>,
+) -> Routes {
     let raft = RaftServer::new(service).max_decoding_message_size(MAX_UNAUTHENTICATED_BYTES);
-    for_peers(tonic::service::Routes::new(raft))
+    for_peers(repair.into_iter().fold(tonic::service::Routes::new(raft), tonic::service::Routes::add_service))
+}
+
+/// The peer port of a node that takes over from etcd.
+pub(super) fn takeover_peer_router(repair: Option<RepairServer<RepairService>>) -> Routes {
+    for_peers(repair.map(tonic::service::Routes::new).unwrap_or_default())
 }
 
 /// The peer port: `raft` (the service `lograft.v1.Raft`), `repair`, health and reflection.

@@ -32,6 +32,7 @@ fn meta() -> Meta {
         peer_url: None,
         reached_at: None,
         restored_from: None,
+        continues_etcd: false,
         cluster_token: None,
     }
 }

@@ -39,6 +39,7 @@ impl Stopped {
             peer_url: None,
             reached_at: None,
             restored_from: None,
+            continues_etcd: false,
             cluster_token: None,
         };
         directory.initialize(meta.clone()).unwrap();

@@ -399,7 +399,7 @@ async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
         callers,
         ignored: Arc::default(),
     };
-    let port = PeerPort::open(bootstrap_peer_router(service)).await;
+    let port = PeerPort::open(bootstrap_peer_router(service, None)).await;
     let hello_from = |cluster_id, name: &str| {
         let peer_urls = vec![format!("https://{name}:2380")];
         let hello =

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -179,7 +180,8 @@ impl Fetcher {
             }
         }
         for (peer, client) in snapshots {
-            match self.download(peer, client, &range).await {
+            match download(&peer.name, client, self.request(peer, &range), self.files.dir().to_owned()).await
+            {
                 Ok(file) => {
                     self.state.lock().await.repair.use_snapshot(file);
                     return Ok(Round::Progress);
@@ -235,40 +237,44 @@ impl Fetcher {
         url: String,
         range: &RangeInclusive<LogIndex>,
     ) -> Result<(RepairClient<Channel>, Offer), Status> {
-        let channel = self.dialer.connect_once(&peer.name, &url, keep_alive(SILENCE)).await;
-        let channel = channel.map_err(|error| Status::unavailable(wording::root_cause(&error)))?;
-        let mut client = RepairClient::new(channel).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
+        let mut client = connect(&self.dialer, &peer.name, &url).await?;
         let offer = offer_from_wire(client.fetch(self.request(peer, range)).await?.into_inner());
         Ok((client, offer.map_err(|refusal| refused(&refusal))?))
     }
+}
 
-    /// Downloads a peer's snapshot into the data directory, and verifies it.
-    async fn download(
-        &self,
-        peer: &Member,
-        mut client: RepairClient<Channel>,
-        range: &RangeInclusive<LogIndex>,
-    ) -> Result<SnapshotFile<HostOs>, Status> {
-        let mut chunks = in_time(client.fetch_snapshot(self.request(peer, range))).await?.into_inner();
-        let ended = || failed("the snapshot is incomplete");
-        let mut chunk = in_time(chunks.message()).await?.ok_or_else(ended)?;
-        let info = chunk.snapshot.map(snapshot_from_wire).filter(|info| info.id.index >= *range.start());
-        let info = info.ok_or_else(|| failed("the snapshot does not cover the lost entry"))?;
-        let (files, cluster) = (self.files.clone(), self.meta.cluster_id);
-        let mut receiver =
-            blocking(move || SnapshotReceiver::begin(HostOs, files.dir(), info.id, info.size_bytes))
-                .await
-                .map_err(failed)?;
-        warn!(peer = peer.name, index = %info.id.index, bytes = info.size_bytes, "fetching a snapshot in place of lost entries");
-        loop {
-            let store =
-                move || receiver.chunk(receiver.next_offset(), &chunk.data, chunk.crc32c).map(|_| receiver);
-            receiver = blocking(store).await.map_err(failed)?;
-            if receiver.is_complete() {
-                return blocking(move || install(receiver, cluster)).await.map_err(failed);
-            }
-            chunk = in_time(chunks.message()).await?.ok_or_else(ended)?;
+pub(super) async fn connect(dialer: &Dialer, peer: &str, url: &str) -> Result<RepairClient<Channel>, Status> {
+    let channel = dialer.connect_once(peer, url, keep_alive(SILENCE)).await;
+    let channel = channel.map_err(|error| Status::unavailable(wording::root_cause(&error)))?;
+    Ok(RepairClient::new(channel).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES))
+}
+
+/// Downloads a peer's snapshot into `dir`, and verifies it.
+pub(super) async fn download(
+    peer: &str,
+    mut client: RepairClient<Channel>,
+    request: v1::FetchRequest,
+    dir: PathBuf,
+) -> Result<SnapshotFile<HostOs>, Status> {
+    let mut chunks = in_time(client.fetch_snapshot(request)).await?.into_inner();
+    let ended = || failed("the snapshot is incomplete");
+    let mut chunk = in_time(chunks.message()).await?.ok_or_else(ended)?;
+    let info =
+        chunk.snapshot.map(snapshot_from_wire).filter(|info| info.id.index.get() >= request.first_index);
+    let info = info.ok_or_else(|| failed("the snapshot does not cover the lost entry"))?;
+    let cluster = ClusterId::new(request.cluster_id);
+    let mut receiver = blocking(move || SnapshotReceiver::begin(HostOs, &dir, info.id, info.size_bytes))
+        .await
+        .map_err(failed)?;
+    warn!(peer, index = %info.id.index, bytes = info.size_bytes, "fetching a snapshot from another member");
+    loop {
+        let store =
+            move || receiver.chunk(receiver.next_offset(), &chunk.data, chunk.crc32c).map(|_| receiver);
+        receiver = blocking(store).await.map_err(failed)?;
+        if receiver.is_complete() {
+            return blocking(move || install(receiver, cluster)).await.map_err(failed);
         }
+        chunk = in_time(chunks.message()).await?.ok_or_else(ended)?;
     }
 }
 
@@ -286,7 +292,7 @@ fn install(
     }
 }
 
-async fn in_time<T>(message: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+pub(super) async fn in_time<T>(message: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     timeout(MESSAGE_TIMEOUT, message)
         .await
         .map_err(|_| failed(format!("no response within {MESSAGE_TIMEOUT:?}")))?

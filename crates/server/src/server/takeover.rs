@@ -1,0 +1,259 @@
+//! Turns the data directory of an etcd member into that of a Lograft member with the same name, id and URL.
+//!
+//! 1. Convert etcd's files into a snapshot in `takeover.tmp`.
+//! 2. [Agree](crate::peer::repair::takeover) with all members on one snapshot, and put it in `takeover.ready`.
+//! 3. Rename etcd's `snap` to `snap.etcd`. Before this step, etcd can still use the directory, and a crash restarts the
+//!    takeover. After it, the next start continues with the following step.
+//! 4. Move the snapshot and `meta.json` into place. The node then bootstraps as after a restore, but keeps the revision.
+//!
+//! etcd's files are only read. No takeover reads `snap.etcd`, so its outdated data never returns by accident.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use lograft_actor::tasks::blocking;
+use lograft_config::ServerConfig;
+use lograft_os::Os as _;
+use lograft_service::{Error, Reason, quote};
+use lograft_storage::{Directory, DirectoryError, ETCD_SNAP_DIR, HostOs, MemberState, Meta, snapshot};
+use lograft_types::{Member, NodeId, check_name, check_peer_urls};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::ports::{Listeners, Ports, PortsTls};
+use super::routes::{takeover_peer_router, unavailable_client_router};
+use super::{StartError, new_meta, systemd};
+use crate::backup::etcd::EtcdError;
+use crate::backup::etcd::member::{self, MemberData};
+use crate::backup::restore::{Backup, write_directory};
+use crate::peer::Dialer;
+use crate::peer::repair::takeover::{Round, Takeover};
+
+const KEPT_DIR: &str = "snap.etcd";
+const STAGING_DIR: &str = "takeover.tmp";
+const READY_DIR: &str = "takeover.ready";
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Progress is logged whenever this much more has been read or written.
+const PROGRESS_BYTES: u64 = 256 << 20;
+
+/// Takes over etcd's files, if the data directory has any. This can wait for other members indefinitely.
+pub(super) async fn take_over(config: &ServerConfig, tls: &PortsTls) -> Result<(), StartError> {
+    let dir = &config.data_dir;
+    let [snap, kept, ready] = [ETCD_SNAP_DIR, KEPT_DIR, READY_DIR].map(|name| dir.join(name));
+    let io_error = |source| DirectoryError::Io { action: "take over", path: dir.clone(), source };
+    if snap.is_dir() {
+        if Directory::has_data(dir) || kept.exists() {
+            return Err(refusal(config, "it also has files from an earlier takeover, which may be newer"));
+        }
+        // etcd locks the same file.
+        let database = Arc::new(
+            File::open(snap.join("db")).map_err(|error| refusal(config, format!("snap/db: {error}")))?,
+        );
+        database.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => DirectoryError::InUse { path: dir.clone() },
+            TryLockError::Error(source) => io_error(source),
+        })?;
+        let staging = Staging(dir.join(STAGING_DIR));
+        remove(&staging.0).and_then(|()| remove(&ready)).map_err(io_error)?;
+        let chosen = choose(config, tls, Arc::clone(&database), &staging.0).await?;
+        rename(&chosen, dir, READY_DIR).map_err(io_error)?;
+        drop(staging);
+        rename(&snap, dir, KEPT_DIR).map_err(io_error)?;
+        info!(kept = %kept.display(), "took over from etcd, which can no longer start with this directory");
+    }
+    if ready.is_dir() {
+        Directory::block_etcd(dir)?;
+        for name in Directory::data_files(&ready).map_err(io_error)? {
+            rename(&ready.join(&name), dir, &name).map_err(io_error)?;
+        }
+        remove(&ready).map_err(io_error)?;
+    }
+    Ok(())
+}
+
+/// A directory that is removed when a takeover ends in any way but a crash.
+struct Staging(PathBuf);
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        // The next takeover removes what is left.
+        let _ = remove(&self.0);
+    }
+}
+
+/// Returns a data directory in `staging` with the state on which the members have agreed.
+async fn choose(
+    config: &ServerConfig,
+    tls: &PortsTls,
+    database: Arc<File>,
+    staging: &Path,
+) -> Result<PathBuf, StartError> {
+    let (own_dir, copy_dir) = (staging.join("own"), staging.join("copy"));
+    let (state, (_serves, stopping)) =
+        (watch::Sender::new("taking over from etcd: converting its files".to_owned()), watch::channel(false));
+    let mut ports = serve(config, tls, &state, None, &stopping).await?;
+    let (settings, target) = (config.clone(), own_dir.clone());
+    let meta =
+        blocking(move || convert(&settings, &database, &target)).await.map_err(|why| refusal(config, why))?;
+    let own = Takeover::open(&own_dir, &meta, false)?;
+    ports.shutdown().await;
+    ports = serve(config, tls, &state, Some(&own), &stopping).await?;
+
+    let (dialer, mut asked) =
+        (Dialer::new(tls.peers.clone(), Some(meta.cluster_id)), own.candidate.membership.clone());
+    let chosen_dir = loop {
+        let (text, reasons) = match own.round(&dialer, &mut asked).await {
+            Round::Conflict(why) => return Err(refusal(config, why)),
+            Round::Chosen(chosen) if chosen.equals(&own.candidate) => break own_dir,
+            Round::Chosen(chosen) => {
+                let mut copy = Directory::open_for_restore(&copy_dir)?;
+                snapshot::remove_all(&HostOs, &copy_dir)?;
+                let Err(status) = own.download(&dialer, &chosen, &copy_dir).await else {
+                    let members = chosen.membership.members.into_iter().map(|member| Member {
+                        id: member.id,
+                        name: member.name,
+                        peer_urls: member.peer_urls,
+                    });
+                    copy.initialize(Meta {
+                        members: members.collect(),
+                        restored_from: Some(chosen.snapshot.id),
+                        ..meta
+                    })?;
+                    break copy_dir;
+                };
+                (
+                    "taking over from etcd: fetching the latest state from another member".to_owned(),
+                    status.message().to_owned(),
+                )
+            }
+            Round::Waiting(missing) => (waiting(missing.keys()), format!("{missing:?}")),
+        };
+        if state.send_replace(text.clone()) != text {
+            warn!(reasons, "{text}");
+            systemd::ready(&text);
+        }
+        sleep(PAUSE).await;
+    };
+    ports.shutdown().await;
+    Ok(chosen_dir)
+}
+
+fn waiting<'a>(missing: impl Iterator<Item = &'a String>) -> String {
+    let names = missing.map(String::as_str).collect::<Vec<_>>().join(" and ");
+    let names = if names.is_empty() { "the other members" } else { &names };
+    format!(
+        "taking over from etcd: waiting for {names}. Lograft cannot join a running etcd cluster: stop etcd on \
+         every member, and start Lograft there. Until then, etcd can still use this data directory"
+    )
+}
+
+/// Opens the ports. Clients get `state` as an error, and peers get `offer`.
+async fn serve(
+    config: &ServerConfig,
+    tls: &PortsTls,
+    state: &watch::Sender<String>,
+    offer: Option<&Arc<Takeover>>,
+    stopping: &watch::Receiver<bool>,
+) -> Result<JoinSet<()>, StartError> {
+    let state = state.subscribe();
+    let clients =
+        unavailable_client_router(move || Error::rejected(Reason::Bootstrapping, state.borrow().clone()));
+    let listeners = Listeners::bind(config, None).await?;
+    Ok(Ports::new(config, clients.clone(), clients, takeover_peer_router(offer.map(Takeover::server)))
+        .serve(listeners, tls, stopping))
+}
+
+/// Writes a data directory with this member's own state.
+fn convert(config: &ServerConfig, database: &File, target: &Path) -> Result<Meta, String> {
+    let wal_dir = config.etcd_wal_dir.clone().unwrap_or_else(|| config.data_dir.join("wal"));
+    let read = member::read(database, &wal_dir, &config.limits, &mut progress("reading etcd's database"));
+    let MemberData { identity, mut members, last, replayed, store, warnings } =
+        read.map_err(|error| match error {
+            EtcdError::Io(error) => error.to_string(),
+            EtcdError::Corrupt(why) => why,
+            EtcdError::TooLarge(what) => format!("it exceeds Lograft's limits: {what}"),
+        })?;
+    warnings.iter().for_each(|warning| warn!("{warning}"));
+    let (index, revision, keys) = (last.index.get(), store.revision().get(), store.len());
+    info!(index, revision, keys, replayed, "read etcd's database and log");
+    members.retain(|member| !config.force_new_cluster || member.id == identity.node.get());
+    let meta = Meta {
+        cluster_id: identity.cluster,
+        node_id: identity.node,
+        member_state: MemberState::Restored,
+        members: convert_members(config, identity.node, members)?,
+        continues_etcd: true,
+        ..new_meta(&config.name)
+    };
+    let written = write_directory(
+        target,
+        Backup::from_store(&store, last, None),
+        meta,
+        progress("writing the snapshot"),
+    );
+    written.map(|report| report.meta).map_err(|error| error.to_string())
+}
+
+fn convert_members(
+    config: &ServerConfig,
+    own: NodeId,
+    members: Vec<member::Member>,
+) -> Result<Vec<Member>, String> {
+    let (is_alone, mut listed) = (members.len() == 1, config.others());
+    listed.push((config.name.clone(), config.peer_url.to_string()));
+    if members.iter().all(|member| member.id != own.get()) {
+        return Err("its database does not list this member".to_owned());
+    }
+    let convert = |member::Member { id, mut name, peer_urls, is_learner }| {
+        let (id, mut urls) = (NodeId::new(id), peer_urls.unwrap_or_default());
+        // `etcdutl snapshot restore` without flags makes a member `default`, which etcd would rename.
+        if is_alone && name != config.name {
+            (name, urls) = (config.name.clone(), Vec::new());
+        }
+        if name.is_empty() {
+            let unstarted = || format!("the member {:x} has never started: start or remove it", id.get());
+            name = listed.iter().find(|(_, url)| urls.contains(url)).ok_or_else(unstarted)?.0.clone();
+        }
+        if id == own && name != config.name {
+            return Err(format!("it belongs to the member {}: pass that as --name", quote(name)));
+        }
+        check_name(&name)?;
+        if is_learner {
+            warn!(member = name, "a learner of etcd becomes a voter");
+        }
+        // etcd accepts URLs that cannot be dialed, such as 0.0.0.0. Those in the flags have been repaired.
+        let repaired = listed.iter().find(|(listed, _)| *listed == name).map(|(_, url)| vec![url.clone()]);
+        let peer_urls = check_peer_urls(&name, &urls).or_else(|why| repaired.ok_or(why))?;
+        Ok(Member { id, name, peer_urls })
+    };
+    members.into_iter().map(convert).collect()
+}
+
+fn progress(step: &'static str) -> impl FnMut(u64, u64) {
+    let mut logged = 0;
+    move |done_bytes, total_bytes| {
+        if done_bytes >= logged + PROGRESS_BYTES {
+            logged = done_bytes;
+            info!(done_bytes, total_bytes, "{step}");
+        }
+    }
+}
+
+fn refusal(config: &ServerConfig, why: impl Into<String>) -> StartError {
+    StartError::Takeover { path: config.data_dir.clone(), why: why.into() }
+}
+
+fn rename(from: &Path, dir: &Path, name: &str) -> io::Result<()> {
+    fs::rename(from, dir.join(name)).and_then(|()| HostOs.sync_dir(dir))
+}
+
+fn remove(dir: &Path) -> io::Result<()> {
+    if dir.exists() { fs::remove_dir_all(dir) } else { Ok(()) }
+}
