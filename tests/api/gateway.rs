@@ -15,7 +15,12 @@ pub(crate) fn path(call: &Call) -> Option<String> {
             format!("cluster/member/{}", call.to_lowercase())
         }
         "MoveLeader" => "maintenance/transfer-leadership".to_owned(),
-        "AuthStatus" => "auth/status".to_owned(),
+        "AuthStatus" | "AuthEnable" | "AuthDisable" => format!("auth/{}", method[4..].to_lowercase()),
+        "UserChangePassword" => "auth/user/changepw".to_owned(),
+        _ if let Some((noun @ ("User" | "Role"), verb)) = method.split_at_checked(4) => {
+            format!("auth/{noun}/{}", verb.trim_end_matches("Role").trim_end_matches("Permission"))
+                .to_lowercase()
+        }
         _ => format!("{service}/{}", method.strip_prefix("Lease").unwrap_or(method).to_lowercase()),
     })
 }

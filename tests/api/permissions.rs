@@ -82,7 +82,8 @@ impl Case {
     }
 
     fn is_public(&self) -> bool {
-        self.call.name == "Cluster/Health" || self.call.name.starts_with("etcd.Auth/")
+        ["Cluster/Health", "Auth/Login", "etcd.Auth/AuthStatus", "etcd.Auth/Authenticate"]
+            .contains(&self.call.name)
     }
 
     /// The callers who must be denied. For each need, one user has every other permission.
@@ -308,7 +309,8 @@ fn admin_cases() -> Vec<Case> {
     let auth = |request: &str| case("Auth/Change", request, &[OPERATE]);
     let members = |request| case("Cluster/MemberChange", request, &[OPERATE]);
     let role = "set_role{name:'r' operator:true observer:true backup:true lease:true
-        keys{prefix:'p' read:true write:true} quota{keys:1 bytes:1 leases:1 watches:1}}";
+        keys{prefix:'p' read:true write:true} keys{range{from:'a' to:'c'} read:true}
+        quota{keys:1 bytes:1 leases:1 watches:1}}";
     let (user, sha256) = ("set_user{name:'u' roles:'r'}", "0".repeat(64));
     let token = format!("add_token{{user:'u' sha256:'{sha256}' expires_in_s:3600}}");
     let add = "changes{add{name:'new' peer_urls:'http://127.0.0.1:1' no_auto_promote:true}}";
@@ -325,6 +327,7 @@ fn admin_cases() -> Vec<Case> {
         observer("Cluster/MemberList", "serializable:true"),
         case("Cluster/Backup", "stamped:true", &[BACKUP | OPERATE]),
         case("Cluster/Backup", "serializable:true", &[BACKUP | OPERATE]),
+        case("Cluster/Backup", "etcd_format:true", &[BACKUP | OPERATE]),
         case("Cluster/Snapshot", "", &[BACKUP | OPERATE]),
         case("Cluster/Verify", "since_time_ms:1", &[OPERATE]),
         case("Auth/Show", "", &[OPERATE]),
@@ -333,6 +336,11 @@ fn admin_cases() -> Vec<Case> {
         auth(role),
         auth(user),
         auth(&token),
+        auth("set_password{user:'u' password:'p'}"),
+        Case {
+            permitted: Code::Unauthenticated,
+            ..case("Auth/Login", "user:'u' password:'guess'", ANY_USER)
+        },
         auth(&format!("remove_token{{sha256:'{}'}}", &sha256[..12])).after(&[("Auth/Change", &token)]),
         auth("remove_user:'u'").after(&[("Auth/Change", user)]),
         auth("remove_role:'r'").after(&[("Auth/Change", role)]),

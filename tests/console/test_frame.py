@@ -122,6 +122,20 @@ def test_invalid_and_revoked_tokens(page, cluster):
         page.wait_for_text("#sign-in", "no longer valid")
 
 
+def test_password(page, cluster):
+    cluster.add_user("ops@example.com", "--operator", "--read-key", "one", "--read-range", "a", "c")
+    cluster.http("POST", "/v1/auth", {"set_password": {"user": "ops@example.com", "password": "open sesame"}})
+    with cluster.auth():
+        page.open("cluster")
+        page.type("#user", "ops@example.com")
+        page.type("#token", "wrong" + Keys.ENTER)
+        page.wait_for_text("#sign-in", "Wrong user name or password")
+        page.type("#token", "open sesame" + Keys.ENTER)
+        page.wait_for_text("#view", "Read the key one")
+        page.wait_for_text("#view", "Read from a to c")
+        assert "sesame" not in page.script("return JSON.stringify(sessionStorage)")
+
+
 def test_markup_is_text(page, cluster):
     lease = cluster.join_lock(f"markup/{HOSTILE}", HOSTILE)
     cluster.set(f"markup/{HOSTILE}".encode() + b"\xff", HOSTILE, lease=lease)

@@ -1,12 +1,14 @@
 //! The Auth service, and credentials.
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use lograft::client::token;
 use lograft::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use lograft::proto::etcd::{etcdserverpb as pb, v3lockpb};
+use lograft::proto::v1::{self, change_auth_request::Change};
 use lograft_harness::etcd::{Etcd, assert_fails, bytes, next};
 use lograft_harness::in_process::Cluster;
 use lograft_harness::until;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 const DENIED: &str = "etcdserver: permission denied";
 
@@ -47,7 +49,7 @@ async fn the_auth_status_has_an_empty_header_for_an_unauthenticated_caller() {
 }
 
 #[tokio::test]
-async fn a_password_is_a_token_of_that_user_and_failures_are_audited() {
+async fn a_token_of_the_user_works_as_the_password_and_failures_are_audited() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("audit.log");
     let cluster = Cluster::start(1, &[("audit-log", log.to_str().unwrap())]).await;
@@ -104,7 +106,6 @@ async fn tokens_are_accepted_in_every_form_and_refused_with_the_errors_of_etcd()
 
 #[tokio::test]
 async fn only_a_user_who_may_read_every_value_sees_a_hash_of_values() {
-    use lograft::proto::v1::{self, change_auth_request::Change};
     let cluster = Cluster::start(3, &[]).await;
     let mut observers = Vec::new();
     for (name, prefix) in [("all", ""), ("some", "app/")] {
@@ -186,4 +187,82 @@ async fn a_watch_without_a_valid_token_is_canceled_and_reveals_nothing() {
             assert_eq!(next::<pb::WatchResponse>(&mut responses).await.unwrap(), expected);
         }
     }
+}
+
+async fn set_password(cluster: &Cluster, user: &str, password: &str) {
+    cluster
+        .change_auth(Change::SetPassword(v1::Password { user: user.into(), password: password.into() }))
+        .await;
+}
+
+/// Starts a cluster with auth, in which `ann` has the password `first`. Returns her login.
+async fn logged_in(size: usize, flags: &[(&str, &str)]) -> (Cluster, String) {
+    let cluster = Cluster::start(size, flags).await;
+    cluster.add_user("ann", "ann/").await;
+    set_password(&cluster, "ann", "first").await;
+    cluster.enable_auth().await;
+    let token = authenticate(&cluster.etcd(0), "ann", "first").await.unwrap();
+    (cluster, token)
+}
+
+async fn watch(etcd: &Etcd) -> Streaming<pb::WatchResponse> {
+    let create =
+        RequestUnion::CreateRequest(pb::WatchCreateRequest { key: bytes("ann/k"), ..Default::default() });
+    let mut responses =
+        etcd.server_stream("Watch/Watch", pb::WatchRequest { request_union: Some(create) }).await.unwrap();
+    assert!(!next::<pb::WatchResponse>(&mut responses).await.unwrap().canceled);
+    responses
+}
+
+#[tokio::test]
+async fn a_login_is_valid_on_every_member_and_in_both_apis_until_the_password_changes() {
+    let (cluster, token) = logged_in(3, &[]).await;
+    let clients = [0, 1, 2].map(|node| cluster.etcd(node).with("authorization", &format!("Bearer {token}")));
+    for ann in &clients {
+        ann.put("ann/k", "v", 0).await.unwrap();
+        assert_eq!(ann.call::<v1::WhoAmIResponse>("lograft.v1.Auth/WhoAmI", ()).await.unwrap().user, "ann");
+    }
+    assert_eq!(authenticate(&clients[0], "ann", "first").await.unwrap(), token, "no second login is stored");
+    authenticate(&clients[0], "ann", "wrong").await.unwrap_err();
+    let mut events = watch(&clients[2]).await;
+    set_password(&cluster, "ann", "second").await;
+    for ann in &clients {
+        assert_fails(ann.put("ann/k", "v", 0).await, Code::Unauthenticated, "etcdserver: invalid auth token");
+        authenticate(ann, "ann", "first").await.unwrap_err();
+    }
+    assert!(!next(&mut events).await.is_ok_and(|response| !response.canceled));
+    let log = std::fs::read(&cluster.nodes[0].files("log")[0]).unwrap();
+    let has = |text| String::from_utf8_lossy(&log).contains(text);
+    assert_eq!([has("$2a$10$"), has("second"), has(&token)], [true, false, false]);
+}
+
+#[tokio::test]
+async fn a_login_expires_unless_it_is_used_but_its_streams_go_on() {
+    let (cluster, used) = logged_in(2, &[("auth-token-ttl", "5"), ("bcrypt-cost", "4")]).await;
+    let (etcd, used) = (cluster.etcd(1), cluster.etcd(1).with("token", &used));
+    let idle = authenticate(&etcd, "ann", "first").await.unwrap();
+    let mut events = watch(&etcd.with("token", &idle)).await;
+    // Presenting a token as the password checks it without extending it.
+    until("the idle login expires", async || {
+        used.list("ann/").await;
+        authenticate(&etcd, "ann", &idle).await.is_err()
+    })
+    .await;
+    assert_eq!(
+        etcd.with("token", &idle).put("ann/k", "v", 0).await.unwrap_err().code(),
+        Code::Unauthenticated
+    );
+    used.put("ann/k", "v", 0).await.unwrap();
+    assert_eq!(next(&mut events).await.unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn a_flood_of_logins_is_shed_while_other_requests_are_served() {
+    let (cluster, token) = logged_in(1, &[("request-timeout", "10m")]).await;
+    let connections: Vec<_> = (0..10).map(|_| Etcd::new(cluster.nodes[0].client_port)).collect();
+    let mut flood: FuturesUnordered<_> =
+        connections.iter().cycle().take(600).map(|etcd| authenticate(etcd, "ann", "wrong")).collect();
+    while flood.next().await.expect("some login is shed").unwrap_err().code() != Code::ResourceExhausted {}
+    cluster.etcd(0).with("token", &token).put("ann/k", "v", 0).await.unwrap();
+    assert_eq!(cluster.nodes[0].http("GET", "/readyz", "").await.0, 200);
 }

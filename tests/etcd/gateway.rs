@@ -91,8 +91,7 @@ async fn errors_have_etcds_status_code_and_text() {
         ("/v3/watch", "garbage", 400, "cannot be read"),
         ("/v3/kv/txn", &nested(1000), 400, "recursion limit"),
         ("/v3/kv/txn", &wide, 400, "split it into smaller requests"),
-        ("/v3/auth/role/add", "", 501, "`lograft role`"),
-        ("/v3/maintenance/snapshot", "", 501, "`lograft backup`"),
+        ("/v3/maintenance/downgrade", "", 501, "Downgrade"),
     ] {
         let (found, error) = post(node, path, body).await;
         assert!(found == status && error["message"].as_str().unwrap().contains(part), "{path}: {error}");

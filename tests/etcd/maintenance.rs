@@ -118,13 +118,5 @@ async fn routine_maintenance_succeeds_and_other_operations_name_the_lograft_comm
     assert_eq!(alarm(AlarmAction::Activate).await.unwrap_err().code(), Code::Unimplemented);
     assert_eq!(alarm(AlarmAction::Get).await.unwrap().alarms, []);
     assert_eq!(alarm(AlarmAction::Deactivate).await.unwrap().alarms, []);
-    for (method, command) in [
-        ("Auth/UserAdd", "`lograft user`"),
-        ("Auth/RoleAdd", "`lograft role`"),
-        ("Auth/AuthEnable", "`lograft auth`"),
-        ("Maintenance/Snapshot", "`lograft backup`"),
-    ] {
-        let status = etcd.call::<()>(method, ()).await.unwrap_err();
-        assert!(status.code() == Code::Unimplemented && status.message().contains(command), "{status}");
-    }
+    assert_eq!(etcd.call::<()>("Maintenance/Downgrade", ()).await.unwrap_err().code(), Code::Unimplemented);
 }

@@ -4,6 +4,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use lograft_harness::etcd::prefix;
+use lograft_harness::http::Request;
 use lograft_harness::process::{Cluster, Node};
 use lograft_harness::{TIMEOUT, pause, until};
 use serde_json::{Value, json};
@@ -19,6 +20,8 @@ struct Script {
     /// Ids and URLs that vary between runs, each with the text that stands for it.
     aliases: Vec<(String, String)>,
     lines: Vec<String>,
+    /// The token of the latest login.
+    token: Option<String>,
 }
 
 impl Script {
@@ -32,12 +35,20 @@ impl Script {
             ]
         });
         let aliases = ports.map(|(port, alias)| (format!("http://127.0.0.1:{port}"), alias)).collect();
-        let mut script = Self { cluster, start, aliases, lines: Vec::new() };
+        let mut script = Self { cluster, start, aliases, lines: Vec::new(), token: None };
         script.cluster.nodes[0].has_initial_cluster = false;
         start(&mut script.cluster.nodes[0]);
         until("the server is ready", async || script.cluster.etcd(0).range(prefix("a")).await.is_ok()).await;
+        script.auth().await;
         script.members().await;
         script.lines
+    }
+
+    async fn auth(&mut self) {
+        for line in include_str!("auth.txt").lines().filter(|line| !line.starts_with('#')) {
+            let (path, request) = line.split_once(' ').expect("a path and a request");
+            self.call(path, serde_json::from_str(request).expect("JSON")).await;
+        }
     }
 
     async fn members(&mut self) {
@@ -97,7 +108,13 @@ impl Script {
             self.aliases.iter().fold(request.to_string(), |text, (real, alias)| text.replace(alias, real));
         let begun = Instant::now();
         loop {
-            let (_, response) = self.cluster.nodes[0].http("POST", &format!("/v3/{path}"), &body).await;
+            let token = self
+                .token
+                .iter()
+                .filter(|_| path != "auth/authenticate")
+                .map(|token| format!("authorization: {token}"));
+            let post = Request::new("POST", &format!("/v3/{path}")).headers(token).body(body.clone());
+            let (_, response) = post.fetch(self.cluster.nodes[0].client_port).await;
             let response = self.normalize(serde_json::from_str(&response).expect("JSON"));
             if response.contains(wanted) {
                 return self.lines.extend([format!("{path} {request}"), format!("  -> {response}")]);
@@ -112,6 +129,9 @@ impl Script {
             .as_object_mut()
             .expect("an object")
             .retain(|name, _| !["header", "error"].contains(&name.as_str()));
+        if let Some(Value::String(token)) = response.get_mut("token") {
+            self.token = Some(std::mem::take(token));
+        }
         response.sort_all_objects();
         if let Some(Value::Array(members)) = response.get_mut("members") {
             for id in members.iter().filter_map(|member| member["ID"].as_str()) {

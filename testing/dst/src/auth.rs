@@ -6,6 +6,7 @@
 
 mod actions;
 mod forbidden;
+mod passwords;
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -356,6 +357,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         cluster.spawn(watch(user.client.clone(), Arc::clone(&seen)));
         cluster.spawn(use_permissions(user, Arc::clone(&seen), Chance::new(chance.seed(), 0)));
     }
+    let alone = nodes.iter().map(|node| cluster.options(&[*node])).collect();
+    cluster.spawn(passwords::rotate(operator.clone(), alone, cluster.verdict.clone()));
     cluster.disturb(FAULTS, chance)?;
     cluster.recover();
     locked(&seen).has_ended = true;

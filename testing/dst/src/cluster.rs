@@ -273,7 +273,7 @@ impl Cluster {
         let (name, address) = (format!("n{number}"), address(self.network, 0, number));
         let machine = self.simulation.add_machine(&name, address);
         self.simulation.network().add_node(dns_name(&name), address);
-        let (flags, peer_port) = (BTreeMap::new(), PEER_PORT);
+        let (flags, peer_port) = (BTreeMap::from([("bcrypt-cost", "4".to_owned())]), PEER_PORT);
         // A node that is added after an upgrade runs the new version.
         let feature_level = self.nodes.last().map_or(level::CURRENT, |node| node.feature_level);
         self.nodes.push(Node {

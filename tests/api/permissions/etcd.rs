@@ -15,7 +15,7 @@ const RANGE: &str = "key:'k/a' range_end:'k/z'";
 const UNBOUNDED: &str = r"key:'k/a' range_end:'\0'";
 
 pub(super) fn cases() -> Vec<Case> {
-    [lease_cases(), key_cases(), watch_cases(), election_cases(), admin_cases()]
+    [lease_cases(), key_cases(), watch_cases(), election_cases(), auth_cases(), admin_cases()]
         .into_iter()
         .flatten()
         .collect()
@@ -148,6 +148,38 @@ fn election_cases() -> Vec<Case> {
     ]
 }
 
+fn auth_cases() -> Vec<Case> {
+    let hash =
+        "hashedPassword:'JDJhJDA0JC4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4uLi4u'";
+    let operate = |(method, request): (&'static str, &str)| case(method, request, &[OPERATE]);
+    let (add_user, delete_user) =
+        (("etcd.Auth/UserAdd", "name:'e' options{no_password:true}"), ("etcd.Auth/UserDelete", "name:'e'"));
+    let (add_role, delete_role) = (("etcd.Auth/RoleAdd", "name:'e'"), ("etcd.Auth/RoleDelete", "role:'e'"));
+    let grant_role = ("etcd.Auth/UserGrantRole", "user:'e' role:'e'");
+    let grant = ("etcd.Auth/RoleGrantPermission", "name:'e' perm{permType:WRITE key:'a' range_end:'c'}");
+    vec![
+        operate(("etcd.Auth/AuthDisable", "")),
+        operate(("etcd.Auth/AuthEnable", "")),
+        operate(add_user).after(&[delete_user]),
+        operate((add_user.0, "name:'e' password:'p'")).after(&[delete_user]),
+        operate((add_user.0, &format!("name:'e' {hash}"))).after(&[delete_user]),
+        operate(("etcd.Auth/UserChangePassword", "name:'e' password:'p'")),
+        operate(("etcd.Auth/UserChangePassword", &format!("name:'e' {hash}"))),
+        operate(add_role).after(&[delete_role]),
+        operate(grant_role),
+        operate(grant),
+        operate((grant.0, "name:'e' perm{permType:READWRITE key:'a'}")),
+        operate(("etcd.Auth/UserGet", "name:'e'")),
+        operate(("etcd.Auth/RoleGet", "role:'e'")),
+        operate(("etcd.Auth/UserList", "")),
+        operate(("etcd.Auth/RoleList", "")),
+        operate(("etcd.Auth/RoleRevokePermission", "role:'e' key:'a' range_end:'c'")).after(&[grant]),
+        operate(("etcd.Auth/UserRevokeRole", "name:'e' role:'e'")).after(&[grant_role]),
+        operate(delete_role).after(&[add_role]),
+        operate(delete_user).after(&[add_user]),
+    ]
+}
+
 fn admin_cases() -> Vec<Case> {
     vec![
         case("etcd.Auth/AuthStatus", "", ANY_USER),
@@ -168,7 +200,8 @@ fn admin_cases() -> Vec<Case> {
             case("etcd.Cluster/MemberAdd", "peerURLs:'nowhere' isLearner:true", &[OPERATE]),
         ),
         case("etcd.Maintenance/Status", "", ANY_USER),
-        case("etcd.Maintenance/Defragment", "", ANY_USER),
+        case("etcd.Maintenance/Defragment", "", &[OPERATE]),
+        case("etcd.Maintenance/Snapshot", "", &[BACKUP | OPERATE]),
         case("etcd.Maintenance/Alarm", "", ANY_USER),
         case("etcd.Maintenance/Alarm", "action:DEACTIVATE memberID:1 alarm:NOSPACE", ANY_USER),
         failing(

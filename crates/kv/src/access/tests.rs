@@ -540,3 +540,26 @@ fn quota_checks_count_as_work() {
     assert!(bench.run_as("app", set("7/a")).is_change() && bench.store.work() < 300, "nothing is added");
     assert!(!bench.run_as("app", set("8/a")).is_change() && bench.store.work() >= 300);
 }
+
+#[test]
+fn logins_are_bounded_and_need_the_current_password_of_their_own_user() {
+    let mut bench = Bench::new();
+    let password =
+        |hash: &str| AccessChange::SetPassword { user: "app".to_owned(), password: Some(hash.to_owned()) };
+    bench.change(password("first"));
+    bench.change(AccessChange::Enable);
+    let password_id = bench.store.access().users["app"].password_id().unwrap();
+    let login = |user: &str, now_s: u64| {
+        let login = Login { user: user.to_owned(), expires_s: now_s + 1000 };
+        let change = Command::Access(AccessChange::Login { sha256: now_s.to_string(), login, now_s });
+        Command::Authenticated(UserRef::Password { user: "app".to_owned(), password_id }, Box::new(change))
+    };
+    (0..100).for_each(|now_s| assert_eq!(bench.run(&login("app", now_s)), Effect::Noted));
+    assert_eq!(bench.store.access().logins.values().map(|login| login.expires_s).min(), Some(1100 - 64));
+    bench.run(&login("app", 2000));
+    assert_eq!(bench.run(&login("root", 2001)), forbidden());
+    assert_eq!(bench.store.access().logins.len(), 1);
+    bench.change(password("second"));
+    assert_eq!(bench.run(&login("app", 2002)), Effect::Refused(Refusal::Unauthenticated));
+    assert!(bench.store.access().logins.is_empty());
+}

@@ -107,7 +107,7 @@ function describeKeys(keys) {
   const code = (key) => h("code.key", showKey(key));
   if (!keys.range) return keyOf(keys, "prefix") ? code(keyOf(keys, "prefix")) : "all keys";
   const [from, to] = [keyOf(keys.range, "from"), keyOf(keys.range, "to")];
-  if (to === `${from}\0`) return ["only ", code(from)];
+  if (to === `${from}\0`) return ["the key ", code(from)];
   return to ? ["from ", code(from), " to ", code(to)] : ["from ", code(from), " on"];
 }
 
