@@ -1,8 +1,9 @@
-"""Checks etcdctl, Kubernetes, Patroni, Prometheus and kubeadm on three nodes. Run it with scripts/etcd-programs.
+"""Checks etcdctl, Kubernetes, Patroni, Prometheus, kubeadm and a migration on three nodes. Run it with scripts/etcd-programs.
 
     etcd_programs.py LOGRAFT TOOLS_DIRECTORY PROGRAM...
 """
 
+import base64
 import contextlib
 import ctypes
 import http.client
@@ -16,13 +17,15 @@ import ssl
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-PROGRAM_LIMIT_S = 300
+PROGRAM_LIMIT_S = 600
 STEP_LIMIT_S = 120
 CLONE_NEWNET = 0x40000000
 
@@ -172,14 +175,14 @@ def check_etcdctl(sandbox, endpoints, tools):
 class ApiServer:
     TOKEN = "test-token"
 
-    def __init__(self, sandbox, endpoints, tools):
+    def __init__(self, sandbox, endpoints, tools, *tls):
         port = sandbox.port()
         self.url = f"https://127.0.0.1:{port}"
         (sandbox.directory / "tokens.csv").write_text(f"{self.TOKEN},tester,1,system:masters\n")
         run("openssl", "genrsa", "-out", sandbox.directory / "signing.pem", "2048")
         self.process = sandbox.start(
             "kube-apiserver", tools / "kubernetes/bin/kube-apiserver",
-            "--etcd-servers=" + ",".join(f"http://{endpoint}" for endpoint in endpoints),
+            "--etcd-servers=" + ",".join(f"{'https' if tls else 'http'}://{endpoint}" for endpoint in endpoints), *tls,
             "--bind-address=127.0.0.1", f"--secure-port={port}", "--cert-dir=certs", "--token-auth-file=tokens.csv",
             # Kubernetes refuses to publish a loopback address as the endpoint of its own service.
             "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
@@ -261,7 +264,7 @@ class PatroniMember:
         self.config.write_text(json.dumps({
             "scope": "test",
             "name": self.name,
-            "etcd3": {"hosts": endpoints},
+            "etcd3": {"hosts": endpoints, "username": "patroni", "password": "secret"},
             "restapi": {"listen": self.api, "connect_address": self.api},
             "bootstrap": {"dcs": {"loop_wait": 2}, "initdb": ["no-sync", {"auth": "trust"}, {"locale": "C"}]},
             "postgresql": {
@@ -293,6 +296,11 @@ class PatroniMember:
 
 
 def check_patroni(sandbox, endpoints, tools):
+    for words in (
+        "user add root:root", "user add patroni:secret", "role add patroni", "user grant-role patroni patroni",
+        "role grant-permission patroni readwrite /service/ --prefix", "user grant-role root root", "auth enable",
+    ):
+        run(tools / "etcd/usr/bin/etcdctl", "--endpoints", endpoints[0], *words.split())
     first = PatroniMember(sandbox, "first", endpoints, tools)
     first.wait_for_role("primary")
     first.sql("create table writers as select 'first' as name")
@@ -453,6 +461,123 @@ def grow_and_shrink(hosts, lograft, tools):
     expect("kubeadm removes a member", voters(), ["cp1", "cp2"])
 
 
+class MovingCluster:
+    """Three members with TLS and authentication, whose flags stay the same whichever server runs."""
+
+    def __init__(self, sandbox, tools):
+        self.sandbox, self.bin, self.pki = sandbox, tools / "etcd/usr/bin", sandbox.directory
+        self.peers = {name: f"https://127.0.0.1:{sandbox.port()}" for name in ("n1", "n2", "n3")}
+        self.endpoints = [f"127.0.0.1:{sandbox.port()}" for _ in self.peers]
+        signed = ["-CA", self.pki / "ca.crt", "-CAkey", self.pki / "ca.key", "-addext", "subjectAltName=IP:127.0.0.1"]
+        signed += ["-addext", "basicConstraints=CA:FALSE", "-addext", "extendedKeyUsage=serverAuth,clientAuth"]
+        for name, options in (("ca", []), ("member", signed), ("apiserver", signed)):
+            run(
+                "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-subj",
+                f"/CN={name}", "-keyout", self.pki / f"{name}.key", "-out", self.pki / f"{name}.crt", *options,
+            )
+
+    def identity(self, name):
+        members = ",".join(f"{other}={url}" for other, url in self.peers.items())
+        return [
+            f"--name={name}", f"--data-dir={self.sandbox.directory / name}", f"--initial-cluster={members}",
+            f"--initial-advertise-peer-urls={self.peers[name]}",
+        ]
+
+    def start(self, *server):
+        files = ("cert-file=member.crt", "key-file=member.key", "trusted-ca-file=ca.crt", "client-cert-auth")
+        self.nodes = [
+            self.sandbox.start(
+                name, *server, *self.identity(name), f"--listen-peer-urls={url}",
+                f"--listen-client-urls=https://{endpoint}", f"--advertise-client-urls=https://{endpoint}",
+                *(f"--{port}{file}" for port in ("", "peer-") for file in files),
+            )
+            for (name, url), endpoint in zip(self.peers.items(), self.endpoints)
+        ]
+
+    def stop(self, number):
+        for node in self.nodes:
+            node.send_signal(number)
+        for node in self.nodes:
+            node.wait(STEP_LIMIT_S)
+
+    def ctl(self, words, user="root:secret"):
+        tls = [f"--cacert={self.pki}/ca.crt", f"--cert={self.pki}/member.crt", f"--key={self.pki}/member.key"]
+        return run(self.bin / "etcdctl", f"--endpoints=https://{self.endpoints[0]}", *tls, f"--user={user}", *words.split())
+
+
+def check_migration(sandbox, lograft, tools):
+    """Moves Kubernetes from etcd to Lograft and back, twice, while its API server runs and takes writes."""
+    cluster, maps, acknowledged = MovingCluster(sandbox, tools), "/api/v1/namespaces/default/configmaps", {}
+    cluster.start(cluster.bin / "etcd")
+    lease = wait_for("etcd", lambda: cluster.ctl("lease grant 3600")).split()[1]
+    for words in (
+        f"put leased 1 --lease={lease}", "user add root:secret", "user add apiserver --no-password", "user add ann:ann",
+        "role add reader", "role grant-permission reader read leased", "user grant-role ann reader",
+        "user grant-role apiserver root", "user grant-role root root", "auth enable",
+    ):
+        cluster.ctl(words)
+    tls = ["--etcd-cafile=ca.crt", "--etcd-certfile=apiserver.crt", "--etcd-keyfile=apiserver.key"]
+    api, done = ApiServer(sandbox, cluster.endpoints, tools, *tls), threading.Event()
+    sandbox.callback(done.set)
+
+    def create():
+        response = api.call("POST", maps, {"metadata": {"generateName": "map-"}, "data": {"text": "x" * 1000}}, timeout="5s")
+        if response.status == 201:
+            metadata = json.load(response)["metadata"]
+            acknowledged[metadata["name"]] = metadata["resourceVersion"]
+        return response.status == 201
+
+    def load():
+        while not done.wait(0.02):
+            with contextlib.suppress(OSError):
+                create()
+
+    def settings():
+        listed = [cluster.ctl(words) for words in ("member list", "user list", "user get ann", "role get reader")]
+        return [*listed, cluster.ctl("get leased", "ann:ann"), cluster.ctl(f"lease timetolive --keys {lease}").split()[-1]]
+
+    def move(what, number, start):
+        count = len(acknowledged)
+        wait_for("more writes", lambda: len(acknowledged) > count + 100)
+        signalled = time.monotonic()
+        cluster.stop(number)
+        stopped = time.monotonic()
+        start()
+        wait_for("a write", lambda: cluster.ctl("put probe 1"))
+        served = time.monotonic()
+        wait_for("a write through Kubernetes", create)
+        print(
+            f"summary: {what}: {stopped - signalled:.1f} s to stop, then {served - stopped:.1f} s until a write, "
+            f"or {time.monotonic() - stopped:.1f} s through Kubernetes", flush=True,
+        )
+        wanted = dict(acknowledged)
+        stored = json.loads(cluster.ctl("get /registry/configmaps/default/ --prefix --keys-only -w json"))["kvs"]
+        stored = {base64.b64decode(kv["key"]).decode().split("/")[-1]: str(kv["mod_revision"]) for kv in stored}
+        expect(f"all {len(wanted)} objects keep their revisions", wanted.items() - stored.items(), set())
+        wait_for("the same members, users, roles and lease", lambda: settings() == before)
+
+    def back_to_etcd():
+        snapshot, directories = sandbox.directory / "back.db", [sandbox.directory / name for name in cluster.peers]
+        cluster.start(cluster.bin / "etcd")
+        expect("etcd refuses Lograft's directories", [node.wait(STEP_LIMIT_S) > 0 for node in cluster.nodes], [True] * 3)
+        run(lograft, "backup", "--format=etcd", snapshot, *(f"--data-dir={path}" for path in directories))
+        run(cluster.bin / "etcdutl", "snapshot", "status", snapshot)
+        for path in directories:
+            shutil.rmtree(path)
+            run(cluster.bin / "etcdutl", "snapshot", "restore", snapshot, *cluster.identity(path.name))
+        snapshot.unlink()
+        cluster.start(cluster.bin / "etcd")
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda _: wait_for("an object", create), range(10_000)))
+    before = settings()
+    for _ in range(4):
+        threading.Thread(target=load, daemon=True).start()
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        move(f"takeover after {number.name}", number, lambda: cluster.start(lograft, "etcd"))
+        move("back to etcd", signal.SIGTERM, back_to_etcd)
+
+
 def interrupt(number, _frame):
     sys.exit(f"timed out after {PROGRAM_LIMIT_S} s" if number == signal.SIGALRM else "interrupted")
 
@@ -465,6 +590,7 @@ def main(lograft, tools, *programs):
         "patroni": lambda sandbox: check_patroni(sandbox, Cluster(sandbox, lograft).endpoints, tools),
         "alerts": lambda sandbox: check_alerts(sandbox, Cluster(sandbox, lograft, "etcd"), tools),
         "kubeadm": lambda sandbox: check_kubeadm(sandbox, lograft, tools),
+        "migration": lambda sandbox: check_migration(sandbox, lograft, tools),
     }
     # These variables could direct the programs to a real cluster.
     for name in list(os.environ):

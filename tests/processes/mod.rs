@@ -36,5 +36,6 @@ mod stop;
 mod strace;
 mod supervisor;
 mod systemd;
+mod takeover;
 mod tls;
 mod top;

@@ -15,6 +15,7 @@ use crate::backup::restore::restore;
 use crate::backup::verify::verify;
 
 mod live_copy;
+mod migration;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/etcd-3.5.30");
 const PAGE: usize = 512;

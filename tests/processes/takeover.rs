@@ -1,0 +1,145 @@
+//! Nodes that start on the data directories of etcd. `tests/fixtures/etcd-3.5.30` describes them.
+
+use std::fs;
+use std::process::Command;
+
+use lograft_harness::etcd::{Etcd, bytes, next};
+use lograft_harness::process::{Cluster, Node, program, run};
+use lograft_harness::until;
+use lograft_proto::etcd::etcdserverpb as pb;
+use lograft_proto::etcd::etcdserverpb::watch_request::RequestUnion;
+
+const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
+
+fn unpack() -> Cluster {
+    let cluster = Cluster::new(3);
+    let mut tar = Command::new("tar");
+    tar.args(["xzf", "tests/fixtures/etcd-3.5.30/members.tar.gz", "-C"])
+        .arg(cluster.nodes[0].data_dir.parent().unwrap());
+    assert!(tar.status().unwrap().success());
+    cluster
+}
+
+fn files(node: &Node, snap: &str) -> [Vec<u8>; 2] {
+    [&format!("member/{snap}/db"), SEGMENT].map(|name| fs::read(node.data_dir.join(name)).unwrap())
+}
+
+async fn root(node: &Node) -> Etcd {
+    let etcd = Etcd::new(node.client_port);
+    let login = || {
+        etcd.call::<pb::AuthenticateResponse>(
+            "Auth/Authenticate",
+            pb::AuthenticateRequest { name: "root".into(), password: "root".into() },
+        )
+    };
+    until("root can log in", async || login().await.is_ok()).await;
+    etcd.with("token", &login().await.unwrap().token)
+}
+
+#[tokio::test]
+async fn the_members_wait_for_each_other_and_continue_the_most_advanced_log() {
+    let mut cluster = unpack();
+    let before: Vec<_> = cluster.nodes.iter().map(|node| files(node, "snap")).collect();
+    cluster.nodes[1..].iter_mut().for_each(Node::start_as_etcd);
+    cluster.nodes[2].eventually_logs("waiting for n1.").await;
+    let (status, text) = cluster.nodes[2].http("GET", "/v1/kv/first?serializable=true", "").await;
+    assert!(status == 503 && text.contains("stop etcd on every member"), "{text}");
+    cluster.nodes[2].kill();
+    assert!(files(&cluster.nodes[2], "snap") == before[2]);
+    [2, 0].into_iter().for_each(|node| cluster.nodes[node].start_as_etcd());
+
+    let lagging = root(&cluster.nodes[2]).await;
+    let last = lagging.list("last").await[0].mod_revision;
+    assert_eq!(lagging.revoke(7).await.unwrap().header.unwrap().revision, last + 1);
+    for (node, before) in cluster.nodes.iter_mut().zip(before) {
+        node.kill();
+        assert!(files(node, "snap.etcd") == before && node.data_dir.join("member/snap").is_file());
+        node.start_as_etcd();
+    }
+    let create = pb::WatchCreateRequest { key: bytes("last"), start_revision: 6, ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let (mut watch, mut seen) =
+        (root(&cluster.nodes[2]).await.server_stream("Watch/Watch", request).await.unwrap(), Vec::new());
+    while seen.len() < 2 {
+        seen.extend(
+            next::<pb::WatchResponse>(&mut watch)
+                .await
+                .unwrap()
+                .events
+                .into_iter()
+                .map(|event| event.kv.unwrap().mod_revision),
+        );
+    }
+    assert_eq!(seen, [last, last + 1]);
+}
+
+#[tokio::test]
+async fn a_corrupt_log_a_running_etcd_and_another_name_are_refused() {
+    let mut cluster = unpack();
+    let mut log = fs::read(cluster.nodes[0].data_dir.join(SEGMENT)).unwrap();
+    log[20_000..20_100].fill(7);
+    fs::write(cluster.nodes[0].data_dir.join(SEGMENT), log).unwrap();
+    let database = fs::File::open(cluster.nodes[1].data_dir.join("member/snap/db")).unwrap();
+    database.lock().unwrap();
+    cluster.nodes[2].add_flags(&[("name", "other")]);
+    for (node, reason) in cluster.nodes.iter_mut().zip(["invalid record", "in use", "pass that as --name"]) {
+        node.start_as_etcd();
+        assert!(!node.wait().success() && !node.logged(reason).is_empty(), "{}", node.log_tail());
+        assert_eq!(fs::read_dir(node.data_dir.join("member")).unwrap().count(), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_lone_survivor_is_taken_over_once_and_backed_up_for_etcd() {
+    let mut cluster = unpack();
+    let node = &mut cluster.nodes[0];
+    node.add_flags(&[("force-new-cluster", "true")]);
+    node.start_as_etcd();
+    let etcd = root(node).await;
+    etcd.put("new", &"v".repeat(100_000), 0).await.unwrap();
+    let (mut responses, mut blobs) =
+        (etcd.server_stream::<pb::SnapshotResponse>("Maintenance/Snapshot", ()).await.unwrap(), Vec::new());
+    while let Some(response) = responses.message().await.unwrap() {
+        blobs.push(response.blob);
+    }
+    assert_eq!((blobs[0].len(), blobs.last().unwrap().len()), (32 << 10, 32));
+    let mut backup = Command::new(program());
+    backup.args(["backup", "-", "--format=etcd", "--username=root", "--endpoints", &node.endpoint()]);
+    assert!(backup.env("LOGRAFT_PASSWORD", "root").output().unwrap().stdout == blobs.concat());
+    node.kill();
+    let dir = node.data_dir.to_str().unwrap();
+    for format in ["etcd", "lograft"] {
+        let file = format!("{dir}.{format}");
+        assert_eq!(run(&["backup", &file, "--format", format, "--data-dir", dir]).0, 0);
+        assert_eq!(run(&["verify", &file]).0, 0);
+    }
+    assert!(fs::read(format!("{dir}.etcd")).unwrap() == blobs.concat());
+
+    let paths = fs::read_dir(node.data_dir.join("member")).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.is_file()).for_each(|path| fs::remove_file(path).unwrap());
+    node.start_as_etcd();
+    assert!(!node.wait().success(), "etcd's outdated files are not read again");
+}
+
+#[tokio::test]
+#[ignore = "needs strace"]
+async fn a_crash_before_any_rename_is_safe() {
+    for count in 1..=7 {
+        let mut cluster = unpack();
+        cluster.nodes[..2].iter_mut().for_each(Node::start_as_etcd);
+        let (node, mut strace) = (&mut cluster.nodes[2], Command::new("strace"));
+        strace.args([
+            "-qf",
+            "-e",
+            "trace=/^rename",
+            "-e",
+            &format!("inject=/^rename:signal=KILL:when={count}"),
+        ]);
+        strace.args([program(), "etcd"]).args(node.etcd_arguments());
+        node.start_as(strace);
+        node.wait();
+        assert!(!node.logged("SIGKILL").is_empty(), "{}", node.log_tail());
+        node.start_as_etcd();
+        assert_eq!(root(node).await.list("last").await.len(), 1, "rename {count}");
+    }
+}
