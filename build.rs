@@ -27,7 +27,7 @@ const ETCD_PROTOS: [&str; 5] =
 const PACKAGE: &str = "lograft.v1.";
 
 /// The requests that are accepted as HTTP bodies. Only these and their nested messages get deserializers.
-const BODIES: [&str; 3] = ["TxnRequest", "ChangeAuthRequest", "MemberChangeRequest"];
+const BODIES: [&str; 4] = ["TxnRequest", "LoginRequest", "ChangeAuthRequest", "MemberChangeRequest"];
 
 /// The responses without a JSON form. All other responses and their nested messages get serializers.
 const WITHOUT_JSON: [&str; 2] = ["BackupChunk", "PipelineResponse"];
@@ -75,6 +75,7 @@ const REQUIRED: Fields = &[
     ("User", &["name"]),
     ("Token", &["sha256"]),
     ("Password", &["user", "password"]),
+    ("LoginRequest", &["user", "password"]),
 ];
 
 /// Fields that are rejected in a request, because they belong to the enclosing transaction or to a response.

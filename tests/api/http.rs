@@ -47,12 +47,13 @@ fn route(call: &Call) -> &'static str {
         "Cluster/MemberList" => "GET /v1/members",
         "Auth/Show" => "GET /v1/auth",
         "Auth/Change" => "POST /v1/auth",
+        "Auth/Login" => "POST /v1/login",
         name => panic!("{name} has no HTTP route"),
     })
 }
 
 pub(crate) fn has_json_body(call: &Call) -> bool {
-    matches!(call.name, "Kv/Txn" | "Cluster/MemberChange" | "Auth/Change")
+    matches!(call.name, "Kv/Txn" | "Cluster/MemberChange" | "Auth/Change" | "Auth/Login")
 }
 
 /// Encodes a request.

@@ -124,6 +124,7 @@ static ROUTES: &[Route] = &routes! {
     DELETE "/v1/leases/{*id}": Plain, Users, Empty, REVOKE => leases::revoke;
     GET "/v1/locks": Plain, Users, Empty, LOCKS => browse::locks;
     GET "/v1/whoami": Plain, Users, Empty, WHO_AM_I => cluster::who_am_i;
+    POST "/v1/login": Plain, Public, Document, LOGIN => cluster::login;
     GET "/v1/auth": Plain, Users, Empty, SHOW_AUTH => cluster::show_auth;
     POST "/v1/auth": Plain, Users, Document, CHANGE_AUTH => cluster::change_auth;
     GET "/v1/members": Plain, Users, Empty, MEMBERS => cluster::members;

@@ -25,6 +25,11 @@ pub(super) async fn samples(call: Call, _: Parts, query: Query, _: Bytes) -> Han
     Ok(respond::long(&call, call.clone().samples(v1::SamplesRequest { since_time_ms }).await?).await)
 }
 
+pub(super) async fn login(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
+    let login = body::document(&call, body, "a login", r#"{"user":"ann","password":"secret"}"#).await?;
+    Ok(respond::json(StatusCode::OK, &call.login(login).await?))
+}
+
 pub(super) async fn change_auth(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
     let example = r#"{"set_user":{"name":"ann","roles":["app"]}}"#;
     let change = body::document(&call, body, "a valid auth change", example).await?;
@@ -60,10 +65,9 @@ pub(super) async fn verify(call: Call, _: Parts, query: Query, _: Bytes) -> Hand
 /// Streams a backup. If it fails midway, the connection is aborted, so the body is shorter than its `Content-Length`.
 pub(super) async fn backup(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
     let serializable = query.flag("serializable")?;
-    let backup = call
-        .service()
-        .backup(&call.context, BackupOptions { serializable, stamped: true, encoder: None })
-        .await?;
+    let encoder = query.flag("etcd_format")?.then_some(crate::etcd::snapshot::encode as _);
+    let backup =
+        call.service().backup(&call.context, BackupOptions { serializable, stamped: true, encoder }).await?;
     let (cluster, index) = (backup.header.cluster.get(), backup.index.get());
     let disposition = format!("attachment; filename=\"lograft-{cluster:016x}-{index:016x}.db\"");
     let mut response = respond::stream("application/x-ndjson", Body::from_stream(backup.chunks));

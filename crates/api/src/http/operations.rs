@@ -186,6 +186,9 @@ pub(super) const LOCKS: Operation =
 pub(super) const WHO_AM_I: Operation =
     json("whoAmI", "Show the caller's user and permissions", "WhoAmIResponse");
 
+pub(super) const LOGIN: Operation =
+    json("login", "Exchange a password for a token", "LoginResponse").request("LoginRequest", &[]);
+
 pub(super) const SHOW_AUTH: Operation =
     json("getAuth", "List roles, users and token hashes", "ShowAuthResponse");
 
@@ -205,8 +208,8 @@ pub(super) const TRANSFER: Operation =
 
 pub(super) const SNAPSHOT: Operation = json("snapshot", "Take a snapshot on this node", "SnapshotResponse");
 
-pub(super) const BACKUP: Operation =
-    Operation::new("backup", "Stream a backup", Reply::Backup).request("BackupRequest", &["serializable"]);
+pub(super) const BACKUP: Operation = Operation::new("backup", "Stream a backup", Reply::Backup)
+    .request("BackupRequest", &["serializable", "etcd_format"]);
 
 pub(super) const CLUSTER: Operation = json("getCluster", "Show the status of all members", "Cluster");
 

@@ -174,7 +174,9 @@ function showSignIn(problem) {
         messages,
         notice(
           "error",
-          isInvalid ? "This token is not valid. Check it, or ask for a new one." : sentence(error.message),
+          isInvalid && !user.value
+            ? "This token is not valid. Check it, or ask for a new one."
+            : sentence(error.message),
         ),
       );
     });
@@ -194,11 +196,8 @@ function showSignIn(problem) {
   user.focus();
 }
 
-async function logIn(name, password) {
-  const login = await send("POST", "/v3/auth/authenticate", {}, JSON.stringify({ name, password })).catch((error) => {
-    throw error.message.includes("authentication failed") ? new Error("wrong user name or password") : error;
-  });
-  await signIn(login.token);
+async function logIn(user, password) {
+  await signIn((await send("POST", "/v1/login", {}, JSON.stringify({ user, password }))).token);
 }
 
 async function signIn(secret) {
