@@ -116,10 +116,26 @@ differences! {
         REPEATED_LOCK: "If several Lock or Campaign calls have the same name and lease, abandoning one neither \
             releases the lock nor fails the others. A waiter may move to the end of the queue.",
             "etcd deletes their shared key, although a retry of the abandoned call may depend on it.";
-        PASSWORDS: "A user's password is one of their Lograft tokens, and is accepted only over TLS or loopback.",
-            "Lograft stores no passwords, and a token sent in plain text can be stolen.";
-        USERS: "Users and roles are Lograft's, and are managed with `lograft user` and `lograft role`.",
-            "Both APIs share one set of permissions.";
+        PLAINTEXT: "`lograft serve` accepts passwords and tokens only over TLS or loopback, unless it has \
+            `--allow-plaintext-auth`. `lograft etcd` accepts them anywhere.",
+            "Anyone on the network could read them.";
+        LOGINS: "Logins of a user at one node may share a token. A user has at most 64 and a cluster 2,048; a \
+            new one replaces the least recently used. Beyond 256 waiting logins from one address, \
+            Authenticate fails with `too many requests`. Tokens are not JWTs.",
+            "Logins are replicated, and must exhaust neither memory nor processors.";
+        NO_PASSWORD: "A user without a password gets the error for a wrong one, and can be given one later. \
+            UserAdd uses `hashedPassword`, which must be a bcrypt hash.",
+            "A login must not reveal which users exist.";
+        AUTH_SIZE: "Users and roles may take 256 KiB, and a name 256 bytes. More users can be imported, but not \
+            added. `authRevision` is always 1.",
+            "Every change copies the auth state.";
+        STRICTER_PERMISSIONS: "With auth enabled, only Authenticate and AuthStatus need no user. Compact needs `root` or \
+            the permission to write all keys, LeaseGrant some write permission, and `/metrics` on the \
+            client port an observer. An open watch ends when its user loses the permission or the \
+            password.",
+            "etcd leaves some of these open to every client, and checks a watch only when it starts.";
+        WRITER_METADATA: "A user who may write a key may also compare and read its revisions, version and lease.",
+            "Conditional writes need them.";
         BOOTSTRAP: "A new cluster serves once all initial members have started, not a majority of them.",
             "A member that has lost its disk must not be taken for a new one.";
         NEW_VOTER: "A member that is added as a voter is listed as one, but votes only once it has \
