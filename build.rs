@@ -46,6 +46,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("LeaseInfo", &["owner", "name", "granted_s"]),
     ("StatusResponse", &["leader_id", "others", "write_blockers", "incidents"]),
     ("OtherMember", &["error"]),
+    ("Role", &["ranges"]),
     ("ShowAuthResponse", &["users_with_password"]),
     ("NodeSamples", &["error"]),
     ("TreeEntry", &["keys", "lease"]),

@@ -31,7 +31,7 @@ Examples:
   lograft token new saver saver.token --expires-in 30d     create a token that expires in 30 days
   lograft token revoke 3f2a91c4d07e                        revoke a token by its ID
 A client with a certificate needs no token: its common name is the user name. Passwords and tokens are
-accepted only over TLS or from the same machine.
+accepted only over TLS or from the same machine, unless the node allows plaintext.
 While auth is enabled, at least one user must have an operator role.";
 
 #[derive(Debug, Subcommand)]
@@ -100,31 +100,38 @@ pub struct KeyArgs {
 }
 
 impl KeyArgs {
-    fn permissions(&self) -> Vec<v1::KeyPermission> {
-        let range = |from: &String, to| v1::KeyPermission {
-            range: Some(v1::KeyBounds { from: from.clone(), to, ..Default::default() }),
+    fn prefixes(&self) -> Vec<v1::KeyPermission> {
+        merge(&self.read, &self.write, |prefix, read, write| v1::KeyPermission {
+            prefix,
+            read,
+            write,
             ..Default::default()
-        };
-        let listed = |prefixes: &[String], keys: &[String], bounds: &[String]| -> Vec<_> {
-            let prefixes = prefixes
-                .iter()
-                .map(|prefix| v1::KeyPermission { prefix: prefix.clone(), ..Default::default() });
-            let keys = keys.iter().map(|key| range(key, format!("{key}\0")));
-            prefixes
-                .chain(keys)
-                .chain(bounds.chunks_exact(2).map(|bounds| range(&bounds[0], bounds[1].clone())))
+        })
+    }
+
+    fn ranges(&self) -> Vec<v1::RangePermission> {
+        let listed = |keys: &[String], bounds: &[String]| -> Vec<_> {
+            keys.iter()
+                .map(|key| [key.clone(), format!("{key}\0")])
+                .chain(bounds.as_chunks().0.to_vec())
                 .collect()
         };
-        let reads = listed(&self.read, &self.read_key, &self.read_range);
-        let writes = listed(&self.write, &self.write_key, &self.write_range);
-        let all = reads.iter().chain(writes.iter().filter(|keys| !reads.contains(keys)));
-        all.map(|keys| v1::KeyPermission {
-            read: reads.contains(keys),
-            write: writes.contains(keys),
-            ..keys.clone()
+        let (reads, writes) =
+            (listed(&self.read_key, &self.read_range), listed(&self.write_key, &self.write_range));
+        merge(&reads, &writes, |[from, to], read, write| v1::RangePermission {
+            from,
+            to,
+            read,
+            write,
+            ..Default::default()
         })
-        .collect()
     }
+}
+
+/// Makes one permission for keys that may be both read and written.
+fn merge<K: Clone + PartialEq, P>(reads: &[K], writes: &[K], permission: fn(K, bool, bool) -> P) -> Vec<P> {
+    let all = reads.iter().chain(writes.iter().filter(|keys| !reads.contains(keys)));
+    all.map(|keys| permission(keys.clone(), reads.contains(keys), writes.contains(keys))).collect()
 }
 
 /// The quota of a role, shared by all of its users.
@@ -240,7 +247,7 @@ pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
 pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
     match subcommand {
         &RoleCommand::Set { ref name, ref keys, operator, observer, backup, lease, quota, ref client } => {
-            let keys = keys.permissions();
+            let (keys, ranges) = (keys.prefixes(), keys.ranges());
             let QuotaArgs { max_keys, max_bytes, max_leases, max_watches } = quota;
             let quota = v1::Resources {
                 keys: max_keys.unwrap_or(0),
@@ -250,7 +257,7 @@ pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
             };
             let quota = Some(quota).filter(|quota| *quota != v1::Resources::default());
             let name = name.clone();
-            let role = v1::Role { name, keys, operator, observer, backup, lease, quota, used: None };
+            let role = v1::Role { name, keys, ranges, operator, observer, backup, lease, quota, used: None };
             change(client, Change::SetRole(role))
         }
         RoleCommand::List(args) => output::print(&render::auth::roles(args.write_out, show(args)?)),
@@ -266,6 +273,8 @@ pub fn user(subcommand: &UserCommand) -> Result<(), Failure> {
             change(client, Change::SetUser(user))
         }
         UserCommand::Passwd { remove, user } => {
+            // Ask for the caller's own password first.
+            raw_client(&user.client)?;
             let password = if *remove { String::new() } else { super::login::new_password()? };
             change(&user.client, Change::SetPassword(v1::Password { user: user.name.clone(), password }))
         }

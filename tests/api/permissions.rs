@@ -309,7 +309,7 @@ fn admin_cases() -> Vec<Case> {
     let auth = |request: &str| case("Auth/Change", request, &[OPERATE]);
     let members = |request| case("Cluster/MemberChange", request, &[OPERATE]);
     let role = "set_role{name:'r' operator:true observer:true backup:true lease:true
-        keys{prefix:'p' read:true write:true} keys{range{from:'a' to:'c'} read:true}
+        keys{prefix:'p' read:true write:true} ranges{from:'a' to:'c' read:true write:true}
         quota{keys:1 bytes:1 leases:1 watches:1}}";
     let (user, sha256) = ("set_user{name:'u' roles:'r'}", "0".repeat(64));
     let token = format!("add_token{{user:'u' sha256:'{sha256}' expires_in_s:3600}}");

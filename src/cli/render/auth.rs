@@ -103,10 +103,16 @@ fn user_table(auth: &v1::ShowAuthResponse) -> String {
 
 fn role_table(auth: &v1::ShowAuthResponse) -> String {
     let rows = auth.roles.iter().map(|role| {
-        let granted = |has: fn(&v1::KeyPermission) -> bool| {
-            role.keys.iter().filter(|permission| has(permission)).map(keys).collect::<Vec<_>>().join(", ")
-        };
-        let (read, write) = (granted(|permission| permission.read), granted(|permission| permission.write));
+        let prefixes = role.keys.iter().map(|keys| (prefix(keys), [keys.read, keys.write]));
+        let all: Vec<_> =
+            prefixes.chain(role.ranges.iter().map(|keys| (range(keys), [keys.read, keys.write]))).collect();
+        let [read, write] = [0, 1].map(|column| {
+            all.iter()
+                .filter(|(_, allows)| allows[column])
+                .map(|(keys, _)| &**keys)
+                .collect::<Vec<_>>()
+                .join(", ")
+        });
         let switches = [
             (role.operator, "operator"),
             (role.observer, "observer"),
@@ -119,13 +125,15 @@ fn role_table(auth: &v1::ShowAuthResponse) -> String {
     table(&["ROLE", "READ", "WRITE", "PRIVILEGES", "QUOTA USAGE"], rows)
 }
 
-fn keys(permission: &v1::KeyPermission) -> String {
-    match permission.range.as_ref().map(|range| (range.raw_from(), range.raw_to())) {
-        None if permission.raw_prefix().is_empty() => "all keys".to_owned(),
-        None => cell(permission.raw_prefix()),
-        Some((from, [])) => format!("from {} on", cell(from)),
-        Some((from, [key @ .., 0])) if key == from => format!("only {}", cell(key)),
-        Some((from, to)) => format!("from {} to {}", cell(from), cell(to)),
+fn prefix(keys: &v1::KeyPermission) -> String {
+    if keys.raw_prefix().is_empty() { "all keys".to_owned() } else { cell(keys.raw_prefix()) }
+}
+
+fn range(keys: &v1::RangePermission) -> String {
+    match (keys.raw_from(), keys.raw_to()) {
+        (from, []) => format!("from {} on", cell(from)),
+        (from, [key @ .., 0]) if key == from => format!("the key {}", cell(key)),
+        (from, to) => format!("from {} to {}", cell(from), cell(to)),
     }
 }
 

@@ -71,8 +71,22 @@ async fn access_change(call: &Call, request: v1::ChangeAuthRequest) -> Result<Ac
     Ok(match request.change {
         Some(Change::Enabled(true)) => AccessChange::Enable,
         Some(Change::Enabled(false)) => AccessChange::Disable,
-        Some(Change::SetRole(v1::Role { name, keys, operator, observer, backup, lease, quota, used: _ })) => {
-            let keys = keys.into_iter().map(parse_permission).collect::<Result<_, _>>()?;
+        Some(Change::SetRole(v1::Role {
+            name,
+            keys,
+            ranges,
+            operator,
+            observer,
+            backup,
+            lease,
+            quota,
+            used: _,
+        })) => {
+            let keys = keys
+                .into_iter()
+                .map(parse_prefix)
+                .chain(ranges.into_iter().map(parse_range))
+                .collect::<Result<_, _>>()?;
             let v1::Resources { keys: max_keys, bytes, leases, watches } = quota.unwrap_or_default();
             let quota = Resources { keys: max_keys, bytes, leases, watches };
             AccessChange::SetRole { name, role: Role { keys, operator, observer, backup, lease, quota } }
@@ -102,37 +116,41 @@ async fn access_change(call: &Call, request: v1::ChangeAuthRequest) -> Result<Ac
     })
 }
 
-fn parse_permission(permission: v1::KeyPermission) -> Result<KeyPermission, Error> {
-    let v1::KeyPermission { prefix, prefix_bytes, read, write, range } = permission;
-    let prefix = either("prefix", (prefix, prefix_bytes))?;
-    let Some(v1::KeyBounds { from, from_bytes, to, to_bytes }) = range else {
-        return Ok(KeyPermission::for_prefix(prefix, read, write));
-    };
-    if !prefix.is_empty() {
-        return Err(Error::invalid("a permission has either a prefix or a range"));
-    }
+fn parse_prefix(
+    v1::KeyPermission { prefix, prefix_bytes, read, write }: v1::KeyPermission,
+) -> Result<KeyPermission, Error> {
+    Ok(KeyPermission::for_prefix(either("prefix", (prefix, prefix_bytes))?, read, write))
+}
+
+fn parse_range(permission: v1::RangePermission) -> Result<KeyPermission, Error> {
+    let v1::RangePermission { from, from_bytes, to, to_bytes, read, write } = permission;
     let end = Some(either("to", (to, to_bytes))?).filter(|end| !end.is_empty());
     Ok(KeyPermission { range: KeyRange { start: either("from", (from, from_bytes))?, end }, read, write })
 }
 
-fn permission(&KeyPermission { ref range, read, write }: &KeyPermission) -> v1::KeyPermission {
-    let (from, from_bytes) = text_or_bytes(&range.start);
-    if range.is_prefix() {
-        return v1::KeyPermission { prefix: from, prefix_bytes: from_bytes, read, write, range: None };
+fn permissions(all: &[KeyPermission]) -> (Vec<v1::KeyPermission>, Vec<v1::RangePermission>) {
+    let (mut prefixes, mut ranges) = (Vec::new(), Vec::new());
+    for &KeyPermission { ref range, read, write } in all {
+        let (from, from_bytes) = text_or_bytes(&range.start);
+        if range.is_prefix() {
+            prefixes.push(v1::KeyPermission { prefix: from, prefix_bytes: from_bytes, read, write });
+        } else {
+            let (to, to_bytes) = text_or_bytes(&range.end.clone().unwrap_or_default());
+            ranges.push(v1::RangePermission { from, from_bytes, to, to_bytes, read, write });
+        }
     }
-    let (to, to_bytes) = text_or_bytes(&range.end.clone().unwrap_or_default());
-    let range = Some(v1::KeyBounds { from, from_bytes, to, to_bytes });
-    v1::KeyPermission { read, write, range, ..Default::default() }
+    (prefixes, ranges)
 }
 
 fn role(name: &str, role: &Role, used: Option<Resources>) -> v1::Role {
     let resources =
         |Resources { keys, bytes, leases, watches }| v1::Resources { keys, bytes, leases, watches };
     let &Role { ref keys, operator, observer, backup, lease, quota } = role;
-    let (keys, quota) = (keys.iter().map(permission).collect(), (!quota.is_zero()).then(|| resources(quota)));
+    let ((keys, ranges), quota) = (permissions(keys), (!quota.is_zero()).then(|| resources(quota)));
     v1::Role {
         name: name.to_owned(),
         keys,
+        ranges,
         operator,
         observer,
         backup,

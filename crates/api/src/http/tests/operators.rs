@@ -25,7 +25,7 @@ async fn a_backup_is_streamed_with_its_length_and_file_name() {
     );
     edge.get("/v1/backup?from=1")
         .await
-        .assert_invalid("unknown parameter \"from\"; supported parameters: serializable");
+        .assert_invalid("unknown parameter \"from\"; supported parameters: serializable, etcd_format");
 }
 
 #[tokio::test]

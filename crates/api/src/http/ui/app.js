@@ -131,7 +131,7 @@ function signOut() {
 
 /** The prefixes with a permission, without those that another one includes. */
 function prefixes(me, permission) {
-  const granted = me.permissions.keys.filter((keys) => keys[permission] && !keys.range);
+  const granted = me.permissions.keys.filter((keys) => keys[permission]);
   const all = [...new Set(granted.map((keys) => keyOf(keys, "prefix")))];
   return all.filter((prefix) => !all.some((other) => other !== prefix && prefix.startsWith(other))).sort();
 }

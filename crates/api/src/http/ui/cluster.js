@@ -105,14 +105,14 @@ async function quotaTable(signal) {
 
 function describeKeys(keys) {
   const code = (key) => h("code.key", showKey(key));
-  if (!keys.range) return keyOf(keys, "prefix") ? code(keyOf(keys, "prefix")) : "all keys";
-  const [from, to] = [keyOf(keys.range, "from"), keyOf(keys.range, "to")];
+  if ("prefix" in keys || "prefix64" in keys) return keyOf(keys, "prefix") ? code(keyOf(keys, "prefix")) : "all keys";
+  const [from, to] = [keyOf(keys, "from"), keyOf(keys, "to")];
   if (to === `${from}\0`) return ["the key ", code(from)];
   return to ? ["from ", code(from), " to ", code(to)] : ["from ", code(from), " on"];
 }
 
 function permissionList(role) {
-  const keys = role.keys.map((keys) => {
+  const keys = [...role.keys, ...(role.ranges ?? [])].map((keys) => {
     const verb = keys.read && keys.write ? "Read and write" : keys.read ? "Read" : "Write";
     return h("div", `${verb} `, describeKeys(keys));
   });
