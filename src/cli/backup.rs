@@ -105,6 +105,10 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         run(download, "interrupted: no backup was made")?
     } else {
         let state = read_stopped(&args.data_dir)?;
+        let has_password = state.store.access().operators().any(|(_, user)| user.password.is_some());
+        if etcd_format && state.store.access().enabled && !has_password {
+            print_stderr("warning: no operator has a password, so only a certificate can administer etcd");
+        }
         let (encoded, mut offset) = (state.backup(etcd_format).map_err(BackupError::Invalid)?, 0);
         for chunk in encoded.chunks {
             let chunk = chunk.map_err(BackupError::Invalid)?;
@@ -137,11 +141,9 @@ fn read_stopped(dirs: &[PathBuf]) -> Result<Recovery, Failure> {
         let dir = state.source().display();
         return Err(failed(format!("{dir} is corrupt: use another member, or run `lograft recover` first")));
     }
-    if !state.absent.is_empty() {
+    if state.absent.len() >= dirs.len() {
         let absent = state.absent.join(", ");
-        print_stderr(&format!(
-            "warning: {absent} may have later writes, unless this node was the last to stop"
-        ));
+        print_stderr(&format!("warning: {absent} may have later writes, unless they stopped earlier"));
     }
     Ok(state)
 }

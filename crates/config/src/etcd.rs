@@ -11,13 +11,14 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::time::Duration;
 
 use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR, MemberState};
 use lograft_types::LARGEST_VALUE_BYTES;
 
 use crate::cluster::ADVERTISE_PEER;
 use crate::layers::SettingValue;
-use crate::{ConfigError, HttpUrl, Layers, Origin, ServerConfig};
+use crate::{ConfigError, HttpUrl, Layers, Origin, ServerConfig, parse_duration};
 use input::Input;
 use table::Flag;
 pub use table::{Effect, Row, TABLE};
@@ -118,6 +119,7 @@ impl Translator {
         for (name, default) in DEFAULTS {
             self.default(name, default);
         }
+        self.auth_token()?;
         self.default("allow-plaintext-auth", "true");
         if self.layers.is_on("debug")? {
             self.set("log-level", "debug");
@@ -156,6 +158,27 @@ impl Translator {
             tls.policy.names_users = self.layers.is_on("client-cert-auth")?;
         }
         Ok(config)
+    }
+
+    /// Clients cannot tell a JWT that the server has signed from a login's token, which is valid on every member too.
+    fn auth_token(&mut self) -> Result<(), ConfigError> {
+        let text = self.layers.text("auth-token").to_owned();
+        let option =
+            |name| text.strip_prefix("jwt,")?.split(',').find_map(|option| option.strip_prefix(name));
+        if ["", "simple"].contains(&text.as_str()) {
+            return Ok(());
+        }
+        if !option("priv-key=").is_some_and(|key| Path::new(key).is_file()) {
+            let why =
+                "tokens that others sign are not supported: use `simple`, or `jwt` with a priv-key file";
+            return Err(self.layers.invalid("auth-token", why));
+        }
+        let ttl = parse_duration(option("ttl=").unwrap_or("5m"), Duration::ZERO..=Duration::MAX)
+            .map_err(|why| self.layers.invalid("auth-token", why))?;
+        self.set("auth-token-ttl", &ttl.as_secs().max(1).to_string());
+        self.warnings
+            .push("--auth-token: tokens are not JWTs, and their ttl counts from their last use".to_owned());
+        Ok(())
     }
 
     /// Returns the URLs to advertise, which bypass validation: etcd advertises whatever it is given.

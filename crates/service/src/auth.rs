@@ -304,7 +304,7 @@ fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<()
             let advice = match operators.is_empty() {
                 true => "first give a user an operator role".to_owned(),
                 false => format!(
-                    "authenticate with the token or certificate of an operator: {}",
+                    "give an operator a password, or authenticate with the token or certificate of an operator: {}",
                     operators.join(", ")
                 ),
             };

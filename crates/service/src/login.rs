@@ -80,11 +80,13 @@ fn key(token: &str) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes())
 }
 
-/// Returns `bytes` as text if they are a bcrypt hash.
-pub fn parse_password_hash(bytes: &[u8]) -> Option<String> {
+/// Returns `bytes` as text if they are a bcrypt hash up to `max_cost`.
+pub fn parse_password_hash(bytes: &[u8], max_cost: u32) -> Option<String> {
     str::from_utf8(bytes)
         .ok()
-        .filter(|text| text.is_ascii() && text.parse::<HashParts>().is_ok())
+        .filter(|text| {
+            text.is_ascii() && text.parse::<HashParts>().is_ok_and(|hash| hash.get_cost() <= max_cost)
+        })
         .map(str::to_owned)
 }
 

@@ -203,7 +203,7 @@ fn admin_cases() -> Vec<Case> {
         case("etcd.Maintenance/Defragment", "", &[OPERATE]),
         case("etcd.Maintenance/Snapshot", "", &[BACKUP | OPERATE]),
         case("etcd.Maintenance/Alarm", "", ANY_USER),
-        case("etcd.Maintenance/Alarm", "action:DEACTIVATE memberID:1 alarm:NOSPACE", ANY_USER),
+        case("etcd.Maintenance/Alarm", "action:DEACTIVATE memberID:1 alarm:NOSPACE", &[OPERATE]),
         failing(
             Code::Unimplemented,
             case("etcd.Maintenance/Alarm", "action:ACTIVATE alarm:CORRUPT", ANY_USER),

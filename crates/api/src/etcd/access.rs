@@ -1,5 +1,7 @@
 //! Converts users, roles and permissions between etcd's form and Lograft's.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -26,9 +28,9 @@ pub fn parse_permission(Permission { perm_type, key, range_end }: Permission) ->
     KeyPermission { range: key_range(start, range_end), read: allows(Type::Read), write: allows(Type::Write) }
 }
 
-/// Decodes the field `hashedPassword` of a request; `None` if it has no bcrypt hash.
-pub fn parse_hashed_password(base64: &str) -> Option<String> {
-    parse_password_hash(&STANDARD.decode(base64).ok()?)
+/// Decodes the field `hashedPassword` of a request; `None` if it has no bcrypt hash up to `max_cost`.
+pub fn parse_hashed_password(base64: &str, max_cost: u32) -> Option<String> {
+    parse_password_hash(&STANDARD.decode(base64).ok()?, max_cost)
 }
 
 /// Returns a role's permissions by key, without the one that etcd implies for `root`.
@@ -57,14 +59,11 @@ fn permission(keys: &KeyPermission) -> Option<Permission> {
 /// Returns the users and roles for a snapshot, by name.
 ///
 /// etcd knows only one privilege, the role `root`, so each operator gets that role: they could grant it to themselves
-/// anyway. A role that has this name without being an operator's is renamed.
+/// anyway. A role or user that has this name without that privilege is renamed.
 pub(super) fn export(access: &Access) -> (Vec<authpb::User>, Vec<authpb::Role>) {
     let (mut users, mut roles) = (access.users.clone(), access.roles.clone());
     if let Some(limited) = access.roles.get(ROOT).filter(|role| !role.operator) {
-        let mut name = ROOT.to_owned();
-        while roles.contains_key(&name) {
-            name += "-limited";
-        }
+        let name = unused_name(&roles);
         for user in users.values_mut() {
             if user.roles.remove(ROOT) {
                 user.roles.insert(name.clone());
@@ -76,13 +75,20 @@ pub(super) fn export(access: &Access) -> (Vec<authpb::User>, Vec<authpb::Role>) 
     for (_, user) in users.iter_mut().filter(|(name, _)| access.is_operator(name)) {
         user.roles.insert(ROOT.to_owned());
     }
+    if access.enabled
+        && !access.is_operator(ROOT)
+        && let Some(limited) = users.remove(ROOT)
+    {
+        users.insert(unused_name(&access.users), limited);
+    }
     // etcd revokes expired leases as this user.
     if access.enabled && !users.contains_key(ROOT) {
         users.entry(ROOT.to_owned()).or_default().roles.insert(ROOT.to_owned());
     }
     let users = users.into_iter().map(|(name, user)| authpb::User {
         name: name.into(),
-        options: Some(authpb::UserAddOptions { no_password: user.password.is_none() }),
+        // An empty hash matches no password. With `no_password`, etcd would never let the user have one.
+        options: Some(authpb::UserAddOptions { no_password: false }),
         password: user.password.unwrap_or_default().into(),
         roles: user.roles.into_iter().collect(),
     });
@@ -90,4 +96,12 @@ pub(super) fn export(access: &Access) -> (Vec<authpb::User>, Vec<authpb::Role>) 
         .into_iter()
         .map(|(name, role)| authpb::Role { key_permission: permissions(&name, &role), name: name.into() });
     (users.collect(), roles.collect())
+}
+
+fn unused_name<T>(taken: &BTreeMap<String, T>) -> String {
+    let mut name = ROOT.to_owned();
+    while taken.contains_key(&name) {
+        name += "-limited";
+    }
+    name
 }

@@ -236,6 +236,7 @@ async fn password_hash(call: &Call, password: String, hashed: &str) -> Result<St
     if hashed.is_empty() {
         return Ok(call.service().hash_password(&call.context, password).await?);
     }
-    access::parse_hashed_password(hashed)
-        .ok_or(Failure::invalid("hashedPassword is not a bcrypt hash in base64"))
+    // Anyone can make a node check this hash, so that must not take much more than a second.
+    access::parse_hashed_password(hashed, call.limits().bcrypt_cost.max(14))
+        .ok_or(Failure::invalid("hashedPassword is not a bcrypt hash in base64, or costs too much"))
 }

@@ -48,7 +48,9 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
         .map_err(|_| Failure::invalid("the alarm request has an unknown alarm type"))?;
     let is_listed = match AlarmAction::try_from(request.action) {
         Ok(AlarmAction::Get) => true,
-        Ok(AlarmAction::Deactivate) => false,
+        Ok(AlarmAction::Deactivate) => {
+            call.service().require_operator(&call.context).await.map(|()| false)?
+        }
         Ok(AlarmAction::Activate) => {
             let text =
                 "Lograft does not offer activating an alarm: a node reports NOSPACE while its disk is full";

@@ -94,6 +94,7 @@ pub static TABLE: &[Row] = &[
     ),
     row(Mapped, "client-cert-auth?", "the common name of a client's certificate authenticates a user"),
     row(Mapped, "data-dir", "the files are in its subdirectory `member`"),
+    row(Mapped, "auth-token", "of `jwt`, only `ttl` applies; tokens that others have signed are refused"),
     row(Mapped, "wal-dir", "a takeover reads etcd's log there; Lograft's is in the data directory"),
     row(Mapped, "config-file", "a YAML file that replaces all flags and variables"),
     row(Mapped, "initial-advertise-peer-urls", "a member has one peer URL: the first in sorted order"),
@@ -208,10 +209,5 @@ pub static TABLE: &[Row] = &[
         Unsupported(""),
         "peer-client-cert-file peer-client-key-file",
         "use one peer certificate with both serverAuth and clientAuth",
-    ),
-    row(
-        Unsupported("simple"),
-        "auth-token",
-        "remove it, because tokens are valid on every member without a signing key",
     ),
 ];

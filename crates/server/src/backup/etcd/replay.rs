@@ -339,7 +339,7 @@ impl State {
         let is_protected = |name: &str| access.enabled && name == ROOT;
         let hash = |is_allowed: bool, password: &str, hashed: &str| match password {
             _ if !is_allowed => Ok(None),
-            "" => Ok(access::parse_hashed_password(hashed)),
+            "" => Ok(access::parse_hashed_password(hashed, u32::MAX)),
             _ => Err(uncertain("its password is not hashed")),
         };
         Ok(match request {

@@ -138,7 +138,7 @@ impl State {
         let has_none = stored.options.is_some_and(|options| options.no_password);
         self.without_password.extend(has_none.then(|| name.clone()));
         let roles = stored.roles.into_iter().filter(|role| self.data.access.role(role).is_some()).collect();
-        let password = parse_password_hash(&stored.password).filter(|_| !has_none);
+        let password = parse_password_hash(&stored.password, u32::MAX).filter(|_| !has_none);
         self.data.access.users.insert(name, User { roles, password, ..User::default() });
         Ok(())
     }
