@@ -13,6 +13,7 @@ pub(crate) mod fuzzing;
 mod limits;
 pub(crate) mod member;
 mod replay;
+mod roster;
 mod state;
 mod wal;
 

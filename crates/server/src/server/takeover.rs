@@ -8,6 +8,7 @@
 //!
 //! etcd's files are only read. No takeover reads `snap.etcd`, so its outdated data never returns by accident.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -173,7 +174,13 @@ async fn serve(
 /// Writes a data directory with this member's own state.
 fn convert(config: &ServerConfig, database: &File, target: &Path) -> Result<Meta, String> {
     let wal_dir = config.etcd_wal_dir.clone().unwrap_or_else(|| config.data_dir.join("wal"));
-    let read = member::read(database, &wal_dir, &config.limits, &mut progress("reading etcd's database"));
+    let read = member::read(
+        database,
+        &config.data_dir.join(ETCD_SNAP_DIR),
+        &wal_dir,
+        &config.limits,
+        &mut progress("reading etcd's database"),
+    );
     let MemberData { identity, mut members, last, replayed, store, warnings } =
         read.map_err(|error| match error {
             EtcdError::Io(error) => error.to_string(),
@@ -209,7 +216,7 @@ fn convert_members(
     let (is_alone, mut listed) = (members.len() == 1, config.others());
     listed.push((config.name.clone(), config.peer_url.to_string()));
     if members.iter().all(|member| member.id != own.get()) {
-        return Err("its database does not list this member".to_owned());
+        return Err("this member was removed from the cluster".to_owned());
     }
     let convert = |member::Member { id, mut name, peer_urls, is_learner }| {
         let (id, mut urls) = (NodeId::new(id), peer_urls.unwrap_or_default());
@@ -233,7 +240,12 @@ fn convert_members(
         let peer_urls = check_peer_urls(&name, &urls).or_else(|why| repaired.ok_or(why))?;
         Ok(Member { id, name, peer_urls })
     };
-    members.into_iter().map(convert).collect()
+    let members = members.into_iter().map(convert).collect::<Result<Vec<_>, String>>()?;
+    let mut names = BTreeSet::new();
+    match members.iter().find(|member| !names.insert(&member.name)) {
+        Some(Member { name, .. }) => Err(format!("two members are named {name}: rename one in etcd")),
+        None => Ok(members),
+    }
 }
 
 fn progress(step: &'static str) -> impl FnMut(u64, u64) {

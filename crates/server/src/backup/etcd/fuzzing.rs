@@ -7,6 +7,7 @@ use lograft_node::Limits;
 use prost::Message;
 
 use super::bolt::{Database, Input, MIN_PAGE_BYTES, seal_meta_page};
+use super::roster::Roster;
 use super::wal::{Record, Wal};
 use super::{EtcdError, State, convert, member, read};
 
@@ -50,7 +51,7 @@ pub fn etcd_snapshot(bytes: &[u8]) -> &'static str {
 }
 
 /// A segment of etcd's log, replayed on an empty database. It is read twice: as it is, and regardless of its checksums,
-/// so that mutations reach the requests.
+/// so that mutations reach the requests. It is also tried as a `.snap` file.
 pub fn etcd_log(bytes: &[u8]) -> &'static str {
     let is_intact = Wal::after(0).read(bytes, true).is_ok();
     let (mut wal, mut rest) = (Wal::after(0), bytes);
@@ -62,7 +63,12 @@ pub fn etcd_log(bytes: &[u8]) -> &'static str {
         }
         rest = frames.get(length.next_multiple_of(8)..).unwrap_or_default();
     }
-    let Ok(member) = member::replay(State::new(HISTORY_BYTES), wal, &Limits::default()) else {
+    let Ok(member) = member::replay(
+        State::new(HISTORY_BYTES),
+        Roster::decode(bytes, 0).unwrap_or_default(),
+        wal,
+        &Limits::default(),
+    ) else {
         return "refused";
     };
     assert_loads(&member.store);

@@ -13,13 +13,14 @@ use lograft_proto::etcd::etcdserverpb::AlarmType;
 use lograft_types::{ClusterId, EntryId, Identity, LogIndex, MAX_COUNTER, NodeId, Term};
 
 use super::bolt::Database;
+use super::roster::Roster;
 pub(crate) use super::state::Member;
 use super::state::State;
 use super::wal::Wal;
 use super::{EtcdError, convert, corrupt};
 
 /// etcd begins a new segment after 64 MB.
-const MAX_SEGMENT_BYTES: u64 = 1 << 30;
+const MAX_FILE_BYTES: u64 = 1 << 30;
 
 /// What an etcd member has stored.
 #[derive(Debug)]
@@ -37,33 +38,46 @@ pub(crate) struct MemberData {
 /// Reads a member's files. `progress` receives the bytes read of the database, and their approximate total.
 pub(crate) fn read(
     database: &File,
+    snap_dir: &Path,
     wal_dir: &Path,
     limits: &Limits,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<MemberData, EtcdError> {
-    let segments = segments(wal_dir)?;
+    let segments = numbered_files(wal_dir, ".wal")?;
     let mut state = State::read(&mut Database::open(database, progress)?, MIN_RECENT_HISTORY_BYTES as usize)?;
-    let first = segments.iter().rposition(|(_, index)| *index <= state.index).unwrap_or(0);
+    let roster = match numbered_files(snap_dir, ".snap")?.iter().rfind(|(_, index)| *index <= state.index) {
+        Some((path, index)) => Roster::decode(&read_file(path)?, *index)?,
+        None => Roster::default(),
+    };
+    let first = segments.iter().rposition(|(_, index)| *index <= roster.index);
+    let first =
+        first.ok_or_else(|| corrupt(format!("the start of the log is not in {}", wal_dir.display())))?;
     let mut wal = Wal::after(state.index);
     for (number, (path, _)) in segments.iter().enumerate().skip(first) {
-        let file = fs::metadata(path)?;
-        if !file.is_file() || file.len() > MAX_SEGMENT_BYTES {
-            return Err(corrupt(format!("{} is not a segment of the log", path.display())));
-        }
-        wal.read(&fs::read(path)?, number + 1 == segments.len())?;
+        wal.read(&read_file(path)?, number + 1 == segments.len())?;
         // etcd records no times. With whole minutes, members that stopped together usually get the same state.
-        let written_ms = (file.mtime().max(0).cast_unsigned() / 60).saturating_mul(60_000);
+        let written_ms = (fs::metadata(path)?.mtime().max(0).cast_unsigned() / 60).saturating_mul(60_000);
         state.data.time_ms = written_ms.min(lograft_os::clock::unix_time_ms());
     }
-    replay(state, wal, limits)
+    replay(state, roster, wal, limits)
 }
 
-pub(super) fn replay(mut state: State, mut wal: Wal, limits: &Limits) -> Result<MemberData, EtcdError> {
-    let applied_term = if state.term > 0 { state.term } else { wal.applied_term };
+pub(super) fn replay(
+    mut state: State,
+    roster: Roster,
+    mut wal: Wal,
+    limits: &Limits,
+) -> Result<MemberData, EtcdError> {
+    // Prefer the log's committed entry: etcd 3.4 leaves the term of a restored snapshot in the database.
+    let applied_term = if state.term > 0 && (wal.applied_term == 0 || state.index > wal.hard_state.commit) {
+        state.term
+    } else {
+        wal.applied_term
+    };
     // A snapshot from the leader has replaced these entries.
     wal.tail.retain(|entry| entry.term >= applied_term);
     let (term, index) = wal.tail.last().map_or((applied_term, state.index), |last| (last.term, last.index));
-    if wal.commit > index || index != state.index + wal.tail.len() as u64 {
+    if wal.hard_state.commit > index || index != state.index + wal.tail.len() as u64 {
         return Err(corrupt("neither the database nor the log has the last committed entries"));
     }
     if [wal.metadata.cluster, wal.metadata.node, term, index].contains(&0)
@@ -78,24 +92,32 @@ pub(super) fn replay(mut state: State, mut wal: Wal, limits: &Limits) -> Result<
     let identity =
         Identity { cluster: ClusterId::new(wal.metadata.cluster), node: NodeId::new(wal.metadata.node) };
     let (members, last) =
-        (state.members.values().cloned().collect(), EntryId::new(Term::new(term), LogIndex::new(index)));
+        (roster.after(&wal.member_changes, &state)?, EntryId::new(Term::new(term), LogIndex::new(index)));
     let (store, warnings) = convert(state, last.index, limits)?;
     Ok(MemberData { identity, members, last, replayed: wal.tail.len(), store, warnings })
 }
 
-/// Returns the segments in order, each with the index at which it begins.
-fn segments(dir: &Path) -> Result<Vec<(PathBuf, u64)>, EtcdError> {
+fn read_file(path: &Path) -> Result<Vec<u8>, EtcdError> {
+    let file = fs::metadata(path)?;
+    if !file.is_file() || file.len() > MAX_FILE_BYTES {
+        return Err(corrupt(format!("{} is too large, or not a file", path.display())));
+    }
+    Ok(fs::read(path)?)
+}
+
+/// Returns the segments or snapshots in order, each with the log index in its name.
+fn numbered_files(dir: &Path, suffix: &str) -> Result<Vec<(PathBuf, u64)>, EtcdError> {
     let index = |path: &Path| {
-        let (_, index) = path.file_name()?.to_str()?.strip_suffix(".wal")?.split_once('-')?;
+        let (_, index) = path.file_name()?.to_str()?.strip_suffix(suffix)?.split_once('-')?;
         u64::from_str_radix(index, 16).ok()
     };
-    let missing =
-        |why: &dyn std::fmt::Display| corrupt(format!("the log in {} cannot be read: {why}", dir.display()));
-    let mut segments = Vec::new();
-    for entry in fs::read_dir(dir).map_err(|error| missing(&error))? {
+    let mut files = Vec::new();
+    for entry in
+        fs::read_dir(dir).map_err(|error| corrupt(format!("cannot read {}: {error}", dir.display())))?
+    {
         let path = entry?.path();
-        segments.extend(index(&path).map(|index| (path, index)));
+        files.extend(index(&path).map(|index| (path, index)));
     }
-    segments.sort();
-    if segments.is_empty() { Err(missing(&"it has no segments")) } else { Ok(segments) }
+    files.sort();
+    Ok(files)
 }

@@ -15,8 +15,8 @@ use lograft_proto::etcd::{authpb, etcdserverpb as pb};
 use lograft_types::{LeaseId, MAX_COUNTER, Revision};
 use prost::{Message, Oneof};
 
-use super::state::{MAX_TTL_S, Member, State, decode};
-use super::wal::Entry;
+use super::state::{MAX_TTL_S, State, decode};
+use super::wal::{Entry, MEMBER_CHANGE};
 use super::{EtcdError, corrupt};
 
 /// The TTL to which etcd raises a shorter one, with its default timing.
@@ -92,16 +92,6 @@ struct RequestV2 {
     method: Option<Vec<u8>>,
 }
 
-#[derive(Message)]
-struct MemberChange {
-    #[prost(int32, tag = "2")]
-    kind: i32,
-    #[prost(uint64, tag = "3")]
-    id: u64,
-    #[prost(bytes = "vec", tag = "4")]
-    member: Vec<u8>,
-}
-
 fn uncertain(why: &str) -> EtcdError {
     corrupt(format!("the outcome of a request in the log is uncertain, because {why}"))
 }
@@ -116,31 +106,9 @@ impl State {
                 write.map_or(Ok(()), |write| self.write(&sender, write))?;
                 auth.filter(|_| self.is_admin(&sender)).map_or(Ok(()), |auth| self.change_auth(auth))
             }
-            1 => self.change_members(&decode("a member change", &entry.data)?),
+            MEMBER_CHANGE => Ok(()),
             _ => Err(uncertain("its type is unknown")),
         }
-    }
-
-    fn change_members(
-        &mut self,
-        &MemberChange { kind, id, ref member }: &MemberChange,
-    ) -> Result<(), EtcdError> {
-        const REMOVE: i32 = 1;
-        const UPDATE: i32 = 2;
-        if kind == REMOVE {
-            self.members.remove(&id);
-            return Ok(());
-        }
-        let member = Member::decode(member)?;
-        match self.members.get_mut(&id) {
-            Some(known) if kind == UPDATE => known.peer_urls = member.peer_urls,
-            // A promotion has no URLs.
-            None if kind != UPDATE && member.peer_urls.is_some() => {
-                drop(self.members.insert(id, Member { id, ..member }))
-            }
-            Some(_) | None => {}
-        }
-        Ok(())
     }
 
     fn write(&mut self, sender: &Sender, write: Write) -> Result<(), EtcdError> {
@@ -345,6 +313,8 @@ impl State {
         Ok(match request {
             Auth::Enable(_) => access.is_operator(ROOT).then_some(AccessChange::Enable),
             Auth::Disable(_) => Some(AccessChange::Disable),
+            Auth::UserAdd(request) if access.users.contains_key(&request.name) => None,
+            Auth::UserChangePassword(request) if !access.users.contains_key(&request.name) => None,
             Auth::UserAdd(pb::AuthUserAddRequest { name, password, options, hashed_password }) => {
                 let password = hash(!options.unwrap_or_default().no_password, &password, &hashed_password)?;
                 (!name.is_empty()).then_some(AccessChange::AddUser { name, password })

@@ -14,12 +14,15 @@ use super::{EtcdError, corrupt};
 const LENGTH_BYTES: usize = 8;
 const SECTOR_BYTES: usize = 512;
 
-pub(super) const METADATA: i64 = 1;
-pub(super) const ENTRY: i64 = 2;
+const METADATA: i64 = 1;
+const ENTRY: i64 = 2;
 const HARD_STATE: i64 = 3;
 /// Begins a segment, with the checksum of the previous ones.
 const CHECKSUM: i64 = 4;
 const SNAPSHOT: i64 = 5;
+
+/// The type of an entry that is no request.
+pub(super) const MEMBER_CHANGE: i32 = 1;
 
 #[derive(Message)]
 pub(super) struct Record {
@@ -39,9 +42,8 @@ pub(super) struct Metadata {
     pub(super) cluster: u64,
 }
 
-#[derive(Message)]
+#[derive(Clone, Message)]
 pub(super) struct Entry {
-    /// 0 for a request, 1 for a change of the members.
     #[prost(int32, tag = "1")]
     pub(super) kind: i32,
     #[prost(uint64, tag = "2")]
@@ -53,9 +55,9 @@ pub(super) struct Entry {
 }
 
 #[derive(Message)]
-struct HardState {
+pub(super) struct HardState {
     #[prost(uint64, tag = "3")]
-    commit: u64,
+    pub(super) commit: u64,
 }
 
 #[derive(Message)]
@@ -76,7 +78,9 @@ pub(super) struct Wal {
     pub(super) applied_term: u64,
     /// The entries after it, without gaps.
     pub(super) tail: Vec<Entry>,
-    pub(super) commit: u64,
+    /// All changes of the members, applied or not.
+    pub(super) member_changes: Vec<Entry>,
+    pub(super) hard_state: HardState,
     crc: Option<u32>,
 }
 
@@ -121,7 +125,7 @@ impl Wal {
         match *kind {
             METADATA => self.metadata = decode("the log's metadata", data)?,
             ENTRY => self.append(decode("a log entry", data)?)?,
-            HARD_STATE => self.commit = decode::<HardState>("the log's state", data)?.commit,
+            HARD_STATE => self.hard_state = decode("the log's state", data)?,
             SNAPSHOT => {
                 let Snapshot { index, term } = decode("a snapshot in the log", data)?;
                 if index == self.applied {
@@ -140,6 +144,8 @@ impl Wal {
         if entry.index > next.min(MAX_COUNTER) {
             return Err(corrupt(format!("neither the database nor the log has entry {next}")));
         }
+        while self.member_changes.pop_if(|change| change.index >= entry.index).is_some() {}
+        self.member_changes.extend((entry.kind == MEMBER_CHANGE).then(|| entry.clone()));
         self.tail.truncate(entry.index.saturating_sub(self.applied + 1) as usize);
         if entry.index == self.applied {
             self.applied_term = entry.term;

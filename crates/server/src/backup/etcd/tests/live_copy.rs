@@ -31,7 +31,7 @@ impl LiveFile {
 
     /// Replaces all buckets. Returns the offset of the new meta page.
     fn commit(&mut self, contents: &[(&str, Record)]) -> usize {
-        let buckets = ["alarm", "auth", "key", "lease", "members", "meta"].map(|name| {
+        let buckets = ["alarm", "auth", "authUsers", "key", "lease", "members", "meta"].map(|name| {
             let records =
                 contents.iter().filter(|(bucket, _)| *bucket == name).map(|(_, record)| record.clone());
             let page = self.append(&leaf(&records.collect::<Vec<_>>()));
@@ -121,7 +121,9 @@ fn auth_that_was_disabled_again_is_not_reported() {
     for is_enabled in [false, true] {
         let flag = ("auth", ("authEnabled".into(), vec![is_enabled.into()]));
         let revision = ("auth", ("authRevision".into(), 4_u64.to_be_bytes().into()));
-        assert_eq!(copy_of(&[flag, revision]).1.auth_enabled, is_enabled);
+        let root = lograft_proto::etcd::authpb::User { roles: vec!["root".into()], ..Default::default() };
+        let root = ("authUsers", ("root".into(), root.encode_to_vec()));
+        assert_eq!(copy_of(&[flag, revision, root]).1.auth_enabled, is_enabled);
     }
 }
 

@@ -27,7 +27,7 @@ fn state(database: &Vec<u8>) -> State {
 fn replayed(state: State, log: &[u8]) -> Result<member::MemberData, EtcdError> {
     let mut wal = Wal::after(state.index);
     wal.read(log, true)?;
-    member::replay(state, wal, &Limits::default())
+    member::replay(state, roster::Roster::default(), wal, &Limits::default())
 }
 
 fn exported(store: &Store) -> Vec<u8> {
