@@ -46,6 +46,10 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
             server = starting => Some(server),
             }
         });
+        if is_etcd && let Some(Err(error @ StartError::Removed { .. })) = &server {
+            warn!("{error}");
+            return Ok(());
+        }
         let Some(server) = server.transpose().map_err(start_failure)? else { return Ok(()) };
         let addresses: Vec<_> = server.client_addresses().iter().map(ToString::to_string).collect();
         systemd::ready(&format!("listening for clients at {}", addresses.join(", ")));

@@ -134,6 +134,8 @@ differences! {
             client port an observer. An open watch ends when its user loses the permission or the \
             password.",
             "etcd leaves some of these open to every client, and checks a watch only when it starts.";
+        SNAPSHOT: "A snapshot has no history. A node serves two at a time, and refuses more as `too many requests`.",
+            "It is encoded from memory, which competes with other requests.";
         WRITER_METADATA: "A user who may write a key may also compare and read its revisions, version and lease.",
             "Conditional writes need them.";
         BOOTSTRAP: "A new cluster serves once all initial members have started, not a majority of them.",

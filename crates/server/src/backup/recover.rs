@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
+use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_kv::Store;
 use lograft_node::{Repair, RepairError};
 use lograft_os::Os as _;
@@ -151,6 +152,11 @@ impl Recovery {
     /// # Panics
     /// Panics if `dirs` is empty.
     pub fn plan(dirs: &[PathBuf]) -> Result<Self, RecoverError> {
+        if let [dir] = dirs
+            && let Some(recovery) = Self::after_takeover(dir)?
+        {
+            return Ok(recovery);
+        }
         let mut others = dirs.iter().rev().map(|dir| Survivor::open(dir)).collect::<Result<Vec<_>, _>>()?;
         others.sort_by_key(|survivor| {
             (survivor.repair.last().term, survivor.repair.last().index, !survivor.has_diverged)
@@ -181,6 +187,27 @@ impl Recovery {
             lost: last.index.next()..=newest.index,
             has_diverged: chosen.has_diverged,
         })
+    }
+
+    /// Plans the recovery of a member that has taken over from etcd, but still waits for the others to do the same.
+    fn after_takeover(dir: &Path) -> Result<Option<Self>, RecoverError> {
+        let directory = Directory::open_for_inspection(dir)?;
+        let Some(old) = directory.meta().filter(|meta| meta.continues_etcd && !meta.has_log) else {
+            return Ok(None);
+        };
+        let state = SnapshotFiles::new(dir, old.cluster_id).open(&old.members).map_err(RepairError::from)?;
+        let last = state.files.first().ok_or_else(|| RecoverError::NoState(dir.to_owned()))?.last;
+        let others = old.members.iter().filter(|member| member.id != old.node_id);
+        Ok(Some(Self {
+            absent: others.map(|member| member.name.clone()).collect(),
+            meta: only_member(old, &old.members),
+            store: state.store,
+            last,
+            unconfirmed: last.index.next()..=last.index,
+            lost: last.index.next()..=last.index,
+            has_diverged: false,
+            directory,
+        }))
     }
 
     /// Encodes the state as a backup of the old cluster, in etcd's format or in Lograft's.

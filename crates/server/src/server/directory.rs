@@ -200,7 +200,8 @@ pub(super) async fn become_member(
     let takeover = new.continues_etcd.then(|| Takeover::open(directory.path(), &new, true)).transpose()?;
     let routes = bootstrap_peer_router(service, takeover.as_ref().map(Takeover::server));
     let (awaited, missing) = watch::channel(names);
-    let (waiting, (_serves, stopping)) = (bootstrap_client_router(missing.clone()), watch::channel(false));
+    let (waiting, (_serves, stopping)) =
+        (bootstrap_client_router(config.is_etcd, missing.clone()), watch::channel(false));
     let listeners = Listeners::bind(config, None).await?;
     let mut ports = Ports::new(config, waiting.clone(), waiting, routes).serve(listeners, tls, &stopping);
     systemd::ready(bootstrapping(&missing.borrow()).message());

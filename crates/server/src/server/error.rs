@@ -28,8 +28,8 @@ pub enum StartError {
     Log(#[from] LogError),
     /// The data directory of an etcd member cannot be taken over.
     #[error(
-        "cannot take over etcd's data in {path}: {why}. etcd's files are unchanged. Start etcd again, stop it cleanly \
-         once all members have caught up, and retry. Or run `etcdctl snapshot save`, and restore that file for \
+        "cannot take over etcd's data in {path}: {why}. etcd's files are unchanged. If the files are the cause, \
+         start etcd again, write any key, stop it cleanly, and retry. Or run `etcdctl snapshot save`, and restore that file for \
          every member with `etcdutl snapshot restore` (docs/guide/migrating-from-etcd.md)"
     )]
     Takeover {

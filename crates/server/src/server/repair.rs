@@ -189,8 +189,9 @@ impl Startup<'_> {
             (Listeners::bind(self.config, None).await?, watch::channel(false));
         systemd::ready(&state.borrow());
         let peers = repair_peer_router(state.clone(), fetcher, self.files.clone());
-        let clients =
-            unavailable_client_router(move || Error::rejected(Reason::Repairing, state.borrow().clone()));
+        let clients = unavailable_client_router(false, move || {
+            Error::rejected(Reason::Repairing, state.borrow().clone())
+        });
         Ok((
             Ports::new(self.config, clients.clone(), clients, peers).serve(listeners, self.tls, &stopping),
             serves,

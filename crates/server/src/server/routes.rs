@@ -50,14 +50,25 @@ pub(super) fn bootstrapping(missing: &[String]) -> Error {
 }
 
 /// The client port of a bootstrapping node: requests fail with the members still awaited.
-pub(crate) fn bootstrap_client_router(awaited: watch::Receiver<Vec<String>>) -> Routes {
-    unavailable_client_router(move || bootstrapping(&awaited.borrow()))
+pub(crate) fn bootstrap_client_router(starts_as_etcd: bool, awaited: watch::Receiver<Vec<String>>) -> Routes {
+    unavailable_client_router(starts_as_etcd, move || bootstrapping(&awaited.borrow()))
 }
 
 /// The client port of a node that cannot serve yet: `/livez` succeeds, and other requests fail with `error`.
-pub(super) fn unavailable_client_router(error: impl Fn() -> Error + Clone + Send + Sync + 'static) -> Routes {
-    Routes::Router(Router::new().fallback(async move |request: Request| match request.uri().path() {
+///
+/// etcd answers nothing while it starts, so its clients survive that. A node that `starts_as_etcd` therefore slows down
+/// their few retries, and avoids the error "no leader", which ends their watches.
+pub(super) fn unavailable_client_router(
+    starts_as_etcd: bool,
+    error: impl Fn() -> Error + Clone + Send + Sync + 'static,
+) -> Routes {
+    Routes::Router(Router::new().fallback(async move |mut request: Request| match request.uri().path() {
         "/livez" | "/livez/serializable_read" if !is_grpc(&request) => "ok\n".into_response(),
+        path if starts_as_etcd && path.starts_with("/etcdserverpb.") => {
+            request.headers_mut().remove("hasleader");
+            tokio::time::sleep(std::time::Duration::from_millis(250)).await;
+            error_response(&request, &error())
+        }
         _ => error_response(&request, &error()),
     }))
 }

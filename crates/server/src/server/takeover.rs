@@ -23,7 +23,7 @@ use lograft_storage::{Directory, DirectoryError, ETCD_SNAP_DIR, HostOs, MemberSt
 use lograft_types::{Member, NodeId, check_name, check_peer_urls};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::ports::{Listeners, Ports, PortsTls};
@@ -40,6 +40,7 @@ const STAGING_DIR: &str = "takeover.tmp";
 const READY_DIR: &str = "takeover.ready";
 
 const PAUSE: Duration = Duration::from_millis(100);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Progress is logged whenever this much more has been read or written.
 const PROGRESS_BYTES: u64 = 256 << 20;
@@ -109,6 +110,7 @@ async fn choose(
 
     let (dialer, mut asked) =
         (Dialer::new(tls.peers.clone(), Some(meta.cluster_id)), own.candidate.membership.clone());
+    let mut reminder = Instant::now() + 10 * PAUSE;
     let chosen_dir = loop {
         let (text, reasons) = match own.round(&dialer, &mut asked).await {
             Round::Conflict(why) => return Err(refusal(config, why)),
@@ -136,7 +138,9 @@ async fn choose(
             }
             Round::Waiting(missing) => (waiting(missing.keys()), format!("{missing:?}")),
         };
-        if state.send_replace(text.clone()) != text {
+        state.send_replace(text.clone());
+        if Instant::now() >= reminder {
+            reminder = Instant::now() + REMINDER_INTERVAL;
             warn!(reasons, "{text}");
             systemd::ready(&text);
         }
@@ -151,7 +155,8 @@ fn waiting<'a>(missing: impl Iterator<Item = &'a String>) -> String {
     let names = if names.is_empty() { "the other members" } else { &names };
     format!(
         "taking over from etcd: waiting for {names}. Lograft cannot join a running etcd cluster: stop etcd on \
-         every member, and start Lograft there. Until then, etcd can still use this data directory"
+         every member, and start Lograft there. Until then, etcd can still use this data directory. If a member has \
+         lost its data, remove it in etcd first"
     )
 }
 
@@ -164,8 +169,9 @@ async fn serve(
     stopping: &watch::Receiver<bool>,
 ) -> Result<JoinSet<()>, StartError> {
     let state = state.subscribe();
-    let clients =
-        unavailable_client_router(move || Error::rejected(Reason::Bootstrapping, state.borrow().clone()));
+    let clients = unavailable_client_router(config.is_etcd, move || {
+        Error::rejected(Reason::Bootstrapping, state.borrow().clone())
+    });
     let listeners = Listeners::bind(config, None).await?;
     Ok(Ports::new(config, clients.clone(), clients, takeover_peer_router(offer.map(Takeover::server)))
         .serve(listeners, tls, stopping))

@@ -143,6 +143,9 @@ impl Takeover {
         for (answer, peer) in join_all(answers).await.into_iter().zip(peers) {
             match answer {
                 Ok(candidate) => all.push(candidate),
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    drop(missing.insert(peer.name.clone(), "it has converted no data of etcd yet".to_owned()))
+                }
                 Err(status) => {
                     drop(missing.insert(peer.name.clone(), sanitize(&wording::status_message(&status), 200)))
                 }
