@@ -59,8 +59,14 @@ impl Service {
         {
             for ((resource, quota), (_, used)) in quota.parts().into_iter().zip(used.parts()) {
                 if quota > 0 {
-                    gauges.used.with_label_values(&[role.as_str(), resource]).set(used as f64);
-                    gauges.quota.with_label_values(&[role.as_str(), resource]).set(quota as f64);
+                    gauges
+                        .used
+                        .with_label_values(&[&role.replace(char::is_control, "?"), resource])
+                        .set(used as f64);
+                    gauges
+                        .quota
+                        .with_label_values(&[&role.replace(char::is_control, "?"), resource])
+                        .set(quota as f64);
                 }
             }
         }

@@ -338,10 +338,7 @@ impl Raft for RaftService {
         let joining = newest.find_joining(&asks.name, &asks.url);
         // Any node can choose the name in its own certificate, so an unnamed member must prove its host.
         if let Some(member) = joining
-            && let Err(refusal) = auth.check_name(
-                if member.is_unnamed() { "a new member" } else { &member.name },
-                &member.peer_urls,
-            )
+            && let Err(refusal) = auth.check_name(&member.name, &member.peer_urls)
         {
             return Err(self.refuse(UNNAMED, &refusal).await);
         }

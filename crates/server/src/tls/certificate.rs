@@ -136,12 +136,14 @@ impl Certificate {
 
     /// Whether the certificate has the name that [`Self::identifies`] requires, regardless of its key usage.
     pub(super) fn names(&self, member: &str, peer_urls: &[String], cluster: Option<ClusterId>) -> bool {
+        // The placeholder of a member that has not started yet is no name that a CA could vouch for.
+        let is_named = |name: &str| name == member && !member.starts_with(lograft_types::UNNAMED_PREFIX);
         if self.bound_to().next().is_some() {
             let is_here =
                 |bound_cluster: &str| cluster.is_none_or(|cluster| bound_cluster == cluster.to_string());
-            self.bound_to().any(|(bound_cluster, name)| name == member && is_here(bound_cluster))
+            self.bound_to().any(|(bound_cluster, name)| is_named(name) && is_here(bound_cluster))
         } else {
-            self.names.iter().any(|name| name == member)
+            self.names.iter().any(|name| is_named(name))
                 || peer_urls
                     .iter()
                     .any(|url| HttpUrl::parse(url).is_ok_and(|url| self.is_valid_for(&url.host())))
