@@ -7,6 +7,7 @@ use axum::http::header::AUTHORIZATION;
 use lograft_kv::{AccessChange, ROOT, Refusal};
 use lograft_proto::etcd::{authpb, etcdserverpb as pb};
 use lograft_service::{Detail, Error, Reason, Reply};
+use tonic::Code;
 
 use super::error::{Failure, INVALID_MANAGEMENT};
 use super::{access, header};
@@ -32,6 +33,10 @@ pub(crate) async fn authenticate(
                 && error.detail != Some(Detail::InsecureToken) =>
         {
             Err(Failure::invalid("etcdserver: authentication failed, invalid user ID or password"))
+        }
+        // Any of etcd's own errors would end the watch for which the client logs in.
+        Err(error) if crate::error::code(&error) == Code::Unavailable => {
+            Err(Failure::Protocol(Code::Unavailable, "a login needs a majority of the members: try again"))
         }
         Err(error) => Err(error.into()),
     }

@@ -152,10 +152,11 @@ impl Recovery {
     /// # Panics
     /// Panics if `dirs` is empty.
     pub fn plan(dirs: &[PathBuf]) -> Result<Self, RecoverError> {
-        if let [dir] = dirs
-            && let Some(recovery) = Self::after_takeover(dir)?
+        // Such members have all chosen the same state.
+        if let Some(mut all) =
+            dirs.iter().map(|dir| Self::after_takeover(dir)).collect::<Result<Option<Vec<_>>, _>>()?
         {
-            return Ok(recovery);
+            return Ok(all.swap_remove(0));
         }
         let mut others = dirs.iter().rev().map(|dir| Survivor::open(dir)).collect::<Result<Vec<_>, _>>()?;
         others.sort_by_key(|survivor| {

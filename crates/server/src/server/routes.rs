@@ -67,6 +67,10 @@ pub(super) fn unavailable_client_router(
         path if starts_as_etcd && path.starts_with("/etcdserverpb.") => {
             request.headers_mut().remove("hasleader");
             tokio::time::sleep(std::time::Duration::from_millis(250)).await;
+            if request.uri().path().ends_with("/Authenticate") {
+                // Any of etcd's own errors would end the watch for which the client logs in.
+                return Status::unavailable(error().message()).into_http();
+            }
             error_response(&request, &error())
         }
         _ => error_response(&request, &error()),

@@ -68,12 +68,7 @@ pub(super) fn replay(
     mut wal: Wal,
     limits: &Limits,
 ) -> Result<MemberData, EtcdError> {
-    // Prefer the log's committed entry: etcd 3.4 leaves the term of a restored snapshot in the database.
-    let applied_term = if state.term > 0 && (wal.applied_term == 0 || state.index > wal.hard_state.commit) {
-        state.term
-    } else {
-        wal.applied_term
-    };
+    let applied_term = wal.applied_term;
     // A snapshot from the leader has replaced these entries.
     wal.tail.retain(|entry| entry.term >= applied_term);
     let (term, index) = wal.tail.last().map_or((applied_term, state.index), |last| (last.term, last.index));

@@ -29,8 +29,6 @@ pub(super) struct State {
     pub(super) compacted: Revision,
     /// The index of the last log entry that the database includes.
     pub(super) index: u64,
-    /// The term of that entry; 0 before etcd 3.5.
-    pub(super) term: u64,
     /// Counts the changes of users and roles.
     pub(super) auth_revision: u64,
     /// The users who cannot be given a password.
@@ -157,7 +155,7 @@ impl State {
             // A compaction may have removed the latest change, if that was a deletion. Its revision still counts.
             b"finishedCompactRev" | b"scheduledCompactRev" => self.compact(decode_revision(value)?.0),
             b"consistent_index" => self.index = decode_counter(value)?,
-            b"term" => self.term = decode_counter(value)?,
+
             _ => {}
         }
         Ok(())

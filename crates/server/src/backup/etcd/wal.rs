@@ -74,7 +74,8 @@ pub(super) struct Wal {
     pub(super) metadata: Metadata,
     /// The index of the last entry that the database includes.
     applied: u64,
-    /// The term of that entry; 0 if the log does not have it.
+    /// The term of that entry, or of the log's last one if it ends earlier. The database has a term too, but etcd 3.4
+    /// leaves that of a restored snapshot there.
     pub(super) applied_term: u64,
     /// The entries after it, without gaps.
     pub(super) tail: Vec<Entry>,
@@ -128,8 +129,8 @@ impl Wal {
             HARD_STATE => self.hard_state = decode("the log's state", data)?,
             SNAPSHOT => {
                 let Snapshot { index, term } = decode("a snapshot in the log", data)?;
-                if index == self.applied {
-                    self.applied_term = term;
+                if index <= self.applied {
+                    self.applied_term = self.applied_term.max(term);
                 }
             }
             CHECKSUM => {}
@@ -147,7 +148,7 @@ impl Wal {
         while self.member_changes.pop_if(|change| change.index >= entry.index).is_some() {}
         self.member_changes.extend((entry.kind == MEMBER_CHANGE).then(|| entry.clone()));
         self.tail.truncate(entry.index.saturating_sub(self.applied + 1) as usize);
-        if entry.index == self.applied {
+        if entry.index <= self.applied {
             self.applied_term = entry.term;
         }
         self.tail.extend((entry.index > self.applied).then_some(entry));
