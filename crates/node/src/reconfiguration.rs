@@ -383,7 +383,7 @@ impl Reconfiguration {
 /// Builds the first configuration from the initial members' handshakes. `None` until the ID of every member's data
 /// directory is known.
 fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership> {
-    let mut membership = Membership { index, ..view.latest().clone() };
+    let mut membership = Membership { index, lineage: lineage(view), ..view.latest().clone() };
     for member in &mut membership.members {
         if member.id == view.id() {
             (member.incarnation, member.feature_level) = (view.config.incarnation, view.config.feature_level);
@@ -414,7 +414,16 @@ fn member_named(membership: &Membership, named: &str) -> Result<ConfiguredMember
 /// A joint configuration whose old and new voters are both the current voters.
 fn joint_membership(view: ClusterView<'_>) -> Membership {
     let latest = view.latest().clone();
-    Membership { index: view.raft.last().index.next(), outgoing: latest.voters.clone(), ..latest }
+    Membership {
+        index: view.raft.last().index.next(),
+        outgoing: latest.voters.clone(),
+        lineage: lineage(view),
+        ..latest
+    }
+}
+
+fn lineage(view: ClusterView<'_>) -> u64 {
+    Some(view.latest().lineage).filter(|lineage| *lineage != 0).unwrap_or(view.config.incarnation)
 }
 
 /// Returns the configuration that raises the feature level, if every member supports a higher level and the Raft core

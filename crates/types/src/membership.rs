@@ -46,6 +46,10 @@ pub struct Membership {
     pub learners: Vec<NodeId>,
     /// All members, in the order of their ids.
     pub members: Vec<ConfiguredMember>,
+    /// Tells apart clusters that have the same id, because they were bootstrapped or restored with the same flags: the
+    /// incarnation of the leader that appended the first configuration. 0 until then.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    pub lineage: u64,
 }
 
 /// A member's attributes in the replicated configuration.
@@ -135,6 +139,11 @@ pub enum MemberChange {
 #[error("invalid membership: {0}")]
 pub struct MembershipError(String);
 
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
+const fn is_unset(number: &u64) -> bool {
+    *number == 0
+}
+
 impl Membership {
     /// Creates the bootstrap membership, in which all `members` are voters.
     pub fn first(members: &[Member]) -> Self {
@@ -159,6 +168,7 @@ impl Membership {
             outgoing: Vec::new(),
             learners: Vec::new(),
             members,
+            lineage: 0,
         }
     }
 

@@ -23,6 +23,7 @@ fn membership(index: u64, voters: &[u64], outgoing: &[u64], learners: &[u64]) ->
     all.sort_unstable();
     all.dedup();
     Membership {
+        lineage: 0,
         index: LogIndex::new(index),
         voters: ids(voters),
         outgoing: ids(outgoing),
