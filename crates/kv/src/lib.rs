@@ -46,7 +46,7 @@ pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, 
 pub use history::changeset::{Author, Metadata, Version};
 pub use history::retention::{MIN_OLD_HISTORY_BYTES, MIN_RECENT_HISTORY_BYTES, RECENT_HISTORY_MS};
 pub use history::{Compacted, HistoryStatus};
-pub use json::time::{MAX_TIME_BYTES, with_time};
+pub use json::time::{MAX_TIME_BYTES, time_of, with_time};
 pub use key::Key;
 pub use lease::{Attachment, Checkpoint, Label, Lease, RemainingTtl};
 pub use leases::MAX_LEASE_KEYS;

@@ -81,7 +81,7 @@ impl TlsFiles {
 }
 
 /// Returns the system's root certificates, which are read once. `SSL_CERT_FILE` and `SSL_CERT_DIR` replace them.
-fn system_roots() -> Result<Arc<RootCertStore>, String> {
+pub fn system_roots() -> Result<Arc<RootCertStore>, String> {
     static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);

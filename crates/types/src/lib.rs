@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod file;
 pub mod level;
 pub mod lock_key;

@@ -23,12 +23,16 @@ pub fn with_time(command: &[u8], time_ms: u64) -> Bytes {
 
 /// Splits an entry into its command and its time, which is 0 if the entry has none.
 pub(crate) fn split_time(entry: &[u8]) -> (Cow<'_, [u8]>, u64) {
-    let split = || {
-        let rest = entry.strip_suffix(b"}")?;
-        let (rest, digits) = rest.split_at(rest.iter().rposition(|byte| !byte.is_ascii_digit())? + 1);
-        let fields = rest.strip_suffix(NAME)?;
-        let time_ms = str::from_utf8(digits).ok()?.parse().ok()?;
-        Some(([fields, b"}"].concat().into(), time_ms))
-    };
-    split().unwrap_or((entry.into(), 0))
+    find_time(entry).map_or((entry.into(), 0), |(fields, time_ms)| ([fields, b"}"].concat().into(), time_ms))
+}
+
+/// Returns the time of an entry, if it has one.
+pub fn time_of(entry: &[u8]) -> Option<u64> {
+    Some(find_time(entry)?.1)
+}
+
+fn find_time(entry: &[u8]) -> Option<(&[u8], u64)> {
+    let rest = entry.strip_suffix(b"}")?;
+    let (rest, digits) = rest.split_at(rest.iter().rposition(|byte| !byte.is_ascii_digit())? + 1);
+    Some((rest.strip_suffix(NAME)?, str::from_utf8(digits).ok()?.parse().ok()?))
 }

@@ -1,0 +1,54 @@
+//! The few operations that a backup needs from its storage.
+
+mod directory;
+mod s3;
+
+use std::cell::RefCell;
+use std::fmt::Debug;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use lograft_types::backup::BackupUrl;
+
+/// An operation in progress. It does its work on another thread.
+pub type Pending<T> = BoxFuture<'static, io::Result<T>>;
+
+/// A store of objects, whose paths are relative to the backup's URL.
+pub trait Bucket: Debug + Send + Sync {
+    /// Stores an object durably. After an error, it may exist all the same.
+    fn put(&self, path: String, data: Bytes) -> Pending<()>;
+    /// Reads an object. Fails with [`io::ErrorKind::NotFound`] if there is none.
+    fn get(&self, path: String) -> Pending<Bytes>;
+    /// Removes an object, if it exists.
+    fn delete(&self, path: String) -> Pending<()>;
+    /// Returns the name and size of each object in `dir` whose name is greater than `after`, in any order.
+    fn list(&self, dir: String, after: String) -> Pending<Vec<(String, u64)>>;
+    /// Returns the names of the top directories.
+    fn directories(&self) -> Pending<Vec<String>>;
+}
+
+thread_local! {
+    static SIMULATED: RefCell<Option<Arc<dyn Bucket>>> = const { RefCell::new(None) };
+}
+
+/// Makes [`open`] return `bucket` on this thread.
+pub fn simulate(bucket: Arc<dyn Bucket>) {
+    SIMULATED.set(Some(bucket));
+}
+
+/// Prepares the access to `url`, without contacting it. A directory leaves free space for `data_dir` if they share a disk.
+///
+/// # Errors
+/// Fails if the `AWS_*` variables are invalid.
+pub fn open(url: &BackupUrl, data_dir: Option<&Path>) -> io::Result<Arc<dyn Bucket>> {
+    Ok(match url {
+        _ if let Some(simulated) = SIMULATED.with_borrow(Clone::clone) => simulated,
+        BackupUrl::Directory(root) => {
+            Arc::new(directory::Directory { root: root.clone(), data_dir: data_dir.map(Path::to_owned) })
+        }
+        BackupUrl::S3 { bucket, prefix } => Arc::new(s3::S3::open(bucket, prefix)?),
+    })
+}

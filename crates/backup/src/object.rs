@@ -1,0 +1,285 @@
+//! The names and the contents of objects. Both must stay readable by every later version.
+
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use lograft_actor::tasks::blocking;
+use lograft_types::{ClusterId, Entry, EntryId, EntryKind, LogIndex, MAX_COUNTER, Revision, Term};
+use lz4_flex::frame::{FrameDecoder, FrameEncoder};
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
+
+use crate::Error;
+use crate::bucket::Bucket;
+
+const FORMAT: u32 = 1;
+
+/// An object ends once its contents have this size.
+pub(crate) const OBJECT_BYTES: usize = 4 << 20;
+/// More than the largest entry.
+const MAX_OBJECT_BYTES: u64 = 1 << 30;
+
+pub(crate) const CHUNKS: &str = "log";
+pub(crate) const MANIFESTS: &str = "snapshots";
+pub(crate) const PARTS: &str = "parts";
+
+/// A state in a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Point {
+    /// The index of its last entry.
+    pub index: LogIndex,
+    /// Its revision. For a chunk that was cut from a backlog, this is a lower bound.
+    pub revision: Revision,
+    /// The leader's time at its last entry, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (revision {})", format_time(self.time_ms), self.revision)
+    }
+}
+
+/// Formats a time in RFC 3339, with milliseconds.
+pub fn format_time(time_ms: u64) -> String {
+    /// The end of the year 9999.
+    const LAST_MS: u64 = 253_402_300_799_999;
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time_ms.min(LAST_MS))).to_string()
+}
+
+/// What an object holds. Its name has all of this, so that a listing shows what can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Label {
+    /// The entries after an index.
+    Chunk { end: Point, after: LogIndex },
+    /// Completes a snapshot. `restart_after` records a gap: the entries after that index could not be uploaded.
+    Manifest { at: Point, upload: u64, parts: u64, restart_after: Option<LogIndex> },
+    /// Lines of a snapshot. `upload` is a random number that tells two uploads of one snapshot apart.
+    Part { index: LogIndex, upload: u64, number: u64 },
+}
+
+impl Label {
+    pub(crate) fn point(self) -> Point {
+        match self {
+            Self::Chunk { end: point, .. } | Self::Manifest { at: point, .. } => point,
+            Self::Part { index, .. } => Point { index, ..Point::default() },
+        }
+    }
+
+    /// Parses a path within a series. Also returns the checksum, and whatever follows the name.
+    pub(crate) fn parse(path: &str) -> Option<(Self, u64, &str)> {
+        let (stem, rest) = path.split_once(".lz4")?;
+        let (text, checksum) = stem.rsplit_once('-').filter(|(_, checksum)| checksum.len() == 16)?;
+        let (dir, numbers) = text.split_once('/')?;
+        let numbers: Vec<u64> = numbers
+            .split('-')
+            .map(|number| number.parse().ok().filter(|number| *number < MAX_COUNTER))
+            .collect::<Option<_>>()?;
+        let index = LogIndex::new(numbers[0]);
+        let point = |revision, time_ms| Point { index, revision: Revision::new(revision), time_ms };
+        let label = match (dir, &numbers[1..]) {
+            (CHUNKS, &[revision, time_ms, after]) if after < index.get() => {
+                Self::Chunk { end: point(revision, time_ms), after: LogIndex::new(after) }
+            }
+            (MANIFESTS, &[revision, time_ms, upload, parts, restart]) => Self::Manifest {
+                at: point(revision, time_ms),
+                upload,
+                parts,
+                restart_after: (restart > 0).then_some(LogIndex::new(restart)),
+            },
+            (PARTS, &[upload, number]) => Self::Part { index, upload, number },
+            _ => return None,
+        };
+        (label.to_string() == text).then_some((label, u64::from_str_radix(checksum, 16).ok()?, rest))
+    }
+}
+
+impl fmt::Display for Label {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Point { index, revision, time_ms } = self.point();
+        let index = sort_key(index);
+        match *self {
+            Self::Chunk { after, .. } => write!(f, "{CHUNKS}/{index}-{revision}-{time_ms}-{after}"),
+            Self::Manifest { upload, parts, restart_after, .. } => write!(
+                f,
+                "{MANIFESTS}/{index}-{revision}-{time_ms}-{upload}-{parts}-{}",
+                restart_after.unwrap_or_default()
+            ),
+            Self::Part { upload, number, .. } => write!(f, "{PARTS}/{index}-{upload}-{number}"),
+        }
+    }
+}
+
+pub(crate) fn sort_key(index: LogIndex) -> String {
+    format!("{:020}", index.get())
+}
+
+/// An object in a listing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Object {
+    pub(crate) label: Label,
+    /// The XXH3-64 of the stored bytes, seeded with that of the series and the label. A renamed object does not match.
+    pub(crate) checksum: u64,
+    pub(crate) size_bytes: u64,
+}
+
+impl Object {
+    pub(crate) fn index(&self) -> LogIndex {
+        self.label.point().index
+    }
+}
+
+/// The first line of an object.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Head {
+    format: u32,
+    /// The term of the last entry.
+    pub(crate) term: u64,
+    /// The hash of the state after that entry, if the uploader knew it.
+    pub(crate) state_hash: Option<u128>,
+    /// The cluster from whose backup this one was restored, if the uploader knew it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaces: Option<ClusterId>,
+}
+
+impl Head {
+    pub(crate) const fn new(term: Term, state_hash: Option<u128>, replaces: Option<ClusterId>) -> Self {
+        Self { format: FORMAT, term: term.get(), state_hash, replaces }
+    }
+}
+
+/// The objects of one cluster. The same flags give a new cluster the same id, so the lineage is part of the name.
+#[derive(Clone, Debug)]
+pub struct Series {
+    pub(crate) bucket: Arc<dyn Bucket>,
+    /// The cluster's id.
+    pub cluster: ClusterId,
+    /// See [`Membership::lineage`](lograft_types::Membership::lineage).
+    pub(crate) lineage: u64,
+}
+
+impl fmt::Display for Series {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:016x}", self.cluster, self.lineage)
+    }
+}
+
+impl Series {
+    pub(crate) fn parse(bucket: &Arc<dyn Bucket>, dir: &str) -> Option<Self> {
+        let (cluster, lineage) = dir.split_once('-')?;
+        let series = Self {
+            bucket: Arc::clone(bucket),
+            cluster: ClusterId::new(cluster.parse().ok()?),
+            lineage: u64::from_str_radix(lineage, 16).ok()?,
+        };
+        (series.to_string() == dir).then_some(series)
+    }
+
+    pub(crate) fn path(&self, object: &Object) -> String {
+        format!("{self}/{}-{:016x}.lz4", object.label, object.checksum)
+    }
+
+    fn checksum(&self, label: Label, stored: &[u8]) -> u64 {
+        XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(format!("{self}/{label}").as_bytes()), stored)
+    }
+
+    /// Lists the objects of one kind from an index on, in the order of their indexes.
+    pub(crate) async fn list(&self, dir: &str, from: LogIndex) -> io::Result<Vec<Object>> {
+        let (mut names, dir) =
+            (self.bucket.list(format!("{self}/{dir}"), sort_key(from)).await?, dir.to_owned());
+        let parse = move |(name, size_bytes)| match Label::parse(&format!("{dir}/{name}"))? {
+            (label, checksum, "") => Some(Object { label, checksum, size_bytes }),
+            _ => None,
+        };
+        Ok(blocking(move || {
+            names.sort_unstable();
+            names.into_iter().filter_map(parse).collect()
+        })
+        .await)
+    }
+
+    /// Compresses an object. Returns its path and its bytes.
+    pub(crate) fn encode(&self, label: Label, head: &Head, body: &[u8]) -> (String, Bytes) {
+        let encode = || -> io::Result<_> {
+            let mut frame = FrameEncoder::new(Vec::new());
+            serde_json::to_writer(&mut frame, head)?;
+            frame.write_all(b"\n")?;
+            frame.write_all(body)?;
+            Ok(frame.finish()?)
+        };
+        let stored = encode().expect("writing to memory should not fail");
+        (self.path(&Object { label, checksum: self.checksum(label, &stored), size_bytes: 0 }), stored.into())
+    }
+
+    /// Reads and checks an object, and parses its body on another thread.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        object: Object,
+        parse: fn(Label, Bytes) -> Result<T, String>,
+    ) -> Result<(Head, T), Error> {
+        let (series, path) = (self.clone(), self.path(&object));
+        let stored = match self.bucket.get(path.clone()).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(Error::Damaged(format!("{path} is missing")));
+            }
+            stored => stored?,
+        };
+        let decode = move || {
+            if series.checksum(object.label, &stored) != object.checksum {
+                return Err("it is corrupt: its checksum does not match".to_owned());
+            }
+            let mut contents = Vec::new();
+            FrameDecoder::new(&stored[..])
+                .take(MAX_OBJECT_BYTES)
+                .read_to_end(&mut contents)
+                .map_err(|error| error.to_string())?;
+            let mut body = Bytes::from(contents);
+            let head = take_line(&mut body).and_then(|line| serde_json::from_slice::<Head>(&line).ok());
+            let head = head
+                .filter(|head| head.format == FORMAT && (1..MAX_COUNTER).contains(&head.term))
+                .ok_or("a newer version has written it")?;
+            Ok((head, parse(object.label, body)?))
+        };
+        blocking(decode).await.map_err(|why| Error::Damaged(format!("cannot use {path}: {why}")))
+    }
+}
+
+/// Encodes each entry as a line with its term and length, and a line with its command. Only commands change the state.
+pub(crate) fn encode_entries(entries: &[Entry]) -> Vec<u8> {
+    let mut body = Vec::with_capacity(entries.iter().map(|entry| entry.payload.len() + 16).sum());
+    for entry in entries {
+        let command: &[u8] = if entry.kind == EntryKind::Normal { &entry.payload } else { &[] };
+        writeln!(body, "{} {}", entry.id.term, command.len()).expect("writing to memory should not fail");
+        body.extend_from_slice(command);
+        body.push(b'\n');
+    }
+    body
+}
+
+pub(crate) fn decode_entries(label: Label, mut body: Bytes) -> Result<Vec<Entry>, String> {
+    let Label::Chunk { end, after } = label else { unreachable!("only a chunk has entries") };
+    let entry = |index| {
+        let line = take_line(&mut body)?;
+        let (term, length) = str::from_utf8(&line).ok()?.split_once(' ')?;
+        let length: usize = length.parse().ok().filter(|length| *length < body.len())?;
+        let term = Term::new(term.parse().ok().filter(|term| (1..MAX_COUNTER).contains(term))?);
+        let kind = if length == 0 { EntryKind::NoOp } else { EntryKind::Normal };
+        Some(Entry {
+            id: EntryId::new(term, LogIndex::new(index)),
+            kind,
+            payload: body.split_to(length + 1).slice(..length),
+        })
+    };
+    (after.get() + 1..=end.index.get())
+        .map(entry)
+        .collect::<Option<_>>()
+        .ok_or_else(|| "an entry is malformed".to_owned())
+}
+
+fn take_line(bytes: &mut Bytes) -> Option<Bytes> {
+    let length = bytes.iter().position(|byte| *byte == b'\n')?;
+    Some(bytes.split_to(length + 1).slice(..length))
+}
