@@ -1,4 +1,4 @@
-# One static binary in an image that holds nothing else: no shell, no libc, and only a numeric user.
+# One static binary in an image that holds little else: no shell, no libc, and only a numeric user.
 #
 #     docker build -t lograft .
 #     docker run -p 127.0.0.1:2379:2379 -e LOGRAFT_LISTEN_PEER_URLS=http://127.0.0.1:2380 \
@@ -47,6 +47,8 @@ RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
 
 FROM scratch
 COPY --from=build /lograft /lograft
+# For backups to S3.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # An empty named volume takes its owner and mode from the directory it is mounted on, so the node can write without root.
 COPY --from=build --chown=65532:65532 /data /var/lib
 USER 65532:65532

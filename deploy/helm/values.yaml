@@ -29,6 +29,16 @@ tls:
   # Add --from-file=clients.crt=clients/ca.crt to the command that creates the secret.
   clientCertAuth: false
 
+# Continuous backup, for example to s3://bucket/prod.
+backup:
+  url: ""
+  retention: 7d
+  # Name of a secret with the AWS_* variables.
+  secretName: ""
+
+# A service account, such as one that is bound to an IAM role for the backup.
+serviceAccountName: ""
+
 # Any other setting of `lograft serve`, for example `max-request-bytes: 4MiB`.
 settings: {}
 

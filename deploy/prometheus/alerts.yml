@@ -14,6 +14,11 @@ groups:
         annotations:
           summary: "The cluster has no leader and is unavailable"
           description: "A majority of the voters must be running and able to reach each other."
+      - alert: LograftBackupBehind
+        expr: lograft_backup_lag_seconds > 60 or lograft_backup_failing == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} cannot keep the backup up to date"
       - alert: LograftDiskLow
         expr: lograft_disk_free_bytes < 2 * lograft_snapshot_size_bytes + 2^29 or predict_linear(lograft_disk_free_bytes[1h], 4 * 3600) < 0
         for: 10m

@@ -85,3 +85,13 @@ tests:
             exp_annotations: {summary: "The disk of low is nearly full, or will be within four hours"}
           - exp_labels: {instance: filling}
             exp_annotations: {summary: "The disk of filling is nearly full, or will be within four hours"}
+  - interval: 1m
+    input_series:
+      - {series: 'lograft_backup_lag_seconds{instance="stuck"}', values: "0+60x10"}
+      - {series: 'lograft_backup_lag_seconds{instance="idle"}', values: "2x10"}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: LograftBackupBehind
+        exp_alerts:
+          - exp_labels: {instance: stuck}
+            exp_annotations: {summary: "stuck cannot keep the backup up to date"}

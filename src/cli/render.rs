@@ -314,7 +314,7 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
             line(&documents.collect::<Value>())
         }
         Format::Table => {
-            let head = [
+            let mut head = vec![
                 "ENDPOINT",
                 "NAME",
                 "ROLE",
@@ -330,6 +330,7 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
                 "DISK",
                 "VERSION",
             ];
+            head.extend(good().any(|(_, answer)| answer.backup.is_some()).then_some("BACKUP"));
             let rows = answers.iter().map(|(endpoint, answer)| {
                 let Ok(answer) = answer else {
                     let name = good().find_map(|(_, other)| name_of(endpoint, other));
@@ -351,6 +352,9 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
                     disk(answer, good().map(|(_, other)| other)).to_owned(),
                     answer.version.clone(),
                 ]
+                .into_iter()
+                .chain(backup(answer))
+                .collect()
             });
             table(&head, rows)
         }
@@ -445,8 +449,21 @@ fn status_line(endpoint: &str, answer: &v1::StatusResponse) -> String {
         answer.applied_index,
         answer.keys,
         answer.version,
-        [if answer.disk_full { ", DISK FULL" } else { "" }.to_owned(), losses(answer)].concat(),
+        [
+            if answer.disk_full { ", DISK FULL" } else { "" }.to_owned(),
+            losses(answer),
+            backup(answer).map_or_else(String::new, |backup| format!(", backup {backup}"))
+        ]
+        .concat(),
     )
+}
+
+/// The state of the continuous backup, if the node has one.
+fn backup(answer: &v1::StatusResponse) -> Option<String> {
+    let backup = answer.backup.as_ref()?;
+    let unknown = if backup.uploading { "pending" } else { "by the leader" };
+    let newest = lograft_diagnosis::newest_backed_up(answer).unwrap_or_else(|| unknown.to_owned());
+    Some(if lograft_diagnosis::is_backup_behind(backup) { format!("BEHIND: {newest}") } else { newest })
 }
 
 /// The members that a leader has found to have lost data.

@@ -48,6 +48,8 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         auth_token_ttl_s: layers.number("auth-token-ttl", 1, u32::MAX.into())?,
         bcrypt_cost: layers.number("bcrypt-cost", 4, 31)?,
         allows_plaintext_auth: layers.is_on("allow-plaintext-auth")?,
+        min_log_bytes: layers.number::<u64>("backup-log-bytes", 0, 1 << 40)?
+            * u64::from(!layers.text("backup-url").is_empty()),
         min_segment_bytes: defaults.min_segment_bytes.min(max_segment_bytes),
         ..defaults
     };

@@ -7,6 +7,7 @@ use humantime::format_duration;
 
 use lograft_node::limits::Limits;
 use lograft_storage::Directory;
+use lograft_types::backup::BackupUrl;
 
 use super::HttpUrl;
 use super::cluster::{ADVERTISE_PEER, InitialCluster, initial_cluster, peer_url};
@@ -60,6 +61,10 @@ pub struct ServerConfig {
     pub audit_log: Option<PathBuf>,
     /// Whether to reject operations that cannot be recorded in the audit log.
     pub audit_log_required: bool,
+    /// Where the continuous backup goes. `None` disables it.
+    pub backup_url: Option<BackupUrl>,
+    /// For how long every point of that backup stays restorable.
+    pub backup_retention: Duration,
     /// Whether to disable auth for the whole cluster, to recover from lost operator credentials.
     pub disable_auth: bool,
     /// The version that etcd's API reports: three numbers, separated by dots.
@@ -226,6 +231,15 @@ impl ServerConfig {
             otlp_endpoint: otlp_endpoint(layers)?,
             audit_log: file(layers, "audit-log"),
             audit_log_required: audit_log_required(layers)?,
+            backup_url: Some(layers.text("backup-url"))
+                .filter(|url| !url.is_empty())
+                .map(BackupUrl::parse)
+                .transpose()
+                .map_err(|why| layers.invalid("backup-url", why))?,
+            backup_retention: Duration::from_millis(layers.milliseconds(
+                "backup-retention",
+                Duration::from_secs(1)..=Duration::from_hours(100 * 8766),
+            )?),
             disable_auth: layers.is_on("disable-auth")?,
             etcd_version: etcd_version(layers)?,
             is_etcd: false,

@@ -49,6 +49,7 @@ const PEER_TLS: &str = "TLS between nodes (https:// in --listen-peer-urls and --
 const ALL_TLS: &str = "TLS on all ports";
 const TIMING: &str = "Timing";
 const LOGGING: &str = "Logging";
+const BACKUP: &str = "Continuous backup (the same on every member)";
 const LIMITS: &str = "Limits";
 const ETCD_API: &str = "etcd's API";
 
@@ -357,6 +358,30 @@ pub const SETTINGS: &[Setting] = &[
         kind: Kind::Switch,
         default: None,
         help: "Reject changes and backups that cannot be recorded in --audit-log. With this flag, each such request is also recorded before it is executed",
+    },
+    Setting {
+        group: BACKUP,
+        name: "backup-url",
+        value_name: "URL",
+        kind: Kind::Text,
+        default: None,
+        help: "Back up every write within seconds to s3://BUCKET/PREFIX, with the AWS_* variables, or to file:///PATH, which all members share",
+    },
+    Setting {
+        group: BACKUP,
+        name: "backup-retention",
+        value_name: "DURATION",
+        kind: Kind::Duration,
+        default: Some("7d"),
+        help: "For how long every point in time stays restorable",
+    },
+    Setting {
+        group: BACKUP,
+        name: "backup-log-bytes",
+        value_name: "BYTES",
+        kind: Kind::Number,
+        default: Some("256MiB"),
+        help: "How much of its log a node keeps for an outage of the backup. After more writes than this, the backup has a gap",
     },
     Setting {
         group: LIMITS,

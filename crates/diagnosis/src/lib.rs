@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "this crate is internal to the lograft binary")]
 
+mod backup;
 mod cluster;
 mod incidents;
 mod write_blockers;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use lograft_proto::v1;
 use serde::Serialize;
 
+pub use backup::{is_backup_behind, newest_backed_up};
 use cluster::{Cluster, ProbeFailure, failure, node_id};
 
 /// The p99 flush latency above which a disk is reported as slow. Slow flushes delay every write, and may cause a
@@ -38,6 +40,7 @@ pub const CORRUPTION: &str = "A node reports corruption";
 pub const STATES_DIFFER: &str = "The members disagree";
 pub const DISK_FULL: &str = "A disk is full";
 pub const AUDIT_LOG: &str = "The audit log cannot be written";
+pub const BACKUP_BEHIND: &str = "The backup is behind";
 pub const DISK_SLOW: &str = "A disk is slow";
 pub const CERTIFICATE_EXPIRED: &str = "A certificate has expired";
 

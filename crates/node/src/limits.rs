@@ -49,6 +49,8 @@ pub struct Limits {
     pub bcrypt_cost: u32,
     /// Whether passwords and tokens are accepted from other machines without TLS.
     pub allows_plaintext_auth: bool,
+    /// Compaction keeps this many bytes of the latest entries for the continuous backup, unless disk space is low.
+    pub min_log_bytes: u64,
 
     // Constants that no operator needs to change.
     /// An entry that changes or compares more keys than this is applied on another thread.
@@ -167,6 +169,7 @@ impl Default for Limits {
             auth_token_ttl_s: 300,
             bcrypt_cost: 10,
             allows_plaintext_auth: false,
+            min_log_bytes: 0,
             long_entry_keys: 5_000,
             max_leases: 200_000,
             watch_response_bytes: 64 * KIB,

@@ -453,6 +453,11 @@ impl Snapshots {
             false => 0,
         };
         let mut through = view.raft.index_before(older, tail_bytes);
+        // Followers keep these entries too, because any of them may have to continue the backup.
+        if !self.space_is_low && credit.takes_commands() && view.config.limits.min_log_bytes > 0 {
+            through =
+                through.min(view.raft.index_before(view.raft.last().index, view.config.limits.min_log_bytes));
+        }
         // An installed snapshot may cover log entries that are not durable yet.
         through = through.min(view.raft.persisted_index());
         if let Some(held) = self.held_index(view, older, state_bytes.max(MAX_HELD_BYTES)) {

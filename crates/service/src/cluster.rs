@@ -16,6 +16,7 @@ use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBo
 use lograft_os::cgroup;
 use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
+use lograft_types::backup::BackupStatus;
 use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId, Reason};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -39,6 +40,11 @@ pub trait Environment: Debug + Send + Sync {
 
     /// Returns warnings about settings and files that are unsafe, or will soon stop working.
     fn warnings(&self) -> Vec<String>;
+
+    /// Returns the status of the continuous backup, if there is one.
+    fn backup(&self) -> Option<BackupStatus> {
+        None
+    }
 
     /// Asks `member` for its reasons to reject forwarded writes; an empty list means that it accepts them. `own`
     /// identifies this node. Fails if the member does not respond at its peer URLs.
@@ -67,6 +73,8 @@ pub struct NodeStatus {
     pub node: Status,
     /// The size and extent of the history.
     pub history: HistoryStatus,
+    /// The continuous backup, if there is one.
+    pub backup: Option<BackupStatus>,
     /// The program's version.
     pub version: &'static str,
     /// The TLS state of each port: see [`Environment::ports`].
@@ -149,6 +157,7 @@ impl Service {
         Ok(NodeStatus {
             node,
             history,
+            backup: self.0.environment.backup(),
             version,
             ports,
             warnings,

@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 use lograft_actor::metrics::Metrics;
 use lograft_kv::HistoryStatus;
 use lograft_node::Consistency;
+use lograft_os::clock::unix_time_ms;
 use lograft_os::process;
+use lograft_types::backup::BackupStatus;
 use prometheus::GaugeVec;
 
 use crate::authorizer::{Freshness, Permission};
@@ -113,6 +115,20 @@ impl Service {
             help,
             Box::new(|parts| parts.scrubber.completed_s.load(Ordering::Relaxed)),
         );
+        let backup = |read: fn(BackupStatus) -> u64| {
+            Box::new(move |parts: &Parts| parts.environment.backup().map_or(0, read))
+        };
+        let help =
+            "For how long writes may have waited for the continuous backup; 0 unless this node uploads.";
+        gauge("lograft_backup_lag_seconds", help, backup(|status| status.lag_ms(unix_time_ms()) / 1000));
+        let help = "The time of the newest write in the backup, in Unix time; 0 unless this node uploads.";
+        gauge(
+            "lograft_backup_newest_write_timestamp_seconds",
+            help,
+            backup(|status| status.newest_write_ms / 1000),
+        );
+        let help = "Whether this node's last attempt to upload to the backup, or to expire it, has failed.";
+        gauge("lograft_backup_failing", help, backup(|status| (!status.error.is_empty()).into()));
         let denials = |parts: &Parts| parts.audit.denials();
         counter("lograft_denials_total", "Requests denied by authentication or authorization.", denials);
         let failures = |parts: &Parts| parts.audit.failures();

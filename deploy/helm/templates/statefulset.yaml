@@ -32,6 +32,9 @@ spec:
         runAsGroup: 65532
         fsGroup: 65532
         seccompProfile: {type: RuntimeDefault}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -45,6 +48,9 @@ spec:
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [serve]
+          {{- with .Values.backup.secretName }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
           env:
             - name: LOGRAFT_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -77,6 +83,10 @@ spec:
             - {name: LOGRAFT_CACERT, value: /certs/ca.crt}
             - {name: LOGRAFT_ENDPOINTS, value: "https://127.0.0.1:2379"}
             {{- end }}
+            {{- end }}
+            {{- if .Values.backup.url }}
+            - {name: LOGRAFT_BACKUP_URL, value: {{ quote .Values.backup.url }}}
+            - {name: LOGRAFT_BACKUP_RETENTION, value: {{ quote .Values.backup.retention }}}
             {{- end }}
             {{- range $setting, $value := omit $settings "allowed-host" }}
             - name: LOGRAFT_{{ $setting | upper | replace "-" "_" }}

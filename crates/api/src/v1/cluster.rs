@@ -164,7 +164,7 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
 
 /// Converts a node's own status to a Status response, without the status of the other members.
 pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
-    let NodeStatus { node, history, version, ports, warnings, latencies, clock, disk_usage } = status;
+    let NodeStatus { node, history, backup, version, ports, warnings, latencies, clock, disk_usage } = status;
     let port = |port: PortStatus| v1::PortStatus {
         audience: port.audience.to_owned(),
         tls: port.is_tls,
@@ -216,6 +216,14 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
             .unwrap_or(u64::MAX),
         others: Vec::new(),
         incidents: node.incidents.all().iter().map(incident).collect(),
+        backup: backup.map(|backup| v1::BackupStatus {
+            uploading: backup.current_at_ms.is_some(),
+            newest_write_ms: backup.newest_write_ms,
+            revision: backup.revision.get(),
+            lag_ms: backup.lag_ms(lograft_os::clock::unix_time_ms()),
+            url: backup.url,
+            error: backup.error,
+        }),
     }
 }
 

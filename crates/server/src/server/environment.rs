@@ -13,6 +13,8 @@ use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
 use lograft_proto::v1::write_blocker::Reason;
 use lograft_service::{Environment, PortStatus, Service};
+use lograft_types::backup::BackupStatus;
+use tokio::sync::watch;
 use tonic::Status;
 
 /// The server's implementation of the service layer's `Environment`.
@@ -22,9 +24,14 @@ pub(super) struct ServerEnvironment {
     /// Warnings about unsafe settings that were found at startup.
     pub(super) startup_warnings: Vec<String>,
     pub(super) neighbours: Neighbours,
+    pub(super) backup: Option<watch::Receiver<BackupStatus>>,
 }
 
 impl Environment for ServerEnvironment {
+    fn backup(&self) -> Option<BackupStatus> {
+        self.backup.as_ref().map(|status| status.borrow().clone())
+    }
+
     fn ports(&self) -> Vec<PortStatus> {
         self.exposure.ports()
     }

@@ -132,6 +132,9 @@ pub enum StartError {
         /// The error of the operating system.
         source: std::io::Error,
     },
+    /// The settings for the continuous backup are invalid.
+    #[error("cannot use --backup-url: {0}")]
+    BackupUrl(std::io::Error),
     /// Traces cannot be sent.
     #[error("cannot send traces to {url} (--otlp-endpoint): {why}")]
     Collector {

@@ -13,6 +13,7 @@ mod repair;
 pub(crate) mod routes;
 pub mod systemd;
 mod takeover;
+mod uploads;
 
 use std::net::SocketAddr;
 use std::num::NonZero;
@@ -88,6 +89,7 @@ pub struct Server {
     peer_url: String,
     /// The task that saves the node's incidents. It ends after the actor.
     saving: JoinSet<()>,
+    uploads: uploads::Uploads,
     restart: Restart,
     directory: Directory,
 }
@@ -161,6 +163,8 @@ impl Server {
         let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id));
         let neighbours = Neighbours::new(dialer.clone());
         let (exposure, startup_warnings) = (exposure(&config, &tls), startup_warnings(&config));
+        let uploads =
+            uploads::Uploads::start(&config, meta, handle.clone(), reader.clone(), &mut background)?;
         let service = Service::new(ServiceConfig {
             handle: handle.clone(),
             files: files.clone(),
@@ -169,6 +173,7 @@ impl Server {
                 exposure,
                 startup_warnings,
                 neighbours: neighbours.clone(),
+                backup: uploads.status.clone(),
             }),
             version: env!("CARGO_PKG_VERSION"),
             timing: Timing::default(),
@@ -233,6 +238,7 @@ impl Server {
             stop_timeout: STOP_TIMEOUT + 2 * silence,
             peer_url: config.peer_url.to_string(),
             saving,
+            uploads,
             restart: Restart { config, tls, audit, incidents: Some(incidents) },
             directory,
         })
@@ -261,6 +267,7 @@ impl Server {
             () = &mut stop => {
                 info!("shutting down");
                 self.service.end_campaigns().await;
+                self.uploads.finish().await;
                 if let Some(stop_actor) = self.stop_actor.take() {
                     // Ignore the error: the send fails only if the actor has already exited.
                     let _ = stop_actor.send(());

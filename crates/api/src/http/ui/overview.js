@@ -133,7 +133,9 @@ function memberCard({ name, status, error, role }, sample) {
     ],
     ["Memory", sample?.memory_bytes ? size(sample.memory_bytes) : "–"],
   ]);
-  return h("section.card.member", { "data-key": name }, head, numbers);
+  const newest = status.backup?.newest_write_ms;
+  const backup = newest ? h("p.soft", { title: status.backup.url }, "Newest backed-up write: ", time(newest)) : null;
+  return h("section.card.member", { "data-key": name }, head, numbers, backup);
 }
 
 function eventList(events) {
