@@ -99,6 +99,9 @@ pub struct Meta {
     /// Whether that backup was the data directory of an etcd member. The cluster then continues etcd's ids and revisions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub continues_etcd: bool,
+    /// Whether another member may have restored a later state from the same continuous backup. The first start settles it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_provisional: bool,
     /// The `--initial-cluster-token` with which the node became a member; `None` if it joined without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_token: Option<String>,

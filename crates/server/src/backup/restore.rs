@@ -22,12 +22,13 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use lograft_backup::{Goal, State};
 use lograft_kv::Store;
 use lograft_storage::snapshot::{
     self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
 };
 use lograft_storage::{Directory, DirectoryError, HostOs, MemberState, Meta};
-use lograft_types::{ClusterId, EntryId, Membership, MembershipError, Revision};
+use lograft_types::{ClusterId, EntryId, LogIndex, Membership, MembershipError, Revision};
 
 use crate::backup::etcd::{self, EtcdError, EtcdFacts, IMPORT_ENTRY};
 use crate::backup::receiver::parent_of;
@@ -121,16 +122,51 @@ pub fn restore(
     } else {
         return Err(RestoreError::UnknownFormat { name: source.name });
     };
-    let restored = config.restored(backup.id, rand::random())?;
-    let meta = Meta {
+    let meta = restored_meta(config, backup.id)?;
+    write_directory(&config.data_dir, backup, meta, progress)
+}
+
+/// Like [`restore`], for a state that was replayed up to `goal` from a continuous backup.
+///
+/// That backup may grow between the restores of two members. So the cluster's id depends on what was asked for, and not
+/// on the state, and the members agree on the newest state at their first start.
+///
+/// # Errors
+/// See [`restore`].
+pub fn restore_replayed(
+    state: &State,
+    goal: Goal,
+    config: &ServerConfig,
+    progress: impl FnMut(u64, u64),
+) -> Result<RestoreReport, RestoreError> {
+    let (kind, number) = match goal {
+        Goal::Latest => ("latest", 0),
+        Goal::Time(time_ms) => ("time", time_ms),
+        Goal::Revision(revision) => ("revision", revision.get()),
+    };
+    let request = SnapshotId {
+        index: LogIndex::new(number),
+        crc32c: crc32c::crc32c(format!("{} {kind}", state.series).as_bytes()),
+    };
+    let meta = Meta { is_provisional: !config.others().is_empty(), ..restored_meta(config, request)? };
+    write_directory(
+        &config.data_dir,
+        Backup::from_store(&state.store, state.last, Some(state.series.cluster)),
+        meta,
+        progress,
+    )
+}
+
+fn restored_meta(config: &ServerConfig, backup: SnapshotId) -> Result<Meta, ConfigError> {
+    let restored = config.restored(backup, rand::random())?;
+    Ok(Meta {
         cluster_id: restored.identity.cluster,
         node_id: restored.identity.node,
         member_state: MemberState::Restored,
         members: restored.members,
         cluster_token: Some(config.cluster_token().to_owned()),
         ..new_meta(&config.name)
-    };
-    write_directory(&config.data_dir, backup, meta, progress)
+    })
 }
 
 /// Creates the data directory of the node that `meta` describes, with `backup` as its state.

@@ -4,8 +4,8 @@
 //! The service returns any of the cluster's data, so with TLS only a member may call it. Without TLS, the peer port
 //! trusts every caller.
 
+pub(crate) mod agreement;
 mod fetch;
-pub(crate) mod takeover;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -37,8 +37,8 @@ pub(crate) enum Source {
     Node(Arc<RaftService>, LogReader<HostOs>),
     /// A node that is being repaired itself.
     Salvage(Arc<Fetcher>),
-    /// A node that takes over from etcd.
-    Takeover(Arc<takeover::Takeover>),
+    /// A node that has not chosen its first state yet, or has only just done so.
+    Agreement(Arc<agreement::Agreement>),
 }
 
 /// Implements the `lograft.v1.Repair` gRPC service.
@@ -72,7 +72,7 @@ impl RepairService {
                 }
                 raft.actor.offer(range).await.map_err(gone)?
             }
-            Source::Takeover(own) => (own.offer(envelope, request.extensions().get())?, range),
+            Source::Agreement(own) => (own.offer(envelope, request.extensions().get())?, range),
             Source::Salvage(fetcher) => {
                 (fetcher.offer(envelope, request.extensions().get(), range.clone()).await?, range)
             }
@@ -110,8 +110,8 @@ impl RepairApi for RepairService {
             }
         }
         let mut response = offer_to_wire(offer).map_err(|error| Status::internal(error.to_string()))?;
-        if let Source::Takeover(own) = &self.source {
-            response.takeover = Some(own.candidate.state.clone());
+        if let Source::Agreement(own) = &self.source {
+            response.agreement = Some(own.candidate.state.clone());
         }
         Ok(Response::new(response))
     }

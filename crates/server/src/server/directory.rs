@@ -19,7 +19,7 @@ use crate::peer::Dialer;
 use crate::peer::join::{
     InitialMemberInfo, JoinResult, JoinedMember, JoiningNode, JoiningNodeService, MAX_CALLERS,
 };
-use crate::peer::repair::takeover::Takeover;
+use crate::peer::repair::agreement::Agreement;
 use crate::server::systemd;
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
@@ -197,8 +197,9 @@ pub(super) async fn become_member(
         ignored: Default::default(),
     };
     // The other members may still need the state that this node has chosen.
-    let takeover = new.continues_etcd.then(|| Takeover::open(directory.path(), &new, true)).transpose()?;
-    let routes = bootstrap_peer_router(service, takeover.as_ref().map(Takeover::server));
+    let agreement =
+        is_restored.then(|| Agreement::open(directory.path(), &new, true, Vec::new())).transpose()?;
+    let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
     let (awaited, missing) = watch::channel(names);
     let (waiting, (_serves, stopping)) =
         (bootstrap_client_router(config.is_etcd, missing.clone()), watch::channel(false));
@@ -263,7 +264,10 @@ fn member_meta(
 /// # Errors
 /// Fails if the settings list a node that is not a member of the restored cluster. The two nodes would otherwise
 /// bootstrap separate clusters with the same keys.
-fn restored_with(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, String)>, ConfigError> {
+pub(super) fn restored_with(
+    config: &ServerConfig,
+    meta: &Meta,
+) -> Result<Vec<(String, String)>, ConfigError> {
     // etcd ignores the list after its first start, so it is often outdated.
     let listed: BTreeMap<String, String> =
         config.others().into_iter().filter(|_| !meta.continues_etcd).collect();
@@ -327,6 +331,7 @@ pub(crate) fn new_meta(name: &str) -> Meta {
         reached_at: None,
         restored_from: None,
         continues_etcd: false,
+        is_provisional: false,
         cluster_token: None,
     }
 }

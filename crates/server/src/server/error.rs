@@ -38,6 +38,9 @@ pub enum StartError {
         /// What is wrong or uncertain.
         why: String,
     },
+    /// The members of a restored cluster have incompatible states.
+    #[error("{0}. Restore all members again, into empty directories")]
+    Disagreement(String),
     /// The only member of a cluster has lost entries.
     #[error(
         "the data is corrupt: {corruption}. This node has lost {entries}, and knows no other member that could have a \

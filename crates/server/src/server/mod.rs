@@ -8,6 +8,7 @@ mod directory;
 mod disable_auth;
 mod environment;
 mod error;
+mod first_state;
 mod ports;
 mod repair;
 pub(crate) mod routes;
@@ -357,6 +358,7 @@ async fn members_directory(config: &ServerConfig, tls: &PortsTls) -> Result<Dire
     }
     let mut directory = open_directory(config)?;
     check_backup(&directory)?;
+    first_state::settle(config, tls, &mut directory).await?;
     let is_new = |meta: &Meta| matches!(meta.member_state, MemberState::Joining | MemberState::Restored);
     if directory.meta().is_some_and(is_new)
         && let Err(error) = become_member(config, &mut directory, tls).await

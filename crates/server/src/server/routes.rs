@@ -107,8 +107,8 @@ pub(crate) fn bootstrap_peer_router(
     for_peers(repair.into_iter().fold(tonic::service::Routes::new(raft), tonic::service::Routes::add_service))
 }
 
-/// The peer port of a node that takes over from etcd.
-pub(super) fn takeover_peer_router(repair: Option<RepairServer<RepairService>>) -> Routes {
+/// The peer port of a node that has not chosen its first state yet.
+pub(super) fn agreement_peer_router(repair: Option<RepairServer<RepairService>>) -> Routes {
     for_peers(repair.map(tonic::service::Routes::new).unwrap_or_default())
 }
 

@@ -1,7 +1,7 @@
 //! Turns the data directory of an etcd member into that of a Lograft member with the same name, id and URL.
 //!
 //! 1. Convert etcd's files into a snapshot in `takeover.tmp`.
-//! 2. [Agree](crate::peer::repair::takeover) with all members on one snapshot, and put it in `takeover.ready`.
+//! 2. [Agree](crate::peer::repair::agreement) with all members on one snapshot, and put it in `takeover.ready`.
 //! 3. Rename etcd's `snap` to `snap.etcd`. Before this step, etcd can still use the directory, and a crash restarts the
 //!    takeover. After it, the next start continues with the following step.
 //! 4. Move the snapshot and `meta.json` into place. The node then bootstraps as after a restore, but keeps the revision.
@@ -13,34 +13,25 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
 use lograft_os::Os as _;
-use lograft_service::{Error, Reason, quote};
-use lograft_storage::{Directory, DirectoryError, ETCD_SNAP_DIR, HostOs, MemberState, Meta, snapshot};
+use lograft_service::quote;
+use lograft_storage::{Directory, DirectoryError, ETCD_SNAP_DIR, HostOs, MemberState, Meta};
 use lograft_types::{Member, NodeId, check_name, check_peer_urls};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::ports::{Listeners, Ports, PortsTls};
-use super::routes::{takeover_peer_router, unavailable_client_router};
-use super::{StartError, new_meta, systemd};
+use super::first_state::Stage;
+use super::ports::PortsTls;
+use super::{StartError, new_meta};
 use crate::backup::etcd::EtcdError;
 use crate::backup::etcd::member::{self, MemberData};
 use crate::backup::restore::{Backup, write_directory};
-use crate::peer::Dialer;
-use crate::peer::repair::takeover::{Round, Takeover};
 
 const KEPT_DIR: &str = "snap.etcd";
 const STAGING_DIR: &str = "takeover.tmp";
 const READY_DIR: &str = "takeover.ready";
-
-const PAUSE: Duration = Duration::from_millis(100);
-const REMINDER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Progress is logged whenever this much more has been read or written.
 const PROGRESS_BYTES: u64 = 256 << 20;
@@ -98,83 +89,20 @@ async fn choose(
     staging: &Path,
 ) -> Result<PathBuf, StartError> {
     let (own_dir, copy_dir) = (staging.join("own"), staging.join("copy"));
-    let (state, (_serves, stopping)) =
-        (watch::Sender::new("taking over from etcd: converting its files".to_owned()), watch::channel(false));
-    let mut ports = serve(config, tls, &state, None, &stopping).await?;
+    let mut stage = Stage::open(config, tls, "taking over from etcd").await?;
     let (settings, target) = (config.clone(), own_dir.clone());
     let meta =
         blocking(move || convert(&settings, &database, &target)).await.map_err(|why| refusal(config, why))?;
-    let own = Takeover::open(&own_dir, &meta, false)?;
-    ports.shutdown().await;
-    ports = serve(config, tls, &state, Some(&own), &stopping).await?;
-
-    let (dialer, mut asked) =
-        (Dialer::new(tls.peers.clone(), Some(meta.cluster_id)), own.candidate.membership.clone());
-    let mut reminder = Instant::now() + 10 * PAUSE;
-    let chosen_dir = loop {
-        let (text, reasons) = match own.round(&dialer, &mut asked).await {
-            Round::Conflict(why) => return Err(refusal(config, why)),
-            Round::Chosen(chosen) if chosen.equals(&own.candidate) => break own_dir,
-            Round::Chosen(chosen) => {
-                let mut copy = Directory::open_for_restore(&copy_dir)?;
-                snapshot::remove_all(&HostOs, &copy_dir)?;
-                let Err(status) = own.download(&dialer, &chosen, &copy_dir).await else {
-                    let members = chosen.membership.members.into_iter().map(|member| Member {
-                        id: member.id,
-                        name: member.name,
-                        peer_urls: member.peer_urls,
-                    });
-                    copy.initialize(Meta {
-                        members: members.collect(),
-                        restored_from: Some(chosen.snapshot.id),
-                        ..meta
-                    })?;
-                    break copy_dir;
-                };
-                (
-                    "taking over from etcd: fetching the latest state from another member".to_owned(),
-                    status.message().to_owned(),
-                )
-            }
-            Round::Waiting(missing) => (waiting(missing.keys()), format!("{missing:?}")),
-        };
-        state.send_replace(text.clone());
-        if Instant::now() >= reminder {
-            reminder = Instant::now() + REMINDER_INTERVAL;
-            warn!(reasons, "{text}");
-            systemd::ready(&text);
-        }
-        sleep(PAUSE).await;
-    };
-    ports.shutdown().await;
-    Ok(chosen_dir)
-}
-
-fn waiting<'a>(missing: impl Iterator<Item = &'a String>) -> String {
-    let names = missing.map(String::as_str).collect::<Vec<_>>().join(" and ");
-    let names = if names.is_empty() { "the other members" } else { &names };
-    format!(
-        "taking over from etcd: waiting for {names}. Lograft cannot join a running etcd cluster: stop etcd on \
-         every member, and start Lograft there. Until then, etcd can still use this data directory. If a member has \
-         lost its data, remove it in etcd first"
-    )
-}
-
-/// Opens the ports. Clients get `state` as an error, and peers get `offer`.
-async fn serve(
-    config: &ServerConfig,
-    tls: &PortsTls,
-    state: &watch::Sender<String>,
-    offer: Option<&Arc<Takeover>>,
-    stopping: &watch::Receiver<bool>,
-) -> Result<JoinSet<()>, StartError> {
-    let state = state.subscribe();
-    let clients = unavailable_client_router(config.is_etcd, move || {
-        Error::rejected(Reason::Bootstrapping, state.borrow().clone())
-    });
-    let listeners = Listeners::bind(config, None).await?;
-    Ok(Ports::new(config, clients.clone(), clients, takeover_peer_router(offer.map(Takeover::server)))
-        .serve(listeners, tls, stopping))
+    let mut copy = Directory::open_for_restore(&copy_dir)?;
+    let advice = "Lograft cannot join a running etcd cluster: stop etcd on every member, and start Lograft there. \
+                  Until then, etcd can still use this data directory. If a member has lost its data, remove it in \
+                  etcd first";
+    match stage.agree(&own_dir, meta, &copy_dir, advice).await {
+        Ok(Some(meta)) => Ok(copy.initialize(meta).map(|()| copy_dir)?),
+        Ok(None) => Ok(own_dir),
+        Err(StartError::Disagreement(why)) => Err(refusal(config, why)),
+        Err(error) => Err(error),
+    }
 }
 
 /// Writes a data directory with this member's own state.

@@ -33,6 +33,7 @@ fn meta() -> Meta {
         reached_at: None,
         restored_from: None,
         continues_etcd: false,
+        is_provisional: false,
         cluster_token: None,
     }
 }

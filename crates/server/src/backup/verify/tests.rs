@@ -40,6 +40,7 @@ impl Stopped {
             reached_at: None,
             restored_from: None,
             continues_etcd: false,
+            is_provisional: false,
             cluster_token: None,
         };
         directory.initialize(meta.clone()).unwrap();

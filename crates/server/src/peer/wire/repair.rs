@@ -43,7 +43,7 @@ pub(in crate::peer) fn offer_to_wire(offer: Offer) -> Result<v1::FetchResponse, 
         is_leader: offer.leads,
         snapshot: offer.snapshot.map(snapshot_to_wire),
         membership: offer.membership.encode()?.into(),
-        takeover: None,
+        agreement: None,
     })
 }
 

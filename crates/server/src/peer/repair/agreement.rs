@@ -1,6 +1,6 @@
-//! How the members that take over from etcd agree on one state.
+//! How members agree on one first state, after they have converted etcd's files or restored a backup that was growing.
 //!
-//! Each offers what it has converted, and asks all others. They choose the most advanced log, as an election would
+//! Each offers its own snapshot, and asks all others. They choose the most advanced log, as an election would
 //! (Raft §5.4.1), so the state has every committed entry. A majority would suffice for that. But a member that is not
 //! heard from may still run etcd, and serve stale data under the same cluster id.
 
@@ -35,7 +35,7 @@ pub(crate) struct Candidate {
     from: NodeId,
     pub(crate) snapshot: SnapshotInfo,
     pub(crate) membership: Membership,
-    pub(super) state: v1::Takeover,
+    pub(super) state: v1::Agreement,
 }
 
 impl Candidate {
@@ -66,15 +66,22 @@ pub(crate) enum Round {
 
 /// This node's side of the exchange.
 #[derive(Debug)]
-pub(crate) struct Takeover {
+pub(crate) struct Agreement {
     identity: Identity,
     files: SnapshotFiles,
+    /// Names and peer URLs that override those in the snapshot.
+    moved: Vec<(String, String)>,
     pub(crate) candidate: Candidate,
 }
 
-impl Takeover {
+impl Agreement {
     /// Offers the snapshot with which `dir` was made.
-    pub(crate) fn open(dir: &Path, meta: &Meta, is_chosen: bool) -> Result<Arc<Self>, SnapshotError> {
+    pub(crate) fn open(
+        dir: &Path,
+        meta: &Meta,
+        is_chosen: bool,
+        moved: Vec<(String, String)>,
+    ) -> Result<Arc<Self>, SnapshotError> {
         let file = snapshot::open_at(
             &HostOs,
             dir,
@@ -91,7 +98,7 @@ impl Takeover {
                 size_bytes: file.size_bytes(),
             },
             membership: header.configuration.clone(),
-            state: v1::Takeover {
+            state: v1::Agreement {
                 revision: header.revision.get(),
                 state_hash: header.state_hash.to_be_bytes().to_vec().into(),
                 is_chosen,
@@ -100,12 +107,13 @@ impl Takeover {
         Ok(Arc::new(Self {
             identity: meta.identity(),
             files: SnapshotFiles::new(dir, meta.cluster_id),
+            moved,
             candidate,
         }))
     }
 
     pub(crate) fn server(self: &Arc<Self>) -> RepairServer<RepairService> {
-        RepairService::server(Source::Takeover(Arc::clone(self)), self.files.clone())
+        RepairService::server(Source::Agreement(Arc::clone(self)), self.files.clone())
     }
 
     /// Authenticates a peer, and returns what this node has.
@@ -143,9 +151,9 @@ impl Takeover {
         for (answer, peer) in join_all(answers).await.into_iter().zip(peers) {
             match answer {
                 Ok(candidate) => all.push(candidate),
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    drop(missing.insert(peer.name.clone(), "it has converted no data of etcd yet".to_owned()))
-                }
+                Err(status) if status.code() == tonic::Code::Unimplemented => drop(
+                    missing.insert(peer.name.clone(), "it has no restored or converted data yet".to_owned()),
+                ),
                 Err(status) => {
                     drop(missing.insert(peer.name.clone(), sanitize(&wording::status_message(&status), 200)))
                 }
@@ -164,7 +172,7 @@ impl Takeover {
                 format!("{} (revision {})", candidate.member().name, candidate.state.revision)
             });
             let cause =
-                "they were restored from different snapshots, or etcd has run since one was taken over";
+                "they were restored from different snapshots, or one has changed since the others agreed";
             return Round::Conflict(format!("{one} and {other} have different data: {cause}"));
         }
         let is_settled = std::mem::replace(asked, best.membership.clone()) == *asked;
@@ -173,8 +181,8 @@ impl Takeover {
 
     async fn ask(&self, dialer: &Dialer, peer: &ConfiguredMember) -> Result<Candidate, Status> {
         let mut response =
-            connect(dialer, &peer.name, url(peer)).await?.fetch(self.request(peer)).await?.into_inner();
-        let state = response.takeover.take();
+            connect(dialer, &peer.name, self.url(peer)).await?.fetch(self.request(peer)).await?.into_inner();
+        let state = response.agreement.take();
         let Offer { snapshot, membership, .. } =
             offer_from_wire(response).map_err(|refusal| refused(&refusal))?;
         let lists_both = [peer.id, self.identity.node].iter().all(|id| membership.member(*id).is_some());
@@ -193,7 +201,7 @@ impl Takeover {
         dir: &Path,
     ) -> Result<(), Status> {
         let peer = chosen.member();
-        let client = in_time(connect(dialer, &peer.name, url(peer))).await?;
+        let client = in_time(connect(dialer, &peer.name, self.url(peer))).await?;
         let file = download(&peer.name, client, self.request(peer), dir.to_owned()).await?;
         if file.id() == chosen.snapshot.id {
             Ok(())
@@ -212,8 +220,9 @@ impl Takeover {
             ..Default::default()
         }
     }
-}
 
-fn url(member: &ConfiguredMember) -> &str {
-    member.peer_urls.first().map_or("", String::as_str)
+    fn url<'a>(&'a self, member: &'a ConfiguredMember) -> &'a str {
+        let moved = self.moved.iter().find(|(name, _)| *name == member.name).map(|(_, url)| url);
+        moved.or(member.peer_urls.first()).map_or("", String::as_str)
+    }
 }
