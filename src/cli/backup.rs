@@ -23,8 +23,8 @@ use crate::cli::command_line::{BackupArgs, BackupFormat, RestoreArgs, VerifyArgs
 
 use super::exit::{Code, Failure, print_stderr};
 use super::subcommands::{raw_client, run};
-use super::{output, serve};
-use lograft_storage::DirectoryError;
+use super::{backups, output, serve};
+use lograft_storage::{Directory, DirectoryError};
 
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
@@ -185,11 +185,19 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     refuse_terminal(&args.file)?;
     check_symlinks(&args.file)?;
     check_symlinks(&config.data_dir)?;
-    let bar = bar("restore");
-    let restored = restore::restore(&args.file, &config, |done, total| {
+    if backups::as_url(&args.file).is_some() {
+        // Fail before the slow replay.
+        Directory::check_for_restore(&config.data_dir).map_err(RestoreError::from)?;
+    }
+    let (replayed, bar) = (args.point.replay(&args.file)?, bar("restore"));
+    let progress = |done, total| {
         bar.set_length(total);
         bar.set_position(done);
-    });
+    };
+    let restored = match replayed {
+        Some(state) => restore::restore_replayed(&state, args.point.goal(), &config, progress),
+        None => restore::restore(&args.file, &config, progress),
+    };
     bar.finish_and_clear();
     let restored = restored.map_err(|error| restore_failure(&args.file, error))?;
     restored.etcd.iter().for_each(warn_about_import);
@@ -214,6 +222,9 @@ fn warn_about_import(facts: &EtcdFacts) {
 /// Verifies running nodes, a data directory or a backup.
 pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     let Some(path) = &args.path else { return scrub::verify_nodes(&args.nodes) };
+    if let Some(url) = backups::as_url(path) {
+        return backups::verify(url, args.series.as_deref(), args.nodes.client.write_out);
+    }
     refuse_terminal(path)?;
     check_symlinks(path)?;
     let bar = bar("verify");

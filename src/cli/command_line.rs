@@ -28,6 +28,7 @@ pub use bench::BenchArgs;
 pub use doctor::DoctorArgs;
 
 use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
+use super::backups::{BACKUPS_NOTES, BackupsArgs};
 
 use super::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
 use super::cert::{CERT_NOTES, CertCommand};
@@ -261,6 +262,9 @@ pub enum CliCommand {
     #[command(after_help = format!("{BACKUP_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help("Request timeout").default_value(LONG_TIMEOUT)))]
     Backup(BackupArgs),
+    /// Show which times a continuous backup can restore
+    #[command(after_help = format!("{BACKUPS_NOTES}\n\n{EXIT_CODES}"))]
+    Backups(BackupsArgs),
     /// Create a data directory for a new cluster from a backup
     #[command(after_help = format!("{RESTORE_NOTES}\n\n{EXIT_CODES}"))]
     Restore(RestoreArgs),

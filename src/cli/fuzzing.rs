@@ -59,6 +59,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Auth(_) | CliCommand::Role(_) | CliCommand::User(_) | CliCommand::Token(_) => "auth",
         CliCommand::Log(_)
         | CliCommand::Verify(_)
+        | CliCommand::Backups(_)
         | CliCommand::Recover(_)
         | CliCommand::Cert(_)
         | CliCommand::Doctor(_) => "log",

@@ -162,7 +162,7 @@ impl Since {
 }
 
 /// Parses an RFC 3339 time after the Unix epoch into milliseconds. `humantime` alone accepts only UTC.
-fn parse_time_ms(text: &str) -> Option<u64> {
+pub(super) fn parse_time_ms(text: &str) -> Option<u64> {
     let text = text.to_ascii_uppercase().replacen(' ', "T", 1);
     let (local, offset_minutes) = match text.strip_suffix('Z') {
         Some(local) => (local, 0),

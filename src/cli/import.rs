@@ -46,8 +46,10 @@ in etcd are not imported.";
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// File to import ("-" for stdin)
+    /// File to import ("-" for stdin), or the URL of a continuous backup
     pub file: PathBuf,
+    #[command(flatten)]
+    pub point: super::backups::PointArgs,
     /// Import only keys with this prefix; for an env file, prepend it to each name
     #[arg(long)]
     pub prefix: Option<OsString>,
@@ -74,7 +76,18 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         return Err(Failure::new(Code::BadArguments, "--prune needs a prefix that is not empty"));
     }
     let client = client(&args.client)?;
-    let contents = Contents::read(&args.file, args.format, prefix)?;
+    let contents = match args.point.replay(&args.file)? {
+        Some(state) => {
+            let mut contents = Contents {
+                name: args.file.display().to_string(),
+                prefix: prefix.unwrap_or_default().to_vec(),
+                ..Contents::default()
+            };
+            contents.add_store(&state.store);
+            contents
+        }
+        None => Contents::read(&args.file, args.format, prefix)?,
+    };
     check_selection(&contents, args.prune)?;
     run_to_completion(async {
         let mut ctrl_c = CtrlC::listen()?;

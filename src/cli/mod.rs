@@ -18,6 +18,7 @@
 pub mod args;
 pub mod auth;
 mod backup;
+pub mod backups;
 mod bench;
 pub mod cert;
 mod cluster;
@@ -104,6 +105,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Bench(args) => bench::run(&args),
         CliCommand::Snapshot(args) => backup::snapshot(&args),
         CliCommand::Backup(args) => backup::backup(&args),
+        CliCommand::Backups(args) => backups::list(&args),
         CliCommand::Restore(args) => backup::restore(&args),
         CliCommand::Recover(args) => recover::run(&args),
         CliCommand::Verify(args) => backup::verify(&args),

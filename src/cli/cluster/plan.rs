@@ -339,7 +339,7 @@ mod tests {
             reached_at: None,
             restored_from: None,
             continues_etcd: false,
-is_provisional: false,
+            is_provisional: false,
             cluster_token: None,
         };
         Directory::open(&three.nodes[1].data_dir).unwrap().initialize(meta).unwrap();

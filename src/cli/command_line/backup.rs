@@ -27,6 +27,8 @@ Examples:
       restore one node of three; repeat for the other two
   zstd -dc monday.db.zst | lograft restore - --name n1 --data-dir d1
       restore a single-node cluster
+  lograft restore s3://bucket/prod --at 2026-12-30T14:05:00Z --name n1 --data-dir d1
+      restore a point in a continuous backup
   lograft restore etcd.db --name n1 --data-dir d1
       import a file from `etcdctl snapshot save`
 
@@ -50,6 +52,7 @@ pub(super) const VERIFY_NOTES: &str = "\
 Examples:
   lograft verify --cluster                   the memory and the files of all running members
   lograft verify monday.db
+  lograft verify s3://bucket/prod            replay a whole continuous backup
   lograft verify etcd.db                     a file from `etcdctl snapshot save`
   lograft verify /var/lib/lograft            the data directory of a stopped node
   zstd -dc monday.db.zst | lograft verify -
@@ -85,8 +88,11 @@ pub enum BackupFormat {
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// Backup file or etcd snapshot, plain or gzip ("-" for stdin)
+    /// Backup file or etcd snapshot, plain or gzip ("-" for stdin), or the URL of a continuous backup
+    #[arg(value_name = "FILE|URL")]
     pub file: PathBuf,
+    #[command(flatten)]
+    pub point: crate::cli::backups::PointArgs,
     /// Output format
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
     #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]
@@ -110,9 +116,12 @@ pub struct RecoverArgs {
 
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// Data directory, or backup file, plain or gzip ("-" for stdin) [default: the running nodes at --endpoints]
-    #[arg(value_name = "DIR|FILE", conflicts_with = "cluster", value_parser = crate::cli::args::data_dir())]
+    /// Data directory, backup URL, or backup file, plain or gzip ("-" for stdin) [default: the running nodes at --endpoints]
+    #[arg(value_name = "DIR|FILE|URL", conflicts_with = "cluster", value_parser = crate::cli::args::data_dir())]
     pub path: Option<PathBuf>,
+    /// With a backup URL: only the series whose name starts with this [default: all]
+    #[arg(long, value_name = "NAME", requires = "path")]
+    pub series: Option<String>,
     #[command(flatten)]
     pub nodes: StatusArgs,
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 use clap::ValueEnum;
 use lograft_actor::snapshot_files::load_threads;
-use lograft_kv::KeyRange;
+use lograft_kv::{KeyRange, Store};
 use lograft_server::backup::archive::Unpacked;
 use lograft_storage::HostOs;
 use lograft_storage::snapshot::SnapshotFile;
@@ -173,6 +173,12 @@ impl Contents {
         let store = SnapshotFile::open_as(&HostOs, path, Path::new(&self.name), None)
             .and_then(|file| lograft_node::load(&file, load_threads()))
             .map_err(|error| Failure::new(Code::InvalidInput, format!("nothing was imported: {error}")))?;
+        self.add_store(&store);
+        Ok(())
+    }
+
+    /// Takes the keys of a backup.
+    pub(super) fn add_store(&mut self, store: &Store) {
         for (key, stored) in store.range(&KeyRange::prefix(&self.prefix.clone().into())) {
             if stored.lease() == LeaseId::NONE {
                 let record = Record { value: stored.to_versioned().value, line: None };
@@ -182,7 +188,6 @@ impl Contents {
             }
         }
         self.outside = store.len() - self.records.len() - self.leased.len();
-        Ok(())
     }
 }
 

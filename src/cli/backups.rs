@@ -1,0 +1,204 @@
+//! `lograft backups`, and what `restore`, `verify` and `import` do with the URL of a continuous backup.
+
+use std::path::Path;
+
+use clap::Args;
+use indicatif::HumanBytes;
+use lograft_backup::{Catalog, Error, Gap, Goal, Point, State, bucket, format_time};
+use lograft_os::clock::unix_time_ms;
+use lograft_types::Revision;
+use lograft_types::backup::BackupUrl;
+use serde_json::{Value, json};
+
+use super::args::{Format, parse_revision, unless_empty};
+use super::backup::bar;
+use super::exit::{Code, Failure, print_stderr};
+use super::output;
+use super::render::{line, table};
+use super::subcommands::run_to_completion;
+
+pub const BACKUPS_NOTES: &str = "\
+Examples:
+  lograft backups s3://bucket/prod
+  lograft backups file:///mnt/backups
+
+This lists what `lograft serve --backup-url` has written, and needs no running node. Each cluster that has used
+the URL has a series of its own. Only the names of the objects are read: `lograft verify URL` checks the contents.";
+
+#[derive(Debug, Args)]
+pub struct BackupsArgs {
+    /// s3://BUCKET/PREFIX or file:///PATH
+    #[arg(env = unless_empty("LOGRAFT_BACKUP_URL"))]
+    url: String,
+    /// Output format
+    #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
+    #[arg(env = unless_empty("LOGRAFT_WRITE_OUT"))]
+    write_out: Format,
+}
+
+/// Selects a point in a continuous backup.
+#[derive(Debug, Args)]
+pub struct PointArgs {
+    /// With a backup URL: the state at this time, such as 2026-12-30T14:05:00Z [default: the latest]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "revision")]
+    at: Option<u64>,
+    /// With a backup URL: the state at this revision
+    #[arg(long, value_parser = parse_revision)]
+    revision: Option<u64>,
+    /// With a backup URL that several clusters have used: the start of a series' name in `lograft backups`
+    #[arg(long, value_name = "NAME")]
+    series: Option<String>,
+}
+
+fn parse_time(text: &str) -> Result<u64, &'static str> {
+    super::history::parse_time_ms(text).ok_or("expected a time with a zone, such as 2026-12-30T14:05:00Z")
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let code = match error {
+            Error::NotFound(_) => Code::InvalidInput,
+            Error::Bucket(_) | Error::Damaged(_) | Error::Node(_) => Code::Error,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+/// Returns an argument as text if it is meant as a URL, and not as a file.
+pub(super) fn as_url(argument: &Path) -> Option<&str> {
+    argument.to_str().filter(|text| text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/')))
+}
+
+async fn catalogs(url: &str, series: Option<&str>) -> Result<Vec<Catalog>, Failure> {
+    let url = BackupUrl::parse(url).map_err(|why| Failure::new(Code::BadArguments, why))?;
+    Ok(Catalog::all(&bucket::open(&url, None).map_err(Error::from)?, series.unwrap_or_default()).await?)
+}
+
+/// Shows a progress bar until the result is dropped.
+fn progress(name: &'static str) -> impl FnMut(u64, u64) + Send {
+    let bar = bar(name);
+    move |done, total| {
+        bar.set_length(total);
+        bar.set_position(done);
+    }
+}
+
+impl PointArgs {
+    pub(super) fn goal(&self) -> Goal {
+        self.at
+            .map(Goal::Time)
+            .or(self.revision.map(Revision::new).map(Goal::Revision))
+            .unwrap_or(Goal::Latest)
+    }
+
+    /// Returns the selected state if `source` is a URL.
+    pub(super) fn replay(&self, source: &Path) -> Result<Option<State>, Failure> {
+        let Some(url) = as_url(source) else {
+            if self.goal() == Goal::Latest && self.series.is_none() {
+                return Ok(None);
+            }
+            return Err(Failure::new(
+                Code::BadArguments,
+                "--at, --revision and --series need a URL: s3://… or file://…",
+            ));
+        };
+        // A minute allows for the difference between two clocks.
+        if self.at > Some(unix_time_ms() + 60_000) {
+            return Err(Failure::new(Code::InvalidInput, "--at is in the future: check its time zone"));
+        }
+        let state = run_to_completion(async {
+            let all = catalogs(url, self.series.as_deref()).await?;
+            Ok(lograft_backup::restore(&all, self.goal(), &mut progress("replay")).await?)
+        })?;
+        state.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+        print_stderr(&format!("using the state of {}", state.point()));
+        Ok(Some(state))
+    }
+}
+
+pub(super) fn list(args: &BackupsArgs) -> Result<(), Failure> {
+    let all = run_to_completion(catalogs(&args.url, None))?;
+    output::print(&render(
+        args.write_out,
+        &all.into_iter().map(|catalog| (catalog, None)).collect::<Vec<_>>(),
+    ))
+}
+
+pub(super) fn verify(url: &str, series: Option<&str>, format: Format) -> Result<(), Failure> {
+    let mut all = Vec::new();
+    run_to_completion(async {
+        for catalog in catalogs(url, series).await? {
+            let problems = lograft_backup::verify(&catalog, &mut progress("verify")).await?;
+            all.push((catalog, Some(problems)));
+        }
+        Ok(())
+    })?;
+    output::print(&render(format, &all))?;
+    let first = all.iter().find_map(|(_, problems)| problems.as_ref()?.first());
+    first
+        .map_or(Ok(()), |problem| Err(Failure::new(Code::Error, format!("the backup is damaged: {problem}"))))
+}
+
+/// A series, with its damage if it was verified.
+type Listed = (Catalog, Option<Vec<String>>);
+
+fn render(format: Format, all: &[Listed]) -> String {
+    let size = |catalog: &Catalog| {
+        let (snapshots, chunks) = catalog.counts();
+        format!("{}, snapshots {snapshots}, chunks {chunks}", HumanBytes(catalog.size_bytes()))
+    };
+    match format {
+        Format::Json => line(&all.iter().map(document).collect::<Value>()),
+        Format::Simple => all
+            .iter()
+            .map(|listed| {
+                format!("series {}: {}\n  {}\n", listed.0.series, size(&listed.0), lines(listed).join("\n  "))
+            })
+            .collect(),
+        Format::Table => table(
+            &["SERIES", "SIZE", "CONTENTS"],
+            all.iter().map(|listed| [listed.0.series.to_string(), size(&listed.0), lines(listed).join("\n")]),
+        ),
+    }
+}
+
+fn lines((catalog, problems): &Listed) -> Vec<String> {
+    let mut lines = Vec::new();
+    for span in catalog.spans() {
+        lines.push(format!("from {} to {}", span.from, span.to));
+        lines.extend(span.gap.map(|gap| format!("gap: {}", cause(gap))));
+    }
+    lines.extend(lines.is_empty().then(|| "no complete snapshot".to_owned()));
+    lines.extend(problems.iter().flatten().map(|problem| format!("DAMAGED: {problem}")));
+    lines.extend(
+        problems
+            .as_ref()
+            .is_some_and(Vec::is_empty)
+            .then(|| "intact: the replay matches the state hashes".to_owned()),
+    );
+    lines
+}
+
+const fn cause(gap: Gap) -> &'static str {
+    match gap {
+        Gap::Recorded => "not uploaded",
+        Gap::Missing => "objects missing",
+    }
+}
+
+fn document((catalog, problems): &Listed) -> Value {
+    let point = |point: Point| json!({"time": format_time(point.time_ms), "revision": point.revision, "index": point.index});
+    let spans = catalog
+        .spans()
+        .into_iter()
+        .map(|span| json!({"from": point(span.from), "to": point(span.to), "gap": span.gap.map(cause)}));
+    json!({
+        "series": catalog.series.to_string(),
+        "cluster_id": catalog.series.cluster.to_string(),
+        "size_bytes": catalog.size_bytes(),
+        "snapshots": catalog.counts().0,
+        "chunks": catalog.counts().1,
+        "spans": spans.collect::<Value>(),
+        "problems": problems,
+    })
+}
