@@ -11,6 +11,7 @@ mod client;
 mod cluster_life;
 mod commands;
 mod compatibility;
+mod continuous_backup;
 mod corruption;
 mod deploy;
 mod disk_full;

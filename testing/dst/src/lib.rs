@@ -9,7 +9,7 @@
 //! - `network`, `disk`, `threads`, `interpose`: the simulated operating system
 //! - [`cluster`]: starting and stopping nodes, and cluster-wide invariants
 //! - [`faults`]: fault injection
-//! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`]
+//! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`], [`backup`]
 //! - [`play`]: running one seed, and minimizing a failure
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -17,6 +17,7 @@
 //! those. Computation takes no simulated time, unless a machine is paused or slow.
 
 pub mod auth;
+pub mod backup;
 pub mod certificates;
 pub mod cluster;
 pub mod cost;

@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, NETWORK, ONE_MACHINE};
 use crate::faults::Fault;
 use crate::network::Profile;
 use crate::trace::{Lines, Trace};
-use crate::{Violation, auth, certificates, keys, lifecycle, liveness, locks};
+use crate::{Violation, auth, backup, certificates, keys, lifecycle, liveness, locks};
 
 /// Real time after which a seed counts as hung. A seed normally takes seconds.
 const SEED_TIMEOUT: Duration = Duration::from_secs(600);
@@ -39,11 +39,13 @@ pub enum Workload {
     Failover,
     /// Brief losses, short pauses and slow links must cause no election
     Stability,
+    /// Uploads of the continuous backup fail, and are restored all the same
+    Backup,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Lifecycle,
         Self::Keys,
         Self::Locks,
@@ -51,6 +53,7 @@ impl Workload {
         Self::Certificates,
         Self::Failover,
         Self::Stability,
+        Self::Backup,
     ];
 
     /// The workload's name on the command line.
@@ -63,6 +66,7 @@ impl Workload {
             Self::Certificates => "certificates",
             Self::Failover => "failover",
             Self::Stability => "stability",
+            Self::Backup => "backup",
         }
     }
 
@@ -76,6 +80,7 @@ impl Workload {
             Self::Certificates => certificates::run(cluster, chance),
             Self::Failover => liveness::failover(cluster, chance),
             Self::Stability => liveness::stability(cluster, chance),
+            Self::Backup => backup::run(cluster, chance),
         }
     }
 }

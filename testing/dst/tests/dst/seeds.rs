@@ -41,6 +41,11 @@ fn no_caller_is_served_beyond_its_permissions() {
 }
 
 #[test]
+fn a_backup_survives_failed_and_partial_uploads() {
+    pass("backup");
+}
+
+#[test]
 fn certificates_rotate_and_invalid_ones_are_rejected() {
     pass("certificates");
 }

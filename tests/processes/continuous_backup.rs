@@ -1,0 +1,244 @@
+//! Continuous backups of real processes, to a directory and to an S3 server.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs};
+
+use lograft_backup::{Catalog, Goal, bucket};
+use lograft_harness::cluster::set_request;
+use lograft_harness::process::{Cluster, Node, run};
+use lograft_harness::{pause, until};
+use lograft_kv::{KeyRange, Store};
+use lograft_types::Revision;
+use lograft_types::backup::BackupUrl;
+use serde_json::Value;
+use tokio::time::Instant;
+
+const PROMISE: Duration = Duration::from_secs(10);
+
+async fn start(count: usize, url: &str, flags: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::new(count);
+    for node in &mut cluster.nodes {
+        node.add_flags(&[&[("backup-url", url)], flags].concat());
+        node.start();
+    }
+    cluster.ready().await;
+    cluster
+}
+
+fn url_of(dir: &Path) -> String {
+    format!("file://{}", dir.display())
+}
+
+fn series(url: &str) -> Value {
+    serde_json::from_str(&run(&["backups", url, "-w", "json"]).1).unwrap_or_default()
+}
+
+/// Sets a key, and waits until the node has uploaded it. Returns the revision.
+async fn backed_up(node: &Node, key: &str, value: &str) -> u64 {
+    let revision = node.set(key, value).await.unwrap().header.unwrap().revision;
+    until("the write is backed up", async || {
+        node.status().await.unwrap().backup.unwrap().revision >= revision
+    })
+    .await;
+    revision
+}
+
+fn restore(url: &str, node: &Node) {
+    let flags = node.arguments();
+    let outcome =
+        run(&["restore", url].into_iter().chain(flags[1..].iter().map(String::as_str)).collect::<Vec<_>>());
+    assert_eq!(outcome.0, 0, "{outcome:?}");
+}
+
+async fn replayed(url: &str, goal: Goal) -> Store {
+    let all = Catalog::all(&bucket::open(&BackupUrl::parse(url).unwrap(), None).unwrap(), "").await.unwrap();
+    lograft_backup::restore(&all, goal, &mut |_, _| {}).await.unwrap().store
+}
+
+/// Writes through an outage of the target and kills of leaders, destroys the cluster, and compares its backup with a model.
+async fn survive(url: &str, outage: Duration, set_available: impl Fn(bool)) {
+    let mut cluster = start(3, url, &[]).await;
+    until("the first snapshot is uploaded", async || series(url).is_array()).await;
+    let (client, mut writes) = (cluster.lograft(), BTreeMap::new());
+    let write = async {
+        for number in 0.. {
+            let mut set = set_request(&format!("k{}", number % 50), &number.to_string());
+            set.request_id = number.to_string();
+            let header = loop {
+                pause().await;
+                if let Ok(response) = client.set(set.clone()).await {
+                    break response.header.unwrap();
+                }
+            };
+            writes.insert(header.revision, (set.key, set.value, Instant::now()));
+        }
+    };
+    let disturb = async {
+        for (is_available, duration) in [(false, outage), (true, PROMISE + PROMISE / 5)] {
+            set_available(is_available);
+            for _ in 0..2 {
+                let leader = cluster.leader().await;
+                cluster.nodes[leader].kill();
+                cluster.nodes[leader].start();
+                tokio::time::sleep(duration / 2).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = write => {}
+        () = disturb => {}
+    }
+    let destroyed = Instant::now();
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    drop(cluster);
+
+    let latest = replayed(url, Goal::Latest).await.revision().get();
+    let lost = writes.range(latest + 1..).next().map_or(Duration::ZERO, |(_, (.., at))| destroyed - *at);
+    assert!(lost < PROMISE && latest > 20, "the backup ends at revision {latest}, {lost:?} too early");
+    for revision in (0..20).map(|_| rand::random_range(2..latest)) {
+        let model: BTreeMap<_, _> = writes
+            .range(..=revision)
+            .map(|(_, (key, value, _))| (key.as_bytes(), value.as_bytes()))
+            .collect();
+        let store = replayed(url, Goal::Revision(Revision::new(revision))).await;
+        assert!(
+            store.range(&KeyRange::default()).map(|(key, stored)| (key, stored.value())).eq(model),
+            "{revision}"
+        );
+    }
+    assert_eq!(run(&["verify", url]).0, 0);
+    println!("summary: backup: {latest} revisions restored; the last {lost:.1?} of writes were lost");
+}
+
+#[tokio::test]
+async fn a_directory_outlives_its_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let [disk, mount, next] = ["disk", "mount", "next"].map(|name| dir.path().join(name));
+    let set_available = |is_available| {
+        std::os::unix::fs::symlink(if is_available { &disk } else { Path::new("/dev/null") }, &next).unwrap();
+        fs::rename(&next, &mount).unwrap();
+    };
+    fs::create_dir(&disk).unwrap();
+    set_available(true);
+    survive(&url_of(&mount), Duration::from_secs(6), set_available).await;
+}
+
+#[tokio::test]
+#[ignore = "needs an S3 server: scripts/s3-test"]
+async fn an_s3_bucket_outlives_its_cluster() {
+    let set_available = |is_available| {
+        let action = if is_available { "start-server" } else { "stop-server" };
+        assert!(Command::new("scripts/s3-test").arg(action).status().unwrap().success());
+    };
+    survive(&env::var("S3_TEST_URL").unwrap(), Duration::from_secs(60), set_available).await;
+}
+
+#[tokio::test]
+async fn members_that_restore_a_growing_backup_start_with_the_same_state() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = &url_of(dir.path());
+    let (mut old, mut new) = (start(1, url, &[]).await, Cluster::new(3));
+    for node in &mut new.nodes {
+        node.add_flags(&[("backup-url", url)]);
+        backed_up(&old.nodes[0], "k", &node.name).await;
+        restore(url, node);
+    }
+    old.nodes[0].kill();
+    new.nodes.iter_mut().for_each(Node::start);
+    for node in &new.nodes {
+        node.eventually_gets("k", |value| value == Some("n3")).await;
+    }
+    new.converge().await;
+    new.nodes[0].eventually_sets("k", "restored").await;
+    until("the new cluster's series is the latest", async || {
+        replayed(url, Goal::Latest).await.get(b"k").unwrap().value() == b"restored"
+    })
+    .await;
+    assert_eq!((series(url).as_array().unwrap().len(), run(&["verify", url]).0), (2, 0));
+}
+
+#[tokio::test]
+async fn a_prefix_is_imported_as_of_a_time_and_a_shutdown_uploads_the_rest() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = &url_of(dir.path());
+    let mut cluster = start(1, url, &[]).await;
+    let node = &mut cluster.nodes[0];
+    backed_up(node, "app/k", "good").await;
+    let time = series(url)[0]["spans"][0]["to"]["time"].clone();
+    backed_up(node, "app/k", "bad").await;
+    assert!(node.doctor().1.contains("is current: revision 3"));
+    assert_eq!(
+        run(&[
+            "import",
+            url,
+            "--at",
+            time.as_str().unwrap(),
+            "--prefix=app/",
+            "--endpoints",
+            &node.endpoint()
+        ])
+        .0,
+        0
+    );
+    node.terminate();
+    assert_eq!(replayed(url, Goal::Latest).await.get(b"app/k").unwrap().value(), b"good");
+}
+
+#[tokio::test]
+async fn old_points_expire_and_a_wiped_target_is_filled_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = &url_of(&dir.path().join("backup"));
+    let cluster = start(1, url, &[("backup-retention", "2s")]).await;
+    backed_up(&cluster.nodes[0], "k", "old").await;
+    let revision = backed_up(&cluster.nodes[0], "k", "new").await;
+    let has_only_the_latest = async || series(url)[0]["spans"][0]["from"]["revision"] == revision;
+    until("the old value expires", has_only_the_latest).await;
+    fs::rename(dir.path().join("backup"), dir.path().join("gone")).unwrap();
+    until("there is a backup again", has_only_the_latest).await;
+}
+
+#[tokio::test]
+async fn an_error_of_the_server_is_reported_without_the_credentials_that_it_quotes() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let echo = async |headers: axum::http::HeaderMap| {
+        let token = headers["x-amz-security-token"].to_str().unwrap();
+        (
+            axum::http::StatusCode::FORBIDDEN,
+            format!("<Error><Code>Length{}</Code>{token}</Error>", token.len()),
+        )
+    };
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(echo)).into_future());
+    let (mut cluster, file) = (Cluster::new(1), tempfile::NamedTempFile::new().unwrap());
+    let (node, mut command) = (&mut cluster.nodes[0], Command::new(lograft_harness::process::program()));
+    command.arg("etcd").args(node.etcd_arguments()).env_clear().env("LOGRAFT_BACKUP_URL", "s3://bucket/prod");
+    command.env("AWS_ENDPOINT_URL", endpoint).env("AWS_SHARED_CREDENTIALS_FILE", file.path());
+    node.start_as(command);
+    for token in ["SECRET", "ROTATED-SECRET"] {
+        let keys = "aws_access_key_id = SECRET\naws_secret_access_key = SECRET";
+        fs::write(&file, format!("[default]\n{keys}\naws_session_token = {token}\n")).unwrap();
+        let error = async || node.eventually_status().await.backup.unwrap().error;
+        until("the error is reported", async || error().await.contains(&format!("Length{}", token.len())))
+            .await;
+        assert!(!error().await.contains("SECRET") && node.logged("SECRET").is_empty());
+    }
+    assert_eq!(node.metric("lograft_backup_failing").await, 1.0);
+    node.eventually_sets("k", "v").await;
+}
+
+/// A change of the state machine that alters the effect of an old entry fails here, because the state hashes differ.
+#[test]
+fn the_backups_of_all_versions_can_be_replayed() {
+    let fixtures: Vec<PathBuf> = fs::read_dir("tests/fixtures/continuous")
+        .unwrap()
+        .map(|entry| entry.unwrap().path().canonicalize().unwrap())
+        .collect();
+    assert!(!fixtures.is_empty());
+    for fixture in fixtures {
+        let outcome = run(&["verify", &url_of(&fixture)]);
+        assert!(outcome.0 == 0 && !outcome.1.contains("chunks 0"), "{outcome:?}");
+    }
+}
