@@ -201,6 +201,29 @@ async fn old_points_expire_and_a_wiped_target_is_filled_again() {
 }
 
 #[tokio::test]
+async fn a_cluster_on_older_disks_leaves_the_backup_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = &url_of(&dir.path().join("backup"));
+    let mut cluster = start(1, url, &[("backup-retention", "2s")]).await;
+    let (node, copy) = (&mut cluster.nodes[0], dir.path().join("copy"));
+    backed_up(node, "k", "old").await;
+    node.terminate();
+    assert!(Command::new("cp").arg("-a").args([&node.data_dir, &copy]).status().unwrap().success());
+    node.start();
+    node.eventually_sets("k", "lost").await;
+    until("a snapshot ends the backup", async || series(url)[0]["spans"][0]["from"]["revision"] == 3).await;
+    node.kill();
+    fs::remove_dir_all(&node.data_dir).unwrap();
+    fs::rename(copy, &node.data_dir).unwrap();
+    node.start();
+    for _ in 0..10 {
+        node.eventually_sets("k", "other").await;
+    }
+    node.terminate();
+    assert_eq!(replayed(url, Goal::Latest).await.get(b"k").unwrap().value(), b"lost");
+}
+
+#[tokio::test]
 async fn an_error_of_the_server_is_reported_without_the_credentials_that_it_quotes() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());

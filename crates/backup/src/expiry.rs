@@ -14,14 +14,11 @@ const CONCURRENT_DELETES: usize = 8;
 /// Does nothing if its index is `done`. Returns that index.
 pub(crate) async fn expire(series: Series, since_ms: u64, done: LogIndex) -> Result<LogIndex, Error> {
     let manifests = series.list(MANIFESTS, LogIndex::ZERO).await?;
-    let base = manifests.iter().take_while(|manifest| manifest.label.point().time_ms <= since_ms).last();
+    let parts = series.list(PARTS, LogIndex::ZERO).await?;
+    let catalog = Catalog { manifests, parts, chunks: Vec::new(), series: series.clone() };
+    let old = catalog.manifests.iter().take_while(|manifest| manifest.label.point().time_ms <= since_ms);
+    let base = old.filter(|manifest| catalog.parts_of(manifest).is_ok()).last();
     let Some(base) = base.copied().filter(|base| base.index() != done) else { return Ok(done) };
-    let catalog = Catalog {
-        manifests,
-        parts: series.list(PARTS, base.index()).await?,
-        chunks: Vec::new(),
-        series: series.clone(),
-    };
     for object in [vec![base], catalog.parts_of(&base)?].concat() {
         series.read(object, |_, _| Ok(())).await?;
     }

@@ -55,3 +55,10 @@ impl Error {
         Self::Node(error.to_string())
     }
 }
+
+fn unless_damaged<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+    match read {
+        Err(Error::Damaged(_)) => Ok(None),
+        read => read.map(Some),
+    }
+}

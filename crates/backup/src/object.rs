@@ -143,11 +143,14 @@ pub(crate) struct Head {
     /// The cluster from whose backup this one was restored, if the uploader knew it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaces: Option<ClusterId>,
+    /// In a manifest: the XXH3-64 of the last entry as a chunk has it, if the uploader knew it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) entry_hash: Option<u64>,
 }
 
 impl Head {
     pub(crate) const fn new(term: Term, state_hash: Option<u128>, replaces: Option<ClusterId>) -> Self {
-        Self { format: FORMAT, term: term.get(), state_hash, replaces }
+        Self { format: FORMAT, term: term.get(), state_hash, replaces, entry_hash: None }
     }
 }
 

@@ -2,11 +2,11 @@
 
 use futures_util::{StreamExt, stream};
 use lograft_kv::{Store, StoreBlock, time_of};
-use lograft_types::{ClusterId, Entry, EntryId, EntryKind, LogIndex, Revision, Term};
+use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, Term};
 
-use crate::Error;
 use crate::catalog::{Catalog, Gap};
 use crate::object::{Object, Point, Series, decode_entries, format_time};
+use crate::{Error, unless_damaged};
 
 /// How many objects are read at a time.
 const READ_AHEAD: usize = 8;
@@ -213,41 +213,33 @@ pub async fn restore(all: &[Catalog], goal: Goal, progress: Progress<'_>) -> Res
     Err(Error::Damaged(warnings.join("; ")))
 }
 
-/// Returns the only series that had begun at `goal`, and had not ended in favor of a cluster that was restored from it.
+/// Returns the series that has `goal`. Several series must be those of one cluster and its restores.
 async fn choose(all: &[Catalog], goal: Goal) -> Result<&Catalog, Error> {
     let start =
         |catalog: &Catalog| catalog.manifests.first().map(|first| first.label.point()).unwrap_or_default();
-    let mut begun: Vec<_> = all.iter().filter(|catalog| goal.includes(start(catalog))).collect();
-    let mut restores: Vec<(Option<ClusterId>, u64)> = Vec::new();
-    for catalog in &begun {
-        if let Some(first) = catalog.manifests.first()
-            && let Ok((head, ())) = catalog.series.read(*first, |_, _| Ok(())).await
-        {
-            restores.push((head.replaces, start(catalog).time_ms));
-        }
+    let Some(position) = all.iter().rposition(|catalog| goal.includes(start(catalog))) else {
+        let first = all.iter().map(start).min_by_key(|start| start.time_ms).unwrap_or_default();
+        return Err(Error::NotFound(format!("the backup begins later, at {first}")));
+    };
+    // A time after the end of an old series may belong to the expired part of the next one.
+    let mut is_clear = position + 1 == all.len()
+        || !matches!(goal, Goal::Time(time_ms) if time_ms > all[position].end().time_ms);
+    for (old, new) in all.iter().zip(&all[1..]) {
+        let head = match new.manifests.first() {
+            Some(first) => unless_damaged(new.series.read(*first, |_, _| Ok(())).await)?,
+            None => None,
+        };
+        is_clear &= head.is_some_and(|(head, ())| head.replaces == Some(old.series.cluster))
+            && old.end().time_ms <= start(new).time_ms;
     }
-    begun.retain(|old| {
-        !restores
-            .iter()
-            .any(|(replaces, time_ms)| *replaces == Some(old.series.cluster) && old.end().time_ms <= *time_ms)
-    });
-    match begun[..] {
-        [only] => Ok(only),
-        [] => {
-            let first = all.iter().map(start).min_by_key(|start| start.time_ms).unwrap_or_default();
-            Err(Error::NotFound(format!("the backup begins later, at {first}")))
-        }
-        _ => {
-            let choices: Vec<_> = begun
-                .iter()
-                .map(|catalog| format!("--series {} ends at {}", catalog.series, catalog.end()))
-                .collect();
-            Err(Error::NotFound(format!(
-                "several clusters have backups here; choose one: {}",
-                choices.join("; ")
-            )))
-        }
+    if is_clear {
+        return Ok(&all[position]);
     }
+    let choices: Vec<_> = all
+        .iter()
+        .map(|one| format!("--series {} has {} to {}", one.series, start(one), one.end()))
+        .collect();
+    Err(Error::NotFound(format!("several clusters have backups here; choose one: {}", choices.join("; "))))
 }
 
 /// Loads every snapshot of a series, replays the entries after it, and compares the state hashes. Returns the damage.
@@ -257,12 +249,21 @@ async fn choose(all: &[Catalog], goal: Goal) -> Result<&Catalog, Error> {
 pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<String>, Error> {
     let (mut read, mut problems) = (counted(catalog.size_bytes(), progress), Vec::new());
     problems.extend(catalog.manifests.is_empty().then(|| "all snapshots are missing".to_owned()));
-    let mut state = None;
+    let mut state: Option<State> = None;
     for (number, manifest) in catalog.manifests.iter().enumerate() {
         match State::load(catalog, *manifest, &mut read).await {
             // The previous state goes on, so that the chunks are still checked.
             Err(Error::Damaged(why)) => problems.push(why),
-            loaded => state = Some(loaded?),
+            loaded => {
+                let loaded = loaded?;
+                if state.is_some_and(|replayed| {
+                    replayed.last.index == loaded.last.index
+                        && replayed.store.state_hash() != loaded.store.state_hash()
+                }) {
+                    problems.push(format!("the entries do not lead to {}", catalog.series.path(manifest)));
+                }
+                state = Some(loaded);
+            }
         }
         let Some(mut current) = state.take() else { continue };
         let until = catalog.manifests.get(number + 1).map_or(catalog.end().index, Object::index);

@@ -176,7 +176,8 @@ async fn only_a_restored_cluster_supersedes_one_that_has_ended() {
     let [old, restored, unrelated] = [1, 2, 3].map(|cluster| series(dir.path(), cluster));
     old.snapshot(5, None).await;
     restored.snapshot(10, None).await;
-    assert_eq!((old.restored(Goal::Latest).await, old.restored(Goal::Time(7000)).await), (Ok(10), Ok(5)));
+    assert_eq!((old.restored(Goal::Latest).await, old.restored(Goal::Time(5000)).await), (Ok(10), Ok(5)));
+    assert!(old.restored(Goal::Time(7000)).await.unwrap_err().contains("--series"), "it may have expired");
     let went_on = old.chunk(5, 11).await;
     assert!(old.restored(Goal::Latest).await.unwrap_err().contains("--series"));
     old.bucket.delete(went_on).await.unwrap();

@@ -23,12 +23,13 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
+use twox_hash::XxHash3_64;
 
-use crate::Error;
 use crate::bucket::Bucket;
 use crate::catalog::Catalog;
 use crate::expiry::expire;
 use crate::object::{Head, Label, MANIFESTS, OBJECT_BYTES, Point, Series, decode_entries, encode_entries};
+use crate::{Error, unless_damaged};
 
 /// The pause between two rounds. Of ten seconds, it leaves enough for an election and the next leader's first round.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -164,16 +165,17 @@ impl Uploader {
             cluster: header.cluster,
             lineage: header.configuration.lineage,
         };
+        let mut cursor = match shift.cursor.take() {
+            Some(cursor) => cursor,
+            None => self.find_end(&series, leads).await?,
+        };
         // The expiry comes first, because it may free the space for the uploads.
         let pause = IDLE_PERIOD.min(self.retention / 4);
         if leads && shift.expiry.has_rested(pause) {
             let since_ms = unix_time_ms().saturating_sub(self.retention.as_millis() as u64);
             shift.expiry.task.spawn(expire(series.clone(), since_ms, shift.expiry.result).boxed());
         }
-        let mut cursor = match shift.cursor.take() {
-            Some(cursor) => cursor,
-            None => self.find_end(&series, leads).await?,
-        };
+
         self.publish(cursor.end);
         if cursor.end.index == LogIndex::ZERO || !self.send_entries(&series, &mut cursor, &header).await? {
             if leads {
@@ -222,19 +224,23 @@ impl Uploader {
         let mut intact = None;
         for manifest in &catalog.manifests {
             if let Ok(parts) = catalog.parts_of(manifest)
-                && unless_damaged(series.read(*manifest, |_, _| Ok(())).await)?.is_some()
+                && let Some((head, ())) = unless_damaged(series.read(*manifest, |_, _| Ok(())).await)?
             {
-                intact = Some((manifest.label.point(), parts.iter().map(|part| part.size_bytes).sum()));
+                intact = Some((
+                    manifest.label.point(),
+                    head.entry_hash,
+                    parts.iter().map(|part| part.size_bytes).sum(),
+                ));
             }
         }
-        let Some((start, snapshot_bytes)) = intact else { return Ok(Cursor::default()) };
+        let Some((start, entry_hash, snapshot_bytes)) = intact else { return Ok(Cursor::default()) };
         // Only the last upload can have been interrupted.
         let mut damaged = Vec::new();
         let (chain, last) = loop {
             let chain = catalog.chain(start.index, &damaged);
-            let Some(chunk) = chain.last() else { break (chain, None) };
+            let Some(chunk) = chain.last() else { break (chain, entry_hash) };
             match unless_damaged(series.read(*chunk, decode_entries).await)? {
-                Some((_, mut entries)) => break (chain, entries.pop()),
+                Some((_, mut entries)) => break (chain, entries.pop().map(hash)),
                 None => damaged.push(*chunk),
             }
         };
@@ -254,19 +260,23 @@ impl Uploader {
     }
 
     /// Fails if the backup ends with an entry that this cluster has not committed.
-    async fn check_same_history(&self, end: LogIndex, last: Option<Entry>) -> Result<(), Error> {
+    async fn check_same_history(&self, end: LogIndex, last: Option<u64>) -> Result<(), Error> {
         self.node.request(ClientRequest::Barrier, RequestOptions::default()).await.map_err(Error::node)?;
-        let (status, log) = (self.node.status().await.map_err(Error::node)?, self.log.clone());
-        let own =
-            blocking(move || log.read(end, end, 0)).await.ok().filter(|_| end <= status.persisted_index);
-        if end > status.commit_index
-            || own.zip(last).is_some_and(|(own, last)| encode_entries(&own) != encode_entries(&[last]))
+        if end > self.node.status().await.map_err(Error::node)?.commit_index
+            || self.entry_hash(end).await.zip(last).is_some_and(|(own, last)| own != last)
         {
             let why =
                 "the backup has entries that this cluster lacks, as after a start from copies of older disks";
             return Err(Error::node(format!("{why}: restore it, or choose another --backup-url")));
         }
         Ok(())
+    }
+
+    /// The hash of a committed entry, if it is in this node's log.
+    async fn entry_hash(&self, index: LogIndex) -> Option<u64> {
+        self.node.status().await.ok().filter(|status| index <= status.persisted_index)?;
+        let log = self.log.clone();
+        blocking(move || log.read(index, index, 0).ok()?.pop().map(hash)).await
     }
 
     /// Uploads the entries up to the state with `header`. Returns false if the log no longer has them.
@@ -344,9 +354,6 @@ fn age(time_ms: u64) -> Duration {
     Duration::from_millis(unix_time_ms().abs_diff(time_ms))
 }
 
-fn unless_damaged<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
-    match read {
-        Err(Error::Damaged(_)) => Ok(None),
-        read => read.map(Some),
-    }
+fn hash(entry: Entry) -> u64 {
+    XxHash3_64::oneshot(&encode_entries(&[entry]))
 }

@@ -33,6 +33,8 @@ pub(super) async fn upload(
         Point { index: header.last.index, revision: header.revision, time_ms },
         rand::random::<u32>().into(),
     );
+    let mut head = Head::new(header.last.term, Some(header.state_hash), uploader.replaces);
+    head.entry_hash = uploader.entry_hash(at.index).await;
     let mut paths = Vec::new();
     if let Err(error) = upload_parts(uploader, series, &header, store, upload, &mut paths).await {
         // Otherwise, repeated attempts could fill the bucket. What remains expires later.
@@ -42,11 +44,7 @@ pub(super) async fn upload(
         return Err(error);
     }
     let label = Label::Manifest { at, upload, parts: paths.len() as u64, restart_after };
-    put(
-        series,
-        series.encode(label, &Head::new(header.last.term, Some(header.state_hash), uploader.replaces), &[]),
-    )
-    .await?;
+    put(series, series.encode(label, &head, &[])).await?;
     info!(%series, %at, keys = header.keys, "uploaded a snapshot to the backup");
     Ok(at)
 }
