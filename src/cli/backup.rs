@@ -83,6 +83,10 @@ pub(super) fn snapshot(args: &ClientArgs) -> Result<(), Failure> {
 
 /// Takes a backup.
 pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
+    if super::backups::as_url(&args.file).is_some() {
+        let why = "this command writes a file: for a URL, see `serve --backup-url` and `lograft backups`";
+        return Err(Failure::new(Code::BadArguments, why));
+    }
     let etcd_format = args.format == BackupFormat::Etcd;
     // Create the output file first, so that the node does not write a snapshot in vain if this fails.
     let (mut target, bar) = (Target::open(&args.file)?, bar("backup"));

@@ -94,12 +94,12 @@ impl PointArgs {
     /// Returns the selected state if `source` is a URL.
     pub(super) fn replay(&self, source: &Path) -> Result<Option<State>, Failure> {
         let Some(url) = as_url(source) else {
-            if self.goal() == Goal::Latest && self.series.is_none() {
+            if self.goal() == Goal::Latest && self.series.is_none() && !source.is_dir() {
                 return Ok(None);
             }
             return Err(Failure::new(
                 Code::BadArguments,
-                "--at, --revision and --series need a URL: s3://… or file://…",
+                "a directory, --at, --revision and --series need a URL: s3://BUCKET/PREFIX or file:///PATH",
             ));
         };
         // A minute allows for the difference between two clocks.
@@ -111,7 +111,7 @@ impl PointArgs {
             Ok(lograft_backup::restore(&all, self.goal(), &mut progress("replay")).await?)
         })?;
         state.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
-        print_stderr(&format!("using the state of {}", state.point()));
+        print_stderr(&format!("using the state of {}, from the series {}", state.point(), state.series));
         Ok(Some(state))
     }
 }

@@ -461,7 +461,7 @@ fn status_line(endpoint: &str, answer: &v1::StatusResponse) -> String {
 /// The state of the continuous backup, if the node has one.
 fn backup(answer: &v1::StatusResponse) -> Option<String> {
     let backup = answer.backup.as_ref()?;
-    let unknown = if backup.uploading { "pending" } else { "by the leader" };
+    let unknown = if backup.uploading { "no upload yet" } else { "by the leader" };
     let newest = lograft_diagnosis::newest_backed_up(answer).unwrap_or_else(|| unknown.to_owned());
     Some(if lograft_diagnosis::is_backup_behind(backup) { format!("BEHIND: {newest}") } else { newest })
 }

@@ -30,7 +30,7 @@ pub(super) fn finding<'a>(
     let (name, first) = (&status.name, all.find_map(|other| other.backup.as_ref())?);
     let Some(backup) = status.backup.as_ref().filter(|own| own.url == first.url) else {
         return Some(Finding::warning(format!(
-            "{name} lacks --backup-url {}, so that backup stops while it leads",
+            "{name} does not have --backup-url {}, so no write reaches that backup while it leads",
             first.url
         )));
     };
@@ -41,7 +41,7 @@ pub(super) fn finding<'a>(
     let newest = newest.map_or_else(String::new, |newest| format!(" (it has {newest})"));
     let cause = if backup.error.is_empty() { "an upload is slow" } else { &backup.error };
     Some(Finding::warning(format!(
-        "{name} last updated the backup at {url} {} s ago{newest}: {cause}{}",
+        "{name} has not updated the backup at {url} for {} s{newest}: {cause}{}",
         backup.lag_ms / 1000,
         see(BACKUP_BEHIND)
     )))

@@ -71,8 +71,12 @@ impl S3 {
         if let Some(profile) = Profile::find() {
             builder = builder.with_credentials(Arc::new(profile));
         }
-        let client =
-            builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(Http::new()?).build()?;
+        let client = builder
+            .with_bucket_name(bucket)
+            .with_retry(retry)
+            .with_http_connector(Http::new()?)
+            .build()
+            .map_err(explain)?;
         Ok(Self { client, prefix: Path::parse(prefix).map_err(io::Error::other)? })
     }
 
@@ -81,7 +85,7 @@ impl S3 {
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
         let work = work(self.client.clone(), self.prefix.parts().chain(Path::from(path).parts()).collect());
-        Box::pin(async { Ok(RUNTIME.spawn(work).await??) })
+        Box::pin(async { RUNTIME.spawn(work).await?.map_err(explain) })
     }
 }
 
@@ -120,6 +124,29 @@ impl Bucket for S3 {
     }
 }
 
+/// Reduces an error of the library to its cause, and says what to check.
+fn explain(error: object_store::Error) -> io::Error {
+    const KEYS: &str = "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+    const HINTS: &[(&str, &str)] = &[
+        (
+            "/latest/api/token",
+            "no credentials were found, in the AWS_* variables or in a role of this machine",
+        ),
+        ("NoSuchBucket", "create the bucket"),
+        ("AccessKey", KEYS),
+        ("SignatureDoesNotMatch", KEYS),
+        ("HTTP error", "check AWS_ENDPOINT_URL and AWS_REGION"),
+    ];
+    let (text, cause) = (error.to_string(), wording::root_cause(&error));
+    let hint = HINTS
+        .iter()
+        .find(|(part, _)| text.contains(part))
+        .map_or(String::new(), |(_, hint)| format!("; {hint}"));
+    let cause =
+        cause.trim_start_matches("Server returned non-2xx status code: ").trim_end_matches([':', ' ']);
+    io::Error::new(io::Error::from(error).kind(), format!("S3: {cause}{hint}"))
+}
+
 /// Values from files of secrets often end with a newline, and templates leave unused variables empty.
 fn variable(name: &str) -> Option<String> {
     env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
@@ -134,12 +161,14 @@ struct Profile {
 
 impl Profile {
     fn find() -> Option<Self> {
-        let default = || Some(env::home_dir()?.join(".aws/credentials")).filter(|path| path.is_file());
-        let path = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(default)?;
-        let is_overridden =
-            variable("AWS_ACCESS_KEY_ID").or_else(|| variable("AWS_WEB_IDENTITY_TOKEN_FILE")).is_some();
-        (!is_overridden)
-            .then(|| Self { path, name: variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned()) })
+        if variable("AWS_ACCESS_KEY_ID").or_else(|| variable("AWS_WEB_IDENTITY_TOKEN_FILE")).is_some() {
+            return None;
+        }
+        let (path, name) = (variable("AWS_SHARED_CREDENTIALS_FILE"), variable("AWS_PROFILE"));
+        let is_explicit = path.is_some() || name.is_some();
+        let path = path.map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".aws/credentials")))?;
+        Some(Self { path, name: name.unwrap_or_else(|| "default".to_owned()) })
+            .filter(|profile| is_explicit || profile.read().is_ok())
     }
 
     fn read(&self) -> io::Result<AwsCredential> {
