@@ -188,6 +188,21 @@ async fn a_prefix_is_imported_as_of_a_time_and_a_shutdown_uploads_the_rest() {
 }
 
 #[tokio::test]
+async fn a_leader_without_a_majority_uploads_the_rest_and_a_revision_includes_later_roles() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = &url_of(dir.path());
+    let mut cluster = start(3, url, &[]).await;
+    until("the first snapshot is uploaded", async || series(url).is_array()).await;
+    cluster.lograft().set(set_request("k", "v")).await.unwrap();
+    assert_eq!(run(&["role", "set", "late", "--endpoints", &cluster.endpoints().join(",")]).0, 0);
+    let leader = cluster.leader().await;
+    let mut leader = cluster.nodes.remove(leader);
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    leader.terminate();
+    assert!(replayed(url, Goal::Revision(Revision::new(2))).await.access().roles.contains_key("late"));
+}
+
+#[tokio::test]
 async fn old_points_expire_and_a_wiped_target_is_filled_again() {
     let dir = tempfile::tempdir().unwrap();
     let url = &url_of(&dir.path().join("backup"));

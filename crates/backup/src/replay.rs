@@ -21,7 +21,7 @@ pub enum Goal {
     Latest,
     /// The state at this time, in milliseconds since the Unix epoch; the latest one if the backup ends earlier.
     Time(u64),
-    /// Exactly this revision.
+    /// The last state with exactly this revision. Changes of users and leases have no revision of their own.
     Revision(Revision),
 }
 
@@ -91,22 +91,30 @@ impl State {
         matches!(goal, Goal::Revision(revision) if self.store.revision() >= revision)
     }
 
-    /// Applies entries up to the goal. Returns whether it was reached.
+    /// Applies entries up to the goal. Returns whether an entry lies beyond it.
     fn apply(&mut self, entries: Vec<Entry>, goal: Goal) -> Result<bool, Error> {
         let applied = self.last.index;
         for Entry { id, kind, payload } in entries.into_iter().skip_while(|entry| entry.id.index <= applied) {
             let time_ms = time_of(&payload).unwrap_or(self.time_ms);
-            if self.has_reached(goal) || !goal.includes(Point { time_ms, ..self.point() }) {
+            if !goal.includes(Point { time_ms, ..self.point() }) {
                 return Ok(true);
             }
             if kind == EntryKind::Normal {
-                self.store.apply(id.index, &payload).map_err(|error| stuck(error, self.point()))?;
+                let reached = self.has_reached(goal).then(|| self.store.clone());
+                let applied = self.store.apply(id.index, &payload);
+                if let Some(store) =
+                    reached.filter(|store| applied.is_err() || store.revision() != self.store.revision())
+                {
+                    self.store = store;
+                    return Ok(true);
+                }
+                applied.map_err(|error| stuck(error, self.point()))?;
             } else {
                 self.store.skip(id.index);
             }
             (self.last, self.time_ms) = (id, time_ms);
         }
-        Ok(self.has_reached(goal))
+        Ok(false)
     }
 
     /// Replays chunks until the goal, the index `until`, or the end of the usable ones. Returns whether the goal was reached.
@@ -117,7 +125,7 @@ impl State {
         until: LogIndex,
         read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<bool, Error> {
-        let (mut damaged, mut is_reached) = (Vec::new(), self.has_reached(goal));
+        let (mut damaged, mut is_reached) = (Vec::new(), false);
         // A leader whose memory was corrupt may have recorded a wrong hash. A later one that matches outweighs it.
         let (mut confirmed, mut differs) = (self.point(), false);
         'chain: loop {
@@ -146,7 +154,7 @@ impl State {
             return if differs {
                 Err(stuck("the replayed state does not match the recorded hash", confirmed))
             } else {
-                Ok(is_reached)
+                Ok(is_reached || self.has_reached(goal))
             };
         }
     }

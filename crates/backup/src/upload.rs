@@ -261,10 +261,16 @@ impl Uploader {
 
     /// Fails if the backup ends with an entry that this cluster has not committed.
     async fn check_same_history(&self, end: LogIndex, last: Option<u64>) -> Result<(), Error> {
-        self.node.request(ClientRequest::Barrier, RequestOptions::default()).await.map_err(Error::node)?;
-        if end > self.node.status().await.map_err(Error::node)?.commit_index
-            || self.entry_hash(end).await.zip(last).is_some_and(|(own, last)| own != last)
-        {
+        let is_ahead =
+            async || self.node.status().await.map(|status| end > status.commit_index).map_err(Error::node);
+        // Only a new leader needs this. The last upload of a cluster that is shutting down has no majority.
+        if is_ahead().await? {
+            self.node
+                .request(ClientRequest::Barrier, RequestOptions::default())
+                .await
+                .map_err(Error::node)?;
+        }
+        if is_ahead().await? || self.entry_hash(end).await.zip(last).is_some_and(|(own, last)| own != last) {
             let why =
                 "the backup has entries that this cluster lacks, as after a start from copies of older disks";
             return Err(Error::node(format!("{why}: restore it, or choose another --backup-url")));
