@@ -19,6 +19,11 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} cannot keep the backup up to date"
+      - alert: LograftBackupNotConfigured
+        expr: lograft_backup_enabled == 0 and on (job) lograft_backup_enabled == 1
+        for: 15m
+        annotations:
+          summary: "{{ $labels.instance }} lacks --backup-url, so the backup stops while it leads"
       - alert: LograftDiskLow
         expr: lograft_disk_free_bytes < 2 * lograft_snapshot_size_bytes + 2^29 or predict_linear(lograft_disk_free_bytes[1h], 4 * 3600) < 0
         for: 10m

@@ -89,7 +89,14 @@ tests:
     input_series:
       - {series: 'lograft_backup_lag_seconds{instance="stuck"}', values: "0+60x10"}
       - {series: 'lograft_backup_lag_seconds{instance="idle"}', values: "2x10"}
+      - {series: 'lograft_backup_enabled{instance="idle"}', values: "1x20"}
+      - {series: 'lograft_backup_enabled{instance="new"}', values: "0x20"}
     alert_rule_test:
+      - eval_time: 20m
+        alertname: LograftBackupNotConfigured
+        exp_alerts:
+          - exp_labels: {instance: new}
+            exp_annotations: {summary: "new lacks --backup-url, so the backup stops while it leads"}
       - eval_time: 10m
         alertname: LograftBackupBehind
         exp_alerts:

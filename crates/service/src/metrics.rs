@@ -118,6 +118,7 @@ impl Service {
         let backup = |read: fn(BackupStatus) -> u64| {
             Box::new(move |parts: &Parts| parts.environment.backup().map_or(0, read))
         };
+        gauge("lograft_backup_enabled", "Whether this node has --backup-url.", backup(|_| 1));
         let help =
             "For how long writes may have waited for the continuous backup; 0 unless this node uploads.";
         gauge("lograft_backup_lag_seconds", help, backup(|status| status.lag_ms(unix_time_ms()) / 1000));
