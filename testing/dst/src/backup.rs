@@ -104,6 +104,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let bucket: Arc<dyn Bucket> = Arc::new(FaultyBucket(Arc::clone(&objects)));
     bucket::simulate(Arc::clone(&bucket));
     cluster.limits.min_log_bytes = chance.pick(&[0, 1 << 30]);
+    // A node with a full disk gives up the log that it keeps for the backup.
+    cluster.faults.excluded = (cluster.limits.min_log_bytes > 0).then_some(crate::faults::Fault::FullDisk);
     let (ledger, retention) = (Ledger::default(), chance.pick(&["20s", "60s", "7d"]));
     for node in cluster.bootstrap(3) {
         cluster.kill(node, true);

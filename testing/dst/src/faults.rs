@@ -100,6 +100,8 @@ impl Fault {
 pub struct Faults {
     /// The numbers of the faults to inject; `None` injects all.
     pub only: Option<BTreeSet<u64>>,
+    /// A kind of fault that is never injected.
+    pub excluded: Option<Fault>,
     /// The number of faults scheduled so far, including skipped ones.
     pub due: u64,
     /// How many faults of each kind took effect. Killing a node that is already down, for example, does not count.
@@ -123,7 +125,8 @@ impl Faults {
     /// Like [`Self::strikes`], for a fault that may have no effect: the caller counts it if it takes effect.
     pub fn is_chosen(&mut self, fault: Fault, at: &str) -> bool {
         self.due += 1;
-        let is_chosen = self.only.as_ref().is_none_or(|only| only.contains(&self.due));
+        let is_chosen =
+            self.excluded != Some(fault) && self.only.as_ref().is_none_or(|only| only.contains(&self.due));
         if is_chosen {
             tracing::warn!("fault {}: {fault:?} at {at}", self.due);
         }
