@@ -32,6 +32,7 @@ use super::backups::{BACKUPS_NOTES, BackupsArgs};
 
 use super::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
 use super::cert::{CERT_NOTES, CertCommand};
+use super::du::{DU_NOTES, DuArgs};
 use super::export::{EXPORT_NOTES, ExportArgs};
 use super::history::{COMPACT_NOTES, CompactArgs, DIFF_NOTES, DiffArgs, HISTORY_NOTES, HistoryArgs};
 use super::import::{IMPORT_NOTES, ImportArgs};
@@ -242,6 +243,9 @@ pub enum CliCommand {
     /// Show members, latencies and events in a live terminal dashboard
     #[command(after_help = EXIT_CODES)]
     Top(ClientArgs),
+    /// Show the largest prefixes and keys
+    #[command(after_help = format!("{DU_NOTES}\n\n{EXIT_CODES}"))]
+    Du(DuArgs),
     /// Diagnose the cluster and a node's data directory and disk, and suggest fixes
     #[command(after_help = format!("{DOCTOR_NOTES}\n\n{EXIT_CODES}"))]
     Doctor(DoctorArgs),

@@ -45,6 +45,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Txn(args) => client(&args.client),
         CliCommand::Export(args) => client(&args.client),
         CliCommand::Import(args) => client(&args.client),
+        CliCommand::Du(args) => client(&args.client),
         CliCommand::Watch(args) => client(&args.client),
         CliCommand::History(args) => client(&args.client),
         CliCommand::Diff(args) => client(&args.client),

@@ -28,6 +28,7 @@ mod confirm;
 pub mod del;
 pub mod docs;
 mod doctor;
+pub mod du;
 pub mod edit;
 mod etcd;
 pub mod events;
@@ -87,6 +88,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Txn(args) => txn::run(&args),
         CliCommand::Export(args) => export::export(&args),
         CliCommand::Import(args) => import::import(&args),
+        CliCommand::Du(args) => du::du(&args),
         CliCommand::Watch(args) => watch::watch(&args),
         CliCommand::History(args) => history::history(&args),
         CliCommand::Diff(args) => history::diff(&args),

@@ -525,7 +525,7 @@ fn kv_table(kvs: &[v1::KeyValue], keys_only: bool) -> String {
 }
 
 /// Formats stored bytes for a table cell, escaping control characters.
-fn cell(bytes: &[u8]) -> String {
+pub fn cell(bytes: &[u8]) -> String {
     visible(&String::from_utf8_lossy(bytes), "")
 }
 
@@ -537,6 +537,29 @@ fn value_cell(value: &[u8]) -> String {
     } else {
         format!("{}… ({} bytes)", cell(&value[..MAX_BYTES]), value.len())
     }
+}
+
+/// A table or, in the simple format, aligned columns; nothing if there are no rows.
+pub fn columns<const N: usize>(
+    format: Format,
+    head: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
+    let mut rows: Vec<_> = rows.collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    if format == Format::Table {
+        return table(&head, rows);
+    }
+    rows.insert(0, head.map(str::to_owned));
+    let widths: [_; N] =
+        std::array::from_fn(|at| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0));
+    let pad =
+        |(cell, width): (&String, usize)| format!("{cell}{}  ", " ".repeat(width - cell.chars().count()));
+    rows.iter()
+        .map(|row| row[..N - 1].iter().zip(widths).map(pad).collect::<String>() + &row[N - 1] + "\n")
+        .collect()
 }
 
 /// A table, which ends with a line break.

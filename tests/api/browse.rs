@@ -167,3 +167,21 @@ async fn one_node_returns_the_samples_and_events_of_all_members() {
     let later: v1::SamplesResponse = cluster.nodes[0].expect(&later).await;
     assert!(later.nodes.iter().all(|node| node.samples.is_empty() && node.events.is_empty()));
 }
+
+#[tokio::test]
+async fn usage_ranks_folders_up_to_a_depth_and_keys_at_any_depth() {
+    let cluster = Cluster::start(1, |_| {}).await;
+    set_all(&cluster, ["/r/a", "a/", "a/b/1", "a/b/2", "a0", "z"].iter().map(|key| format!("key:'{key}'")))
+        .await;
+    cluster.run("Kv/Set", &format!("key:'c/d/e/f' value:'{}'", "v".repeat(99))).await;
+    let usage = async |request| ask::<v1::UsageResponse>(&cluster.nodes[0], "Kv/Usage", request).await;
+    let all = usage("depth:2").await;
+    let folders: Vec<_> = all.folders.iter().map(|one| (&*one.key, one.keys, one.size_bytes)).collect();
+    assert_eq!(folders, [("c/", 1, 106), ("c/d/", 1, 106), ("a/", 3, 27), ("a/b/", 2, 20), ("/r/", 1, 9)]);
+    let first = usage("limit:1").await;
+    assert_eq!(
+        ([names(&first.folders), names(&first.largest_keys)].concat().join(" "), first.keys),
+        ("c/ c/d/e/f".to_owned(), 7)
+    );
+    assert_eq!(names(&usage("prefix:'a/'").await.folders), ["a/b/"]);
+}

@@ -100,6 +100,7 @@ fn the_write_table_covers_all_writes_of_keys() {
         "Kv.Watch",
         "Kv.Tree",
         "Kv.Search",
+        "Kv.Usage",
         "GetRequest.serializable",
         "GetRequest.revision",
         "ListRequest.",
@@ -111,8 +112,17 @@ fn the_write_table_covers_all_writes_of_keys() {
 
 #[test]
 fn the_watch_table_covers_all_options() {
-    let other_methods =
-        ["Kv.Get", "Kv.Set", "Kv.Delete", "Kv.List", "Kv.DeleteRange", "Kv.Txn", "Kv.Tree", "Kv.Search"];
+    let other_methods = [
+        "Kv.Get",
+        "Kv.Set",
+        "Kv.Delete",
+        "Kv.List",
+        "Kv.DeleteRange",
+        "Kv.Txn",
+        "Kv.Tree",
+        "Kv.Search",
+        "Kv.Usage",
+    ];
     let other_services = ["History.", "Lease.", "Cluster.", "Auth."];
     let calls = watches::cases().into_iter().map(|(call, _)| watches::resumed(&call, "position"));
     assert_covers(methods(), calls, &[&other_methods[..], &other_services, &[PIPELINE]].concat());

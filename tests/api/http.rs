@@ -20,6 +20,7 @@ fn route(call: &Call) -> &'static str {
         "Kv/Txn" => "POST /v1/txn",
         "Kv/Watch" => "GET /v1/watch",
         "Kv/Tree" => "GET /v1/tree",
+        "Kv/Usage" => "GET /v1/usage",
         "Kv/Search" => "GET /v1/search",
         "Lease/Locks" => "GET /v1/locks",
         "Auth/WhoAmI" => "GET /v1/whoami",

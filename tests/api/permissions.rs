@@ -134,6 +134,7 @@ pub(crate) fn cases(position: &str) -> Vec<Case> {
     cases.extend(watches.iter().map(|watch| case("Kv/Watch", watch, READS)));
     let pages = ["", "start:'k/a' limit:1", "start_after:'k/x' reverse:true"];
     cases.extend(product(&[&ranges[..1], &pages]).iter().map(|page| case("Kv/Tree", page, READS)));
+    cases.push(case("Kv/Usage", "prefix:'k/' depth:2 limit:1", READS));
     cases.push(case("Kv/Search", "prefix:'k/' text:'e' start_after:'k/a' limit:1", READS));
     cases.extend(history_cases());
     cases.extend(lease_cases());

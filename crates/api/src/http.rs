@@ -110,6 +110,7 @@ static ROUTES: &[Route] = &routes! {
     POST "/v1/txn": Idempotent, Users, WholeRequest, TXN => txn::txn;
     GET "/v1/watch": Stream, Users, Empty, WATCH => watch::get;
     GET "/v1/tree": Plain, Users, Empty, TREE => browse::tree;
+    GET "/v1/usage": Plain, Users, Empty, USAGE => browse::usage;
     GET "/v1/search": Plain, Users, Empty, SEARCH => browse::search;
     GET "/v1/history": Plain, Users, Empty, CHANGES => history::changes;
     GET "/v1/history/status": Plain, Users, Empty, HISTORY_STATUS => history::status;

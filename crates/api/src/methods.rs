@@ -52,6 +52,7 @@ pub(crate) static METHODS: &[Method] = methods! {
         "Kv/DeleteRange": Unary, Users, Request, None => unary(Call::delete_range);
         "Kv/Watch": ServerStream, Users, Request, None => server_stream(Call::watch);
         "Kv/Tree": Unary, Users, Request, None => unary(Call::tree);
+        "Kv/Usage": Unary, Users, Request, None => unary(Call::usage);
         "Kv/Search": Unary, Users, Request, None => unary(Call::search);
         "Kv/Pipeline": Bidirectional, Users, Pipeline, Some(&TXN) => Pipeline;
         "History/Changes": Unary, Users, Request, None => unary(Call::changes);

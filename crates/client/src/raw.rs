@@ -4,6 +4,7 @@ mod call;
 mod endpoint;
 mod failure;
 mod history;
+mod inspect;
 mod known_cluster;
 mod lease;
 mod pipeline;
@@ -235,14 +236,6 @@ impl RawClient {
         change: v1::change_auth_request::Change,
     ) -> Result<v1::ChangeAuthResponse, Error> {
         self.write("/lograft.v1.Auth/Change", v1::ChangeAuthRequest { change: Some(change) }).await
-    }
-
-    /// The status of the first endpoint that responds.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
-        self.read(STATUS, &v1::StatusRequest::default()).await
     }
 
     /// Takes a snapshot on the first endpoint that responds. [`Options::command_timeout`] limits the wait.

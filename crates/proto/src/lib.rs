@@ -52,7 +52,7 @@ macro_rules! raw_accessor {
     )+};
 }
 
-raw_accessor!(raw_key(key, key_bytes) for KeyValue, Change, KeyDiff, UndoKey);
+raw_accessor!(raw_key(key, key_bytes) for KeyValue, Change, KeyDiff, UndoKey, TreeEntry);
 raw_accessor!(raw_value(value, value_bytes) for KeyValue, KeyVersion);
 raw_accessor!(raw_prefix(prefix, prefix_bytes) for KeyPermission);
 raw_accessor!(raw_from(from, from_bytes) for RangePermission);

@@ -21,6 +21,9 @@ const MAX_SEARCH_BYTES: usize = 16 * MIB;
 /// The cost of an entry of a folder, which takes three descents of the map.
 const ENTRY_COST_BYTES: usize = 4 * KEY_BYTES;
 
+/// The most levels of folders whose sizes one request can rank.
+const MAX_DEPTH: u32 = 32;
+
 /// Selects a page of a folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TreeQuery {
@@ -43,6 +46,17 @@ pub struct Tree {
     pub entries: Listed<TreeEntry>,
     /// The number and size of all keys in the folder and its subfolders.
     pub usage: Usage,
+}
+
+/// What fills a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Largest {
+    /// The number and size of all keys with the prefix.
+    pub usage: Usage,
+    /// The largest folders first.
+    pub folders: Vec<TreeEntry>,
+    /// The keys with the largest values first.
+    pub keys: Vec<TreeEntry>,
 }
 
 /// The result of one step of a search.
@@ -133,6 +147,43 @@ impl Service {
         });
         let value = tree.await?;
         context.reserve_response(value.entries.items.iter().map(entry_bytes).sum()).await?;
+        Ok(Reply { header, value })
+    }
+
+    /// Ranks the keys with a prefix, and its folders up to `depth` levels down, by size.
+    ///
+    /// # Errors
+    /// Fails like [`Self::tree`].
+    pub async fn largest(
+        &self,
+        context: &RequestContext,
+        prefix: Bytes,
+        depth: u32,
+        limit: u32,
+    ) -> Result<Reply<Largest>, Error> {
+        if depth > MAX_DEPTH {
+            return Err(Error::invalid(format!("the depth is {depth}, the limit is {MAX_DEPTH}")));
+        }
+        let (range, budget) = (KeyRange::prefix(&prefix), Budget::new(limit, self.limits())?);
+        self.deny_unauthenticated(context)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let (header, store, _) = self.authorized_view(context, Permission::Read(&range)).await?;
+        let largest = search(context, scan_cost_bytes(&store, &range), move || {
+            let [folders, keys] =
+                store.largest(&prefix, depth.max(1) as usize, budget.items).map(|mut ranking| {
+                    let (mut half, mut entries) = (Budget { bytes: budget.bytes / 2, ..budget }, Vec::new());
+                    while !half.is_spent()
+                        && let Some(entry) = ranking.next()
+                    {
+                        half.spend(entry_bytes(&entry));
+                        entries.push(entry);
+                    }
+                    entries
+                });
+            Largest { usage: store.usage(&range), folders, keys }
+        });
+        let value = largest.await?;
+        context.reserve_response(value.folders.iter().chain(&value.keys).map(entry_bytes).sum()).await?;
         Ok(Reply { header, value })
     }
 

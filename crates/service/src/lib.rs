@@ -65,7 +65,7 @@ use tokio::sync::Semaphore;
 pub use admission::{Admission, Connection, Reservation, ResponsePermit};
 pub use auth::{AuthOverview, Caller};
 pub use backup::{Backup, BackupOptions, Encoded, MAX_BACKUPS};
-pub use browse::{Lock, LockClient, Matches, Tree, TreeQuery};
+pub use browse::{Largest, Lock, LockClient, Matches, Tree, TreeQuery};
 pub use cluster::{Environment, Members, NodeStatus, PortStatus, Survey};
 pub use context::{MethodPolicy, RequestContext, RequestHead};
 pub use election::Candidate;

@@ -216,7 +216,7 @@ pub fn status(format: Format, answer: &v1::HistoryStatusResponse) -> String {
 }
 
 /// Formats a size in the largest unit that it reaches.
-fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     let unit =
         [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)].into_iter().find(|(_, unit)| bytes >= *unit);
     match unit {

@@ -1,4 +1,4 @@
-//! The HTTP handlers for `/v1/tree`, `/v1/search` and `/v1/locks`.
+//! The HTTP handlers for `/v1/tree`, `/v1/usage`, `/v1/search` and `/v1/locks`.
 
 use axum::http::request::Parts;
 use bytes::Bytes;
@@ -20,6 +20,17 @@ pub(super) async fn tree(call: Call, _: Parts, query: Query, _: Bytes) -> Handle
         ..Default::default()
     };
     Ok(respond::long(&call, call.clone().tree(request).await?).await)
+}
+
+/// Lists the largest folders and keys.
+pub(super) async fn usage(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let request = v1::UsageRequest {
+        prefix_bytes: query.bytes("prefix"),
+        depth: query.number("depth")?.unwrap_or_default().try_into().unwrap_or(u32::MAX),
+        limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
+        ..Default::default()
+    };
+    Ok(respond::long(&call, call.clone().usage(request).await?).await)
 }
 
 /// Finds keys by a part of their name.

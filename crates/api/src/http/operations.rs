@@ -129,6 +129,8 @@ pub(super) const WATCH: Operation = Operation::new("watch", "Stream changes", Re
         ],
     );
 
+pub(super) const USAGE: Operation = json("getUsage", "List the largest folders and keys", "UsageResponse")
+    .request("UsageRequest", &["prefix", "depth", "limit"]);
 pub(super) const TREE: Operation =
     json("listFolder", "List the keys and subfolders of a folder", "TreeResponse")
         .request("TreeRequest", &["prefix", "start", "start_after", "reverse", "limit"]);

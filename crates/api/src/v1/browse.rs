@@ -30,6 +30,18 @@ impl Call {
         })
     }
 
+    pub(crate) async fn usage(self, request: v1::UsageRequest) -> Result<v1::UsageResponse, Error> {
+        let prefix = bound("prefix", (request.prefix, request.prefix_bytes), self.limits())?;
+        let reply = self.service().largest(&self.context, prefix, request.depth, request.limit).await?;
+        Ok(v1::UsageResponse {
+            header: header(reply.header),
+            keys: reply.value.usage.keys,
+            size_bytes: reply.value.usage.bytes,
+            folders: reply.value.folders.iter().map(entry).collect(),
+            largest_keys: reply.value.keys.iter().map(entry).collect(),
+        })
+    }
+
     pub(crate) async fn search(self, request: v1::SearchRequest) -> Result<v1::SearchResponse, Error> {
         let limits = self.limits();
         let prefix = bound("prefix", (request.prefix, request.prefix_bytes), limits)?;

@@ -3,7 +3,8 @@
 //! The store has neither folders nor locks. A folder is a prefix that ends with a slash, and a lock is the common prefix
 //! of keys that end with the id of their own lease.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lograft_types::lock_key::lock_name;
@@ -94,6 +95,52 @@ impl Store {
                 rest.start = range.end.expect("a key and a prefix that ends with a slash should have an end");
             }
             Some(entry)
+        })
+    }
+
+    /// Returns the `limit` largest folders up to `depth` levels below `prefix`, and the `limit` keys with the largest
+    /// values, each largest first. Visits every key once.
+    pub fn largest(
+        &self,
+        prefix: &Bytes,
+        depth: usize,
+        limit: usize,
+    ) -> [impl Iterator<Item = TreeEntry>; 2] {
+        let (mut folders, mut keys) = (BTreeSet::new(), BTreeSet::new());
+        let rank = |ranking: &mut BTreeSet<_>, size_bytes: u64, name, keys: u64| {
+            let entry = (Reverse(size_bytes), name, keys);
+            if ranking.len() < limit || ranking.last().is_some_and(|last| entry < *last) {
+                ranking.insert(entry);
+                if ranking.len() > limit {
+                    ranking.pop_last();
+                }
+            }
+        };
+        // The folders that contain the current key, outermost first.
+        let mut open: Vec<(&[u8], Usage)> = Vec::new();
+        for (key, stored) in self.range(&KeyRange::prefix(prefix)) {
+            while let Some((name, usage)) = open.pop_if(|(name, _)| !key.starts_with(name)) {
+                rank(&mut folders, usage.bytes, name, usage.keys);
+            }
+            let slashes = memchr::memchr_iter(b'/', key).filter(|at| *at >= prefix.len().max(1));
+            open.extend(slashes.take(depth).skip(open.len()).map(|at| (&key[..=at], Usage::default())));
+            for (_, usage) in &mut open {
+                usage.keys += 1;
+                usage.bytes += (key.len() + stored.value().len()) as u64;
+            }
+            rank(&mut keys, stored.value().len() as u64, key, 0);
+        }
+        open.into_iter().for_each(|(name, usage)| rank(&mut folders, usage.bytes, name, usage.keys));
+        [folders, keys].map(|ranking| {
+            ranking.into_iter().map(|(Reverse(bytes), name, keys)| {
+                match self.get(name).filter(|_| keys == 0) {
+                    Some(stored) => TreeEntry::key(name, stored),
+                    None => TreeEntry::Folder {
+                        prefix: Bytes::copy_from_slice(name),
+                        usage: Usage { keys, bytes },
+                    },
+                }
+            })
         })
     }
 

@@ -1,0 +1,21 @@
+//! The RPCs that show the state of a cluster, what fills it, and who loads it.
+
+use super::{Error, RawClient, STATUS, v1};
+
+impl RawClient {
+    /// The status of the first endpoint that responds.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
+        self.read(STATUS, &v1::StatusRequest::default()).await
+    }
+
+    /// Returns the largest folders and keys with a prefix.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn usage(&self, request: v1::UsageRequest) -> Result<v1::UsageResponse, Error> {
+        self.read("/lograft.v1.Kv/Usage", &request).await
+    }
+}
