@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::slow_requests;
 use super::timeline::Batch;
+use crate::Origin;
 use crate::change_feed::ChangeFeed;
 use crate::metrics::{Metrics, Stage};
 use crate::tenants::{Pool, PoolPermit, Tenant};
@@ -51,6 +52,8 @@ pub struct RequestOptions {
     pub timeout: Option<Duration>,
     /// The trace to which the stages of the request are added.
     pub trace: Option<Trace>,
+    /// What the slow-request log says about the request.
+    pub origin: Option<Arc<Origin>>,
 }
 
 impl RequestOptions {
@@ -82,6 +85,7 @@ pub struct PendingRequest {
     pub(crate) permit: Permit,
     pub(crate) sent_at: Instant,
     pub(crate) trace: Option<Trace>,
+    pub(crate) origin: Option<Arc<Origin>>,
 }
 
 /// Sends the response to a client request.
@@ -243,7 +247,7 @@ impl NodeHandle {
         request: ClientRequest,
         options: RequestOptions,
     ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
-        let RequestOptions { tenant, timeout, trace } = options;
+        let RequestOptions { tenant, timeout, trace, origin } = options;
         let (timeout_ms, is_write) = (self.timeout_ms(timeout), matches!(request, ClientRequest::Write(_)));
         let is_read = matches!(
             request,
@@ -254,13 +258,14 @@ impl NodeHandle {
         // argument twice. See `docs/decisions/write-path.md`.
         async move {
             let sent_at = Instant::now();
-            let response = self.submit(request, tenant, timeout_ms, sent_at, trace.clone())?;
+            let response =
+                self.submit(request, tenant, timeout_ms, sent_at, trace.clone(), origin.clone())?;
             match response.await {
                 Ok(answer) => {
                     if is_read && answer.result.is_ok() {
                         self.metrics.reads.fetch_add(1, Ordering::Relaxed);
                     }
-                    self.measured(answer, method, sent_at, is_write, trace)
+                    self.measured(answer, method, sent_at, is_write, trace, origin)
                 }
                 // The actor answers every request before it exits, so a missing response means that it panicked.
                 Err(_) if is_write => {
@@ -279,6 +284,7 @@ impl NodeHandle {
         timeout_ms: u64,
         sent_at: Instant,
         trace: Option<Trace>,
+        origin: Option<Arc<Origin>>,
     ) -> Result<oneshot::Receiver<Answer>, RequestError> {
         let permit = self.permit(tenant, request.size_bytes())?;
         let (respond, response) = oneshot::channel();
@@ -290,6 +296,7 @@ impl NodeHandle {
             permit,
             sent_at,
             trace,
+            origin,
         }))?;
         Ok(response)
     }
@@ -302,6 +309,7 @@ impl NodeHandle {
         sent_at: Instant,
         is_write: bool,
         trace: Option<Trace>,
+        origin: Option<Arc<Origin>>,
     ) -> Result<ClientResponse, RequestError> {
         let Answer { result, sent_at: answered_at, batch } = answer;
         let now = Instant::now();
@@ -315,7 +323,13 @@ impl NodeHandle {
         // Log the request here only if passing the response from the actor to this handler was slow. The actor itself
         // logs requests that were slow before that.
         self.metrics.if_slow(waited, is_write, |others| {
-            self.metrics.log_slow(method, now - sent_at, (Stage::Answer.as_str(), waited, None), others);
+            self.metrics.log_slow(
+                method,
+                origin,
+                now - sent_at,
+                (Stage::Answer.as_str(), waited, None),
+                others,
+            );
         });
         if let Some(trace) = trace {
             if let Some(batch) = batch {

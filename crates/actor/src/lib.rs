@@ -79,6 +79,7 @@ pub use handle::{ClientMessage, ForwardResult, NodeHandle, PendingForward, Reque
 pub use outbox::{OutboundMessage, Outbox};
 pub use peer_queues::PeerQueueHandle;
 pub use peers::{ActorGone, PeerEvent, PeerHandle};
+pub use slow_requests::Origin;
 
 use crate::change_feed::{ChangeFeed, LeaderState};
 use crate::metrics::{Metrics, Stage};
@@ -440,8 +441,9 @@ impl Actor {
                 permit,
                 sent_at,
                 trace,
+                origin,
             }) => {
-                let timing = Timing::client(&request, sent_at);
+                let timing = Timing::client(&request, origin, sent_at);
                 let open = OpenRequest { respond, permit, turn: self.turn, timing, trace };
                 let token = ClientToken(self.requests.insert(open));
                 turn.sent_at.push(sent_at);

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use lograft_kv::KeyRange;
 use lograft_node::{MemberStatus, Status};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::process;
@@ -17,6 +18,7 @@ use lograft_storage::incidents::IncidentKind;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 
+use crate::Origin;
 use crate::latency::Latencies;
 pub use crate::latency::Summary;
 use crate::rate_limited_log::RateLimitedLog;
@@ -57,6 +59,12 @@ pub struct SlowRequest {
     pub stage: &'static str,
     /// The members that this stage waited for, if known.
     pub member: Option<String>,
+    /// The key or range, [abridged](KeyRange::abridged).
+    pub keys: Option<KeyRange>,
+    /// See [`Origin::user`].
+    pub user: Option<Arc<str>>,
+    /// See [`Origin::client`].
+    pub client: Option<std::net::IpAddr>,
 }
 
 /// The stages of a client request on the leader.
@@ -320,17 +328,30 @@ impl Metrics {
     pub(crate) fn log_slow(
         &self,
         method: &'static str,
+        origin: Option<Arc<Origin>>,
         total: Duration,
         (stage, took, member): (&'static str, Duration, Option<String>),
         others: u64,
     ) {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let Origin { keys, user, client } = origin.as_deref().cloned().unwrap_or_default();
+        let keys = keys.map(|keys| keys.range().abridged());
+        // With auth, the log's readers may lack the permission for the key.
+        let logged = keys.as_ref().filter(|_| user.is_none());
+        let key = logged.map(|keys| String::from_utf8_lossy(&keys.start));
+        let end = logged
+            .filter(|keys| keys.key().is_none())
+            .map(|keys| String::from_utf8_lossy(keys.end.as_deref().unwrap_or_default()));
         tracing::warn!(
             method,
             total_ms = ms(total),
             stage,
             stage_ms = ms(took),
             member,
+            key = key.as_deref(),
+            end = end.as_deref(),
+            user = user.as_deref(),
+            client = client.map(tracing::field::display),
             others,
             "slow request"
         );
@@ -338,7 +359,16 @@ impl Metrics {
         if requests.len() == MAX_SLOW_REQUESTS {
             requests.pop_front();
         }
-        requests.push_back(SlowRequest { time_ms: unix_time_ms(), method, total, stage, member });
+        requests.push_back(SlowRequest {
+            time_ms: unix_time_ms(),
+            method,
+            total,
+            stage,
+            member,
+            keys,
+            user,
+            client,
+        });
     }
 
     /// Returns the most recently logged slow requests that ended after `since_ms` (Unix time), oldest first.

@@ -5,11 +5,12 @@
 //! the leader's log line names the member that delayed the quorum. The actor writes the line, so a request is logged
 //! even if its client has stopped waiting.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_kv::Command;
+use lograft_kv::{Command, CompareTarget};
 use lograft_node::{ClientRequest, Consistency, ForwardRequest, Node, Status};
 use lograft_types::NodeId;
 use tokio::time::Instant;
@@ -30,10 +31,22 @@ enum Method {
     Local(&'static str),
 }
 
+/// Who has sent a request, and for which keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    /// The key or range; for a transaction, its first one.
+    pub keys: Option<CompareTarget>,
+    /// The user, if auth is enabled.
+    pub user: Option<Arc<str>>,
+    /// The client's address. Only the node that the client is connected to knows it.
+    pub client: Option<IpAddr>,
+}
+
 /// The timestamps of one pending request, for the slow-request log.
 #[derive(Debug)]
 pub(super) struct Timing {
     method: Method,
+    origin: Option<Arc<Origin>>,
     sent_at: Instant,
     taken_at: Instant,
     /// For a forwarded write: when the leader's response arrived. The write then waits until this node has applied it.
@@ -82,8 +95,15 @@ pub(super) fn method_name(request: &ClientRequest) -> &'static str {
 
 impl Timing {
     /// Starts timing a client's request that entered the mailbox at `sent_at`.
-    pub(super) fn client(request: &ClientRequest, sent_at: Instant) -> Self {
-        Self { method: Method::new(request), sent_at, taken_at: Instant::now(), leader_done_at: None }
+    pub(super) fn client(request: &ClientRequest, origin: Option<Arc<Origin>>, sent_at: Instant) -> Self {
+        Self { method: Method::new(request), origin, sent_at, taken_at: Instant::now(), leader_done_at: None }
+    }
+
+    fn origin(&self) -> Option<Arc<Origin>> {
+        let Method::ForwardedWrite(payload) = &self.method else { return self.origin.clone() };
+        let command = Command::decode(payload).ok()?;
+        let user = command.split_user().0.map(|user| user.user().into());
+        Some(Arc::new(Origin { keys: command.first_keys(), user, client: None }))
     }
 
     /// Starts timing a follower's request that entered the mailbox at `sent_at`.
@@ -95,7 +115,7 @@ impl Timing {
             ForwardRequest::HandOver(_) => Method::Quorum("TransferLeadership"),
             ForwardRequest::Change(_) => Method::Quorum("MemberChange"),
         };
-        Self { method, sent_at, taken_at: Instant::now(), leader_done_at: None }
+        Self { method, origin: None, sent_at, taken_at: Instant::now(), leader_done_at: None }
     }
 }
 
@@ -150,7 +170,13 @@ impl SlowRequests {
         let total = now.saturating_duration_since(timing.sent_at);
         self.metrics.if_slow(total, timing.method.is_write(), |others| {
             let stages = self.stages(timing, batch, &node.status(), now);
-            self.metrics.log_slow(timing.method.name(), total, slowest(timing.sent_at, stages), others);
+            self.metrics.log_slow(
+                timing.method.name(),
+                timing.origin(),
+                total,
+                slowest(timing.sent_at, stages),
+                others,
+            );
         });
     }
 

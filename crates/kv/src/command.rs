@@ -6,6 +6,7 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
+use crate::CompareTarget;
 use crate::access::AccessChange;
 use crate::lease::{Checkpoint, Label};
 use crate::txn::Txn;
@@ -131,6 +132,24 @@ impl Command {
     /// A command that changes no key. A leader appends it to probe which members can write to their logs, and to let an
     /// idle store [evict](crate::Store::is_eviction_due) history.
     pub const NOOP: Self = Self::CompactTombstones { through: Revision::new(0) };
+
+    /// The command without its user and its request id.
+    pub fn inner(&self) -> &Self {
+        if let Self::Authenticated(_, command) | Self::Idempotent(_, command) = self {
+            command.inner()
+        } else {
+            self
+        }
+    }
+
+    /// The key of a Set or Delete, or [`Txn::first_keys`].
+    pub fn first_keys(&self) -> Option<CompareTarget> {
+        if let Self::Txn(txn) = self.inner() {
+            txn.first_keys()
+        } else {
+            self.inner().single_key().cloned().map(CompareTarget::Key)
+        }
+    }
 
     /// Splits the command into its user, if any, and the inner command.
     pub fn split_user(&self) -> (Option<&UserRef>, &Self) {

@@ -32,6 +32,29 @@ impl KeyRange {
         Self { start: prefix.clone(), end }
     }
 
+    /// The longest prefix that covers the range.
+    pub fn common_prefix(&self) -> &[u8] {
+        let Some(end) = &self.end else { return &[] };
+        let shared = self.start.iter().zip(end).take_while(|(start, end)| start == end).count();
+        // The end of a prefix differs from it in the last byte.
+        let is_end_of_prefix = end.len() == shared + 1
+            && self.start.get(shared).and_then(|byte| byte.checked_add(1)) == Some(end[shared]);
+        &self.start[..shared + usize::from(is_end_of_prefix)]
+    }
+
+    /// A copy for diagnostics, which holds little memory: long bounds become a prefix that covers them.
+    #[must_use]
+    pub fn abridged(&self) -> Self {
+        const MAX_BYTES: usize = 256;
+        if self.size_bytes() <= 2 * MAX_BYTES {
+            return Self {
+                start: Bytes::copy_from_slice(&self.start),
+                end: self.end.as_deref().map(Bytes::copy_from_slice),
+            };
+        }
+        Self::prefix(&self.common_prefix().iter().copied().take(MAX_BYTES).collect())
+    }
+
     /// The keys that are in both ranges.
     #[must_use]
     pub fn and(&self, other: &Self) -> Self {

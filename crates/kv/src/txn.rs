@@ -147,6 +147,28 @@ fn show(key: &Bytes) -> String {
 }
 
 impl Op {
+    /// Whether the operation may change a key.
+    pub fn is_write(&self) -> bool {
+        match self {
+            Self::Set { .. } | Self::Delete { .. } | Self::DeleteRange { .. } => true,
+            Self::Get { .. } | Self::List(_) => false,
+            Self::Txn(txn) => txn.is_write(),
+        }
+    }
+
+    /// The operation's key or range; see also [`Txn::first_keys`].
+    pub fn first_keys(&self) -> Option<CompareTarget> {
+        match self {
+            Self::Set { key, .. } | Self::Delete { key, .. } | Self::Get { key } => {
+                Some(CompareTarget::Key(key.clone()))
+            }
+            Self::DeleteRange { range, .. } | Self::List(Selection { range, .. }) => {
+                Some(CompareTarget::Range(range.clone()))
+            }
+            Self::Txn(inner) => inner.first_keys(),
+        }
+    }
+
     fn size_bytes(&self) -> usize {
         match self {
             Self::Set { key, value, .. } => key.len() + value.as_ref().map_or(0, Bytes::len),
@@ -158,13 +180,25 @@ impl Op {
 }
 
 impl Txn {
+    /// Calls `visit` for the operations of all branches, other than nested transactions themselves.
+    pub fn for_each_operation(&self, visit: &mut impl FnMut(&Op)) {
+        for operation in self.operations() {
+            if let Op::Txn(inner) = operation {
+                inner.for_each_operation(visit);
+            } else {
+                visit(operation);
+            }
+        }
+    }
+
+    /// The keys of the first operation, or else of the first comparison.
+    pub fn first_keys(&self) -> Option<CompareTarget> {
+        self.operations().find_map(Op::first_keys).or_else(|| Some(self.compare.first()?.keys.clone()))
+    }
+
     /// Whether the transaction may modify the store.
     pub fn is_write(&self) -> bool {
-        self.operations().any(|operation| match operation {
-            Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => true,
-            Op::Get { .. } | Op::List(_) => false,
-            Op::Txn(txn) => txn.is_write(),
-        })
+        self.operations().any(Op::is_write)
     }
 
     /// Whether neither branch of the transaction sets a key.

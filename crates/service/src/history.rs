@@ -7,8 +7,8 @@ use std::fmt;
 
 use bytes::Bytes;
 use lograft_kv::{
-    ChangePosition, Command, Compacted, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page, PastChange,
-    Selection, Store, Usage,
+    ChangePosition, Command, Compacted, CompareTarget, HistoryStatus, KeyDiff, KeyRange, KeyValue, Page,
+    PastChange, Selection, Store, Usage,
 };
 use lograft_node::limits::MIN_HISTORY_BYTES;
 use lograft_node::{Consistency, Header, WriteBlocker};
@@ -426,7 +426,8 @@ impl Service {
         consistency: Consistency,
     ) -> Result<View, Error> {
         self.deny_unauthenticated(context)?;
-        let (header, store) = self.0.node.view(context, consistency).await?;
+        let (header, store) =
+            self.0.node.view_for(context, consistency, Some(CompareTarget::Range(range.clone()))).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Read(&range))?;
         Ok(View { header, store, range })
     }

@@ -70,8 +70,15 @@ impl Service {
         validate::key(&key, self.limits())?;
         self.deny_unauthenticated(context)?;
         self.0.node.catch_up_for(consistency).await;
-        let response =
-            self.0.node.request(context, ClientRequest::Get { key: key.clone(), consistency }).await?;
+        let response = self
+            .0
+            .node
+            .request_for(
+                context,
+                ClientRequest::Get { key: key.clone(), consistency },
+                Some(CompareTarget::Key(key.clone())),
+            )
+            .await?;
         if let auth @ Some(_) = response.auth_state.as_ref() {
             self.0.authorizer.authorize_in(context, auth, Permission::Read(&KeyRange::only(&key)))?;
         }
@@ -107,7 +114,11 @@ impl Service {
             true => ClientRequest::View { consistency },
             false => ClientRequest::List { selection: Box::new(selection.clone()), consistency },
         };
-        let response = self.0.node.request(context, request).await?;
+        let response = self
+            .0
+            .node
+            .request_for(context, request, Some(CompareTarget::Range(selection.range.clone())))
+            .await?;
         self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), permission)?;
         let page = match response.body {
             ResponseBody::Listed(page) => page,
@@ -229,7 +240,7 @@ impl Service {
         request_id.as_ref().map_or(Ok(()), validate::request_id)?;
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
-        let (header, store) = self.0.node.view(context, consistency).await?;
+        let (header, store) = self.0.node.view_for(context, consistency, txn.first_keys()).await?;
         let user = self
             .0
             .authorizer

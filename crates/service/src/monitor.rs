@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use lograft_actor::metrics::{Interval, SlowRequest};
 use lograft_actor::tasks::blocking;
+use lograft_kv::KeyRange;
 use lograft_node::cluster_events::{ClusterEvent, EventTracker, Observation};
-use lograft_node::{MemberStatus, Status, WriteBlocker};
+use lograft_node::{Consistency, MemberStatus, Status, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_os::{file_system, process};
 use lograft_storage::incidents::Incident;
@@ -114,6 +115,13 @@ impl Service {
         let samples = unix_time_ms().saturating_sub(since_ms).min(RETENTION_MS) / SAMPLE_INTERVAL_MS;
         context.reserve_response(status.members.len() * (samples as usize + 1) * RECORD_BYTES).await?;
         Ok((status, self.recording_for_peer(since_ms)))
+    }
+
+    /// Returns whether the caller may see the names of some keys, by this node's auth state, as for a serializable read.
+    pub async fn may_read(&self, context: &RequestContext) -> impl Fn(&KeyRange) -> bool + Send + use<> {
+        self.0.node.catch_up_for(Consistency::Serializable).await;
+        let (auth, context) = (self.0.node.auth(), context.clone());
+        move |keys| Permission::Read(keys).check(&context, auth.as_ref()).is_ok()
     }
 
     /// Like [`Self::recording`] without a permission check, for a peer that the peer port has authenticated.

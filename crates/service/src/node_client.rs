@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lograft_actor::single_flight::SingleFlight;
-use lograft_actor::{NodeHandle, RequestOptions};
-use lograft_kv::{Access, Store};
+use lograft_actor::{NodeHandle, Origin, RequestOptions};
+use lograft_kv::{Access, CompareTarget, Store};
 use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, RequestError, ResponseBody};
 use tokio::time::{Instant, sleep};
 
@@ -59,22 +59,37 @@ impl NodeClient {
     }
 
     /// Submits a request within the context's deadline and its connection's concurrency limit.
-    #[expect(
-        clippy::manual_async_fn,
-        reason = "an `async fn` would store two copies of the request in its future, making the future larger"
-    )]
     pub(crate) fn request(
         &self,
         context: &RequestContext,
         request: ClientRequest,
     ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
+        self.request_for(context, request, None)
+    }
+
+    /// Like [`Self::request`], and names `keys` if the request is slow.
+    ///
+    /// An `async fn` would store two copies of the request in its future.
+    pub(crate) fn request_for(
+        &self,
+        context: &RequestContext,
+        request: ClientRequest,
+        keys: Option<CompareTarget>,
+    ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
+        let origin = Some(Arc::new(Origin {
+            keys,
+            user: context.admitted_user.clone(),
+            client: context.reservation.remote().address,
+        }));
         async move {
             let _slot = context.reservation.execution_slot(context.deadline).await?;
             // Round up to whole milliseconds, so that a timeout error reports the configured value.
             let timeout =
                 context.deadline.saturating_duration_since(Instant::now()) + Duration::from_micros(999);
             let (tenant, trace) = (context.reservation.tenant(), context.trace.clone());
-            self.handle.request(request, RequestOptions { tenant, timeout: Some(timeout), trace }).await
+            self.handle
+                .request(request, RequestOptions { tenant, timeout: Some(timeout), trace, origin })
+                .await
         }
     }
 
@@ -124,8 +139,18 @@ impl NodeClient {
         context: &RequestContext,
         consistency: Consistency,
     ) -> Result<(Header, Store), Error> {
+        self.view_for(context, consistency, None).await
+    }
+
+    /// Like [`Self::view`], and names `keys` if the request is slow.
+    pub(crate) async fn view_for(
+        &self,
+        context: &RequestContext,
+        consistency: Consistency,
+        keys: Option<CompareTarget>,
+    ) -> Result<(Header, Store), Error> {
         self.catch_up_for(consistency).await;
-        let response = self.request(context, ClientRequest::View { consistency }).await?;
+        let response = self.request_for(context, ClientRequest::View { consistency }, keys).await?;
         let ResponseBody::Viewed(store) = response.body else { return Err(Error::unexpected_response()) };
         Ok((response.header, *store))
     }

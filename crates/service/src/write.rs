@@ -98,7 +98,8 @@ impl Service {
             true => None,
             false => Some(Box::pin(self.reserve(context, command, worst)).await?),
         };
-        let request = self.0.node.request(context, ClientRequest::Write(command.clone()));
+        let request =
+            self.0.node.request_for(context, ClientRequest::Write(command.clone()), command.first_keys());
         let result =
             self.0.audit.record_change(context, request, |effect| AuditEvent::write(command, effect)).await;
         let is_settled =
@@ -150,7 +151,7 @@ struct Cost {
 
 impl Cost {
     fn worst_case(command: &Command, max_value_bytes: usize) -> Self {
-        match inner(command) {
+        match command.inner() {
             Command::Txn(txn) => Self {
                 keys: Some(txn.max_work().min(MAX_TOUCHED_KEYS))
                     .filter(|keys| *keys > CHEAP_KEYS)
@@ -163,7 +164,7 @@ impl Cost {
     }
 
     fn estimate(context: &RequestContext, store: &Store, command: &Command, worst: Self) -> Self {
-        match inner(command) {
+        match command.inner() {
             Command::Txn(txn) => {
                 let keys = if worst.keys == 0 { 0 } else { store.count_txn_keys(txn, MAX_TOUCHED_KEYS) };
                 Self {
@@ -178,14 +179,6 @@ impl Cost {
             }
             _ => Self::default(),
         }
-    }
-}
-
-/// A command without its user and its request id.
-fn inner(command: &Command) -> &Command {
-    match command {
-        Command::Authenticated(_, command) | Command::Idempotent(_, command) => inner(command),
-        command => command,
     }
 }
 

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use lograft_actor::metrics::{Interval, SlowRequest, Stage};
+use lograft_kv::KeyRange;
 use lograft_os::clock::unix_time_ms;
 use lograft_proto::v1;
 use lograft_service::{Error, Event, Recording, SAMPLE_INTERVAL_MS, Sample};
 
+use super::text_or_bytes;
 use crate::call::Call;
 
 impl Call {
@@ -22,6 +25,10 @@ impl Call {
             });
         let mut nodes = join_all(others.collect::<Vec<_>>()).await;
         nodes.push(v1::NodeSamples { name: status.name, ..node_samples(own) });
+        let may_read = self.service().may_read(&self.context).await;
+        for request in nodes.iter_mut().flat_map(|node| &mut node.slow_requests) {
+            request.keys.take_if(|keys| !may_read(&range(keys)));
+        }
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(v1::SamplesResponse { now_ms: unix_time_ms(), interval_ms: SAMPLE_INTERVAL_MS, nodes })
     }
@@ -67,6 +74,22 @@ fn slow_request(request: SlowRequest) -> v1::SlowRequest {
         duration_us: micros(request.total),
         stage: request.stage.to_owned(),
         member: request.member.unwrap_or_default(),
+        keys: request.keys.as_ref().map(keys),
+        user: request.user.as_deref().unwrap_or_default().to_owned(),
+        client: request.client.map(|client| client.to_string()).unwrap_or_default(),
+    }
+}
+
+fn keys(range: &KeyRange) -> v1::Keys {
+    let ((from, from_bytes), (to, to_bytes)) =
+        (text_or_bytes(&range.start), range.end.as_ref().map(text_or_bytes).unwrap_or_default());
+    v1::Keys { from, to, from_bytes, to_bytes }
+}
+
+fn range(keys: &v1::Keys) -> KeyRange {
+    KeyRange {
+        start: Bytes::copy_from_slice(keys.raw_from()),
+        end: Some(Bytes::copy_from_slice(keys.raw_to())).filter(|end| !end.is_empty()),
     }
 }
 
