@@ -41,6 +41,7 @@ use super::lease::{LEASE_NOTES, LeaseCommand};
 use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
 use super::locks::{LOCKS_NOTES, LocksArgs};
 use super::member::{MEMBER_NOTES, MemberCommand};
+use super::top::TOP_NOTES;
 use super::txn::{TXN_NOTES, TxnArgs};
 use super::undo::{UNDO_NOTES, UndoArgs};
 use super::watch::{WATCH_NOTES, WatchArgs};
@@ -240,8 +241,8 @@ pub enum CliCommand {
     /// Show whether every endpoint serves linearizable reads and accepts writes
     #[command(after_help = EXIT_CODES)]
     Health(StatusArgs),
-    /// Show members, latencies and events in a live terminal dashboard
-    #[command(after_help = EXIT_CODES)]
+    /// Show the busiest keys and clients, with members, latencies and events
+    #[command(after_help = format!("{TOP_NOTES}\n\n{EXIT_CODES}"))]
     Top(ClientArgs),
     /// Show the largest prefixes and keys
     #[command(after_help = format!("{DU_NOTES}\n\n{EXIT_CODES}"))]

@@ -19,6 +19,7 @@ pub mod lease;
 pub mod locks;
 #[cfg(test)]
 mod tests;
+pub mod top;
 pub mod undo;
 
 /// Renders a Get response.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize};
@@ -13,14 +14,23 @@ use ratatui::{DefaultTerminal, Frame};
 use tokio::sync::mpsc;
 use tokio::time::{self, Instant, MissedTickBehavior};
 
-use super::args::ClientArgs;
+use super::args::{ClientArgs, Format};
 use super::events::EventReporter;
 use super::exit::{Code, Failure};
+use super::output;
 use super::render::term;
+use super::render::top::rankings;
 use super::subcommands::{client_endpoint, connect_to, raw_client, run_to_completion};
 use lograft_client::v1;
 use lograft_client::{Error, RawClient};
 use lograft_diagnosis::{self as diagnosis, Finding, Grade, Inquiry};
+
+pub const TOP_NOTES: &str = "\
+Examples:
+  lograft top             a live dashboard; Tab switches between the overview and all rankings
+  lograft top -w table    print the rankings once, as happens without a terminal
+Reads, writes and watch events of the last four to five minutes are counted over all members. Large counts are
+estimates. A * marks a prefix. Only keys that you may read are named.";
 
 /// How often the members are polled.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,11 +41,12 @@ const MAX_HISTORY: usize = 1000;
 /// The width of a chart's scale, in columns.
 const SCALE_WIDTH: u16 = 13;
 
-/// Shows the dashboard until the user presses q.
+/// Shows the dashboard until the user presses q, or prints the rankings once.
 pub fn run(args: &ClientArgs) -> Result<(), Failure> {
-    if !std::io::stdout().is_terminal() {
-        let why = "top needs a terminal: use `lograft status --cluster -w table` for a one-time report";
-        return Err(Failure::new(Code::InvalidInput, why));
+    if !std::io::stdout().is_terminal() || args.write_out != Format::Simple {
+        let client = raw_client(args)?;
+        let top = run_to_completion(async { Ok(client.top().await?) })?;
+        return output::print_stored(args.write_out, rankings(args.write_out, &top, usize::MAX).as_bytes());
     }
     let mut members = Members::new(args)?;
     run_to_completion(async {
@@ -61,12 +72,19 @@ async fn show(
     view.take(first, Duration::ZERO);
     let mut interval = time::interval_at(Instant::now() + REFRESH_INTERVAL, REFRESH_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tops =
+        std::pin::pin!(stream::unfold((members.given.clone(), Duration::ZERO), async |(client, pause)| {
+            time::sleep(pause).await;
+            Some((client.top().await, (client, 3 * REFRESH_INTERVAL)))
+        }));
     let mut asked_at = Instant::now();
     loop {
         terminal.draw(|frame| view.draw(frame))?;
         tokio::select! {
+            top = tops.next() => view.top = top,
             key = keys.recv() => match key.transpose()? {
                 Some(Event::Key(key)) if is_end(key.code, key.modifiers) => return Ok(()),
+                Some(Event::Key(key)) if key.code == KeyCode::Tab => view.shows_rankings ^= true,
                 // Redraw on any other event, such as a resize.
                 Some(_) => {}
                 None => return Ok(()),
@@ -139,6 +157,9 @@ struct View {
     /// The p99 latency of replication to a majority, in microseconds, newest sample first.
     majority_us: VecDeque<u64>,
     problem: Option<String>,
+    top: Option<Result<v1::TopResponse, Error>>,
+    /// Whether the rankings fill the screen.
+    shows_rankings: bool,
 }
 
 impl View {
@@ -184,10 +205,11 @@ impl View {
 
     fn draw(&self, frame: &mut Frame<'_>) {
         let members = u16::try_from(self.answers.len()).unwrap_or(u16::MAX).saturating_add(3);
-        let [head, table, charts, events, foot] = Layout::vertical([
+        let [head, table, charts, busiest, events, foot] = Layout::vertical([
             Constraint::Length(1),
             Constraint::Length(members),
-            Constraint::Length(8),
+            Constraint::Length(6),
+            Constraint::Fill(1),
             Constraint::Fill(1),
             Constraint::Length(1),
         ])
@@ -197,6 +219,13 @@ impl View {
             None => Line::from(self.summary()).bold(),
         };
         frame.render_widget(head_line, head);
+        let other =
+            if self.shows_rankings { "overview" } else { "busiest keys, prefixes, users and clients" };
+        frame.render_widget(Line::from(format!("q: quit   Tab: {other}")).dim(), foot);
+        if self.shows_rankings {
+            return self.draw_rankings(frame, table.union(events));
+        }
+        self.draw_rankings(frame, busiest);
         frame.render_widget(self.members(), table);
         let [changes, majority] = Layout::horizontal([Constraint::Fill(1); 2]).areas(charts);
         let latest = |chart: &VecDeque<u64>| chart.front().copied().unwrap_or_default();
@@ -208,7 +237,26 @@ impl View {
         let lines: Vec<_> = self.findings().into_iter().chain(happened).collect();
         let lines = Paragraph::new(lines).wrap(Wrap { trim: true });
         frame.render_widget(lines.block(Block::bordered().title(" events ")), events);
-        frame.render_widget(Line::from("q: quit").dim(), foot);
+    }
+
+    fn draw_rankings(&self, frame: &mut Frame<'_>, area: Rect) {
+        let text = match &self.top {
+            Some(Ok(top)) => {
+                let mut texts =
+                    (3..area.height.max(4).into()).map(|rows| rankings(Format::Simple, top, rows));
+                let shortest = texts.next();
+                texts
+                    .rfind(|text| text.lines().count() + 2 <= area.height.into())
+                    .or(shortest)
+                    .unwrap_or_default()
+            }
+            Some(Err(error)) => error.to_string(),
+            None => String::new(),
+        };
+        frame.render_widget(
+            Paragraph::new(text).block(Block::bordered().title(" busiest in the last 5 minutes ")),
+            area,
+        );
     }
 
     /// Returns the warnings and errors to display, most severe first.

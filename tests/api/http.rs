@@ -25,6 +25,7 @@ fn route(call: &Call) -> &'static str {
         "Lease/Locks" => "GET /v1/locks",
         "Auth/WhoAmI" => "GET /v1/whoami",
         "Cluster/Samples" => "GET /v1/samples",
+        "Cluster/Top" => "GET /v1/top",
         "History/Changes" => "GET /v1/history",
         "History/Diff" => "GET /v1/diff",
         "History/Undo" => "POST /v1/undo",

@@ -322,6 +322,7 @@ fn admin_cases() -> Vec<Case> {
         observer("Cluster/Status", "others:true"),
         observer("Cluster/Status", "").over_http("GET /metrics", ""),
         observer("Cluster/Status", "").over_http("GET /readyz?verbose", ""),
+        observer("Cluster/Top", ""),
         observer("Cluster/Samples", "since_time_ms:1"),
         case("Auth/WhoAmI", "", ANY_USER),
         observer("Cluster/MemberList", ""),

@@ -136,6 +136,7 @@ static ROUTES: &[Route] = &routes! {
     GET "/v1/backup": Stream, Users, Empty, BACKUP => cluster::backup;
     GET "/v1/cluster": Plain, Users, Empty, CLUSTER => probes::cluster;
     GET "/v1/samples": Plain, Users, Empty, SAMPLES => cluster::samples;
+    GET "/v1/top": Plain, Users, Empty, TOP => cluster::top;
     GET "/v1/status": Plain, Observers, Empty, STATUS => probes::status;
     GET "/v1/openapi.json": Plain, Public, Empty, OPENAPI => openapi::get;
     GET "/metrics": Plain, Observers, Empty, METRICS => probes::metrics;

@@ -34,7 +34,7 @@ use lograft_service::{Admission, Error, Reason, Service};
 
 use method::Api;
 pub use session::{FrontEnd, PeerStatus, Served, Session, WholeFrames};
-pub use v1::{node_samples, status_response};
+pub use v1::{node_samples, status_response, top_rows};
 
 impl FrontEnd {
     /// Creates the front ends of a port.

@@ -73,6 +73,7 @@ pub(crate) static METHODS: &[Method] = methods! {
         "Auth/Change": Unary, Users, Request, Some(&CHANGE_AUTH) => unary(Call::change_auth);
         "Cluster/Status": Unary, Observers, Name, None => unary(Call::status);
         "Cluster/Samples": Unary, Users, Name, None => unary(Call::samples);
+        "Cluster/Top": Unary, Users, Name, None => unary(Call::top);
         "Cluster/Health": Unary, Probes, Name, None => unary(cluster_health);
         "Cluster/MemberList": Unary, Users, Request, None => unary(Call::member_list);
         "Cluster/MemberChange": Unary, Users, Request, Some(&MEMBER_CHANGES) => unary(Call::member_change);

@@ -27,6 +27,13 @@ pub trait PeerStatus: Debug + Send + Sync {
         member: MemberStatus,
         since_ms: u64,
     ) -> BoxFuture<'static, Result<lograft_proto::v1::NodeSamples, String>>;
+
+    /// Fetches the accesses that `member` has sampled, as the response's `keys`, or returns an error message.
+    fn traffic(
+        &self,
+        own: Header,
+        member: MemberStatus,
+    ) -> BoxFuture<'static, Result<lograft_proto::v1::TopResponse, String>>;
 }
 
 /// The gRPC and HTTP front ends of one port. Each port has its own admission control.

@@ -45,6 +45,10 @@ impl PeerStatus for Isolated {
         ready(Err("unreachable".to_owned())).boxed()
     }
 
+    fn traffic(&self, _: Header, _: MemberStatus) -> BoxFuture<'static, Result<v1::TopResponse, String>> {
+        ready(Err("unreachable".to_owned())).boxed()
+    }
+
     fn samples(
         &self,
         _: Header,

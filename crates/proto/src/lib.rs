@@ -54,6 +54,7 @@ macro_rules! raw_accessor {
 
 raw_accessor!(raw_key(key, key_bytes) for KeyValue, Change, KeyDiff, UndoKey, TreeEntry);
 raw_accessor!(raw_value(value, value_bytes) for KeyValue, KeyVersion);
+raw_accessor!(raw_name(name, name_bytes) for TopRow);
 raw_accessor!(raw_prefix(prefix, prefix_bytes) for KeyPermission);
 raw_accessor!(raw_from(from, from_bytes) for RangePermission, Keys);
 raw_accessor!(raw_to(to, to_bytes) for RangePermission, Keys);

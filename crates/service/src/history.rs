@@ -426,6 +426,7 @@ impl Service {
         consistency: Consistency,
     ) -> Result<View, Error> {
         self.deny_unauthenticated(context)?;
+        self.0.traffic.read(context, || range.clone());
         let (header, store) =
             self.0.node.view_for(context, consistency, Some(CompareTarget::Range(range.clone()))).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Read(&range))?;

@@ -69,6 +69,7 @@ impl Service {
     ) -> Result<Reply<Option<KeyValue>>, Error> {
         validate::key(&key, self.limits())?;
         self.deny_unauthenticated(context)?;
+        self.0.traffic.read(context, || KeyRange::only(&key));
         self.0.node.catch_up_for(consistency).await;
         let response = self
             .0
@@ -108,6 +109,7 @@ impl Service {
             Ok(()) | Err(_) => {}
         }
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        self.0.traffic.read(context, || selection.range.clone());
         // A List that may scan many keys runs on a copy-on-write clone of the store, so that it does not block the
         // actor.
         let request = match selection.is_search() {
@@ -240,6 +242,7 @@ impl Service {
         request_id.as_ref().map_or(Ok(()), validate::request_id)?;
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        self.0.traffic.txn(context, &txn);
         let (header, store) = self.0.node.view_for(context, consistency, txn.first_keys()).await?;
         let user = self
             .0

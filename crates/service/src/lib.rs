@@ -46,6 +46,7 @@ mod scrub;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod undo;
 pub mod validate;
 mod watch;
@@ -81,6 +82,7 @@ pub use offload::offload;
 pub use principal::Remote;
 pub use range::{Measure, Read, Scan};
 pub use scrub::{Pass, RewriteMeta};
+pub use traffic::{Counts, Hit, Top};
 pub use undo::{Undo, UndoAction, UndoKey, UndoProgress};
 pub use watch::large_revision::{Fragment, MeasureEvent};
 pub use watch::set::{WatchCommand, WatchRefusal, WatchUpdate};
@@ -115,6 +117,7 @@ struct Parts {
     leader_blockers: cluster::LeaderBlockers,
     quota_gauges: metrics::QuotaGauges,
     monitor: monitor::Monitor,
+    traffic: traffic::Traffic,
     scrubber: scrub::Scrubber,
     version: &'static str,
     timing: Timing,
@@ -181,6 +184,7 @@ impl Service {
             leader_blockers: cluster::LeaderBlockers::default(),
             quota_gauges,
             monitor: monitor::Monitor::default(),
+            traffic: traffic::Traffic::default(),
             scrubber: scrub::Scrubber::default(),
             version,
             timing,

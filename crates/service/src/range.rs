@@ -353,6 +353,7 @@ impl Service {
         validate::txn(&mut txn, self.limits())?;
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        self.0.traffic.txn(context, &txn);
         let (header, store) = self.0.node.view_for(context, consistency, txn.first_keys()).await?;
         self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?;
         let Visits { total, largest } = Visits::estimate(&store, &txn);

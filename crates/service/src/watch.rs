@@ -214,6 +214,7 @@ impl Watch {
         }
         let (changes, permit) = self.next_changes().await?;
         self.reauthorize().await?;
+        self.service.0.traffic.events(&self.context, &changes.changes);
         self.sent_at = Some(Instant::now());
         self.context.reservation.attach(permit);
         let header = self.feed().present();

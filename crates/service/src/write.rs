@@ -36,6 +36,7 @@ impl Service {
         command: Command,
     ) -> Result<Reply<Effect>, Error> {
         let command = self.0.authorizer.authorize_write(context, command).await?;
+        self.0.traffic.write(context, &command);
         let reply = self.submit(context, &command).await?;
         match reply.value {
             Effect::Refused(refusal) => Box::pin(self.refused(context, command, refusal)).await,

@@ -25,6 +25,10 @@ pub(super) async fn samples(call: Call, _: Parts, query: Query, _: Bytes) -> Han
     Ok(respond::long(&call, call.clone().samples(v1::SamplesRequest { since_time_ms }).await?).await)
 }
 
+pub(super) async fn top(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
+    Ok(respond::long(&call, call.clone().top(v1::TopRequest {}).await?).await)
+}
+
 pub(super) async fn login(call: Call, _: Parts, _: Query, body: Bytes) -> HandlerResult {
     let login = body::document(&call, body, "a login", r#"{"user":"ann","password":"secret"}"#).await?;
     Ok(respond::json(StatusCode::OK, &call.login(login).await?))

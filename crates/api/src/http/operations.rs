@@ -218,6 +218,7 @@ pub(super) const CLUSTER: Operation = json("getCluster", "Show the status of all
 pub(super) const VERIFY: Operation = json("verify", "Check and repair this node's data", "VerifyResponse")
     .request("VerifyRequest", &["since_time_ms"]);
 
+pub(super) const TOP: Operation = json("getTop", "Show the busiest keys, users and clients", "TopResponse");
 pub(super) const SAMPLES: Operation =
     json("getSamples", "Show the last hour of each member", "SamplesResponse")
         .request("SamplesRequest", &["since_time_ms"]);

@@ -11,6 +11,14 @@ impl RawClient {
         self.read(STATUS, &v1::StatusRequest::default()).await
     }
 
+    /// Returns the busiest keys, prefixes, users and clients of the last minutes.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn top(&self) -> Result<v1::TopResponse, Error> {
+        self.read("/lograft.v1.Cluster/Top", &v1::TopRequest {}).await
+    }
+
     /// Returns the largest folders and keys with a prefix.
     ///
     /// # Errors

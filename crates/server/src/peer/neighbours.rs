@@ -36,7 +36,7 @@ impl Neighbours {
         Self { dialer, channels: Arc::default() }
     }
 
-    /// Fetches a member's `StatusResponse`, or with `samples_since_ms` its `NodeSamples`. `own` identifies this node.
+    /// Fetches a member's `StatusResponse`, or what else `wanted` selects. `own` identifies this node.
     ///
     /// # Errors
     /// Returns a description of the failure if the member is unreachable, times out or refuses the request.
@@ -44,9 +44,9 @@ impl Neighbours {
         self,
         own: Header,
         member: MemberStatus,
-        samples_since_ms: Option<u64>,
+        wanted: v1::MemberStatusRequest,
     ) -> Result<M, String> {
-        let answer = self.ask(own, &member, samples_since_ms).await;
+        let answer = self.ask(own, &member, wanted).await;
         if answer.is_err() {
             self.channels().retain(|url, _| !member.peer_urls.contains(url));
         }
@@ -57,7 +57,7 @@ impl Neighbours {
         &self,
         own: Header,
         member: &MemberStatus,
-        samples_since_ms: Option<u64>,
+        wanted: v1::MemberStatusRequest,
     ) -> Result<Bytes, String> {
         let url = member.peer_urls.first().ok_or("the member has no known peer URL")?;
         let known = self.channels().get(url).cloned();
@@ -76,8 +76,7 @@ impl Neighbours {
             cluster_id: own.cluster.get(),
             from: own.node.get(),
             to: member.id.get(),
-            run_id: 0,
-            samples_since_ms,
+            ..wanted
         };
         let answer = timeout(STATUS_TIMEOUT, RaftClient::new(channel).status(request)).await;
         let answer = answer.map_err(|_| format!("no response within {} ms", STATUS_TIMEOUT.as_millis()))?;

@@ -38,6 +38,8 @@ pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
     fn status(&self) -> futures_util::future::BoxFuture<'_, Result<v1::StatusResponse, Status>>;
 
     fn samples(&self, since_ms: u64) -> v1::NodeSamples;
+    /// The node's sampled accesses.
+    fn traffic(&self) -> v1::TopResponse;
 }
 
 /// How long a member tries to confirm that its membership is current before it refuses a joining node.
@@ -417,7 +419,8 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::MemberStatusRequest>,
     ) -> Result<Response<v1::MemberStatusResponse>, Status> {
-        let v1::MemberStatusRequest { cluster_id, from, to, run_id, samples_since_ms } = *request.get_ref();
+        let v1::MemberStatusRequest { cluster_id, from, to, run_id, samples_since_ms, traffic } =
+            *request.get_ref();
         let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
         if from == self.actor.identity().node {
             // A request with this node's own id as the sender is a probe: the member is testing whether a URL leads
@@ -438,6 +441,7 @@ impl Raft for RaftService {
         };
         let status = match samples_since_ms {
             Some(since_ms) => source.samples(since_ms).encode_to_vec(),
+            None if traffic => source.traffic().encode_to_vec(),
             None => source.status().await?.encode_to_vec(),
         };
         Ok(Response::new(v1::MemberStatusResponse { status: status.into() }))

@@ -290,6 +290,7 @@ impl OwnAddress {
                 to: node,
                 run_id: self.run_id,
                 samples_since_ms: None,
+                traffic: false,
             };
             RaftClient::new(channel).status(request).await.err()
         };

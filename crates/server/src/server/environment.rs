@@ -7,7 +7,7 @@ use crate::peer::{Neighbours, StatusSource};
 use crate::port::Audience;
 use crate::tls::Tls;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
-use lograft_api::{PeerStatus, node_samples, status_response};
+use lograft_api::{PeerStatus, node_samples, status_response, top_rows};
 use lograft_config::HttpUrl;
 use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
@@ -77,7 +77,7 @@ impl PeerStatus for Neighbours {
         own: Header,
         member: MemberStatus,
     ) -> BoxFuture<'static, Result<v1::StatusResponse, String>> {
-        self.clone().fetch(own, member, None).boxed()
+        self.clone().fetch(own, member, v1::MemberStatusRequest::default()).boxed()
     }
 
     fn samples(
@@ -86,7 +86,23 @@ impl PeerStatus for Neighbours {
         member: MemberStatus,
         since_ms: u64,
     ) -> BoxFuture<'static, Result<v1::NodeSamples, String>> {
-        self.clone().fetch(own, member, Some(since_ms)).boxed()
+        self.clone()
+            .fetch(
+                own,
+                member,
+                v1::MemberStatusRequest { samples_since_ms: Some(since_ms), ..Default::default() },
+            )
+            .boxed()
+    }
+
+    fn traffic(
+        &self,
+        own: Header,
+        member: MemberStatus,
+    ) -> BoxFuture<'static, Result<v1::TopResponse, String>> {
+        self.clone()
+            .fetch(own, member, v1::MemberStatusRequest { traffic: true, ..Default::default() })
+            .boxed()
     }
 }
 
@@ -100,6 +116,10 @@ impl StatusSource for Service {
 
     fn samples(&self, since_ms: u64) -> v1::NodeSamples {
         node_samples(self.recording_for_peer(since_ms))
+    }
+
+    fn traffic(&self) -> v1::TopResponse {
+        v1::TopResponse { keys: top_rows(self.traffic()), ..Default::default() }
     }
 }
 

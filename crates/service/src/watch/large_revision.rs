@@ -76,6 +76,7 @@ impl LargeRevision {
             }
             watch.subscription.watcher.seek(start);
         };
+        watch.service.0.traffic.events(&watch.context, &fragment.changes);
         // A compaction at this very revision removes the previous values from its events, which changes their size.
         let left = self.unsent_bytes.checked_sub(fragment.changes.iter().map(self.measure).sum());
         self.unsent_bytes = left.filter(|left| (*left == 0) == fragment.is_last).ok_or_else(compacted)?;

@@ -413,6 +413,7 @@ impl<T: Clone + Send> WatchSet<T> {
             return Ok(usize::MAX);
         };
         member.had_events = true;
+        self.service.0.traffic.events(&self.context, &changes);
         let present = self.service.handle().feed().present();
         let shares_response =
             |one: &Change, next: &Change| next.revision <= member.created_at.max(one.revision);

@@ -70,6 +70,7 @@ async fn responses_have_the_described_fields_and_headers() {
         ("GET", "/v1/search", "/v1/search?limit=1", ""),
         ("GET", "/v1/whoami", "/v1/whoami", ""),
         ("GET", "/v1/usage", "/v1/usage", ""),
+        ("GET", "/v1/top", "/v1/top", ""),
         ("GET", "/v1/samples", "/v1/samples", ""),
         ("GET", "/v1/status", "/v1/status", ""),
         ("GET", "/v1/cluster", "/v1/cluster", ""),

@@ -1,0 +1,61 @@
+//! The busiest keys, users and clients of all members.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use lograft_proto::v1;
+use lograft_service::{Error, Hit, Top};
+
+use super::text_or_bytes;
+use crate::call::Call;
+
+impl Call {
+    pub(crate) async fn top(self, _: v1::TopRequest) -> Result<v1::TopResponse, Error> {
+        let status = self.service().admit_top(&self.context).await?;
+        let others: Vec<_> =
+            status.members.into_iter().filter(|member| member.id != status.header.node).collect();
+        let fetched =
+            join_all(others.iter().map(|member| self.front_end.peers.traffic(status.header, member.clone())))
+                .await;
+        let (service, may_read) = (self.service().clone(), self.service().may_read(&self.context).await);
+        let rank = move || {
+            let unreachable = others
+                .into_iter()
+                .zip(&fetched)
+                .filter(|(_, fetched)| fetched.is_err())
+                .map(|(member, _)| member.name)
+                .collect();
+            let hits: Vec<_> = fetched
+                .into_iter()
+                .flatten()
+                .flat_map(|traffic| traffic.keys)
+                .map(hit)
+                .chain(service.traffic())
+                .collect();
+            let Top { keys, prefixes, users, clients } = Top::new(&hits, may_read);
+            let [keys, prefixes, users, clients] = [keys, prefixes, users, clients].map(top_rows);
+            v1::TopResponse { keys, prefixes, users, clients, unreachable }
+        };
+        Ok(self.offload(usize::MAX, rank).await)
+    }
+}
+
+/// Converts samples or a ranking.
+pub fn top_rows(hits: Vec<Hit>) -> Vec<v1::TopRow> {
+    let row = |Hit { name, is_prefix, user, client, counts: [reads, writes, events] }| {
+        let (name, name_bytes) = text_or_bytes(&name);
+        v1::TopRow { name, name_bytes, is_prefix, reads, writes, events, client, user }
+    };
+    hits.into_iter().map(row).collect()
+}
+
+fn hit(row: v1::TopRow) -> Hit {
+    // The bound keeps the sums from overflowing.
+    let counts = [row.reads, row.writes, row.events].map(|count| count.min(u32::MAX.into()));
+    Hit {
+        name: Bytes::copy_from_slice(row.raw_name()),
+        is_prefix: row.is_prefix,
+        user: row.user,
+        client: row.client,
+        counts,
+    }
+}
