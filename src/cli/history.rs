@@ -22,6 +22,7 @@ Examples:
   lograft history app/limit                      who changed this key, and when
   lograft history app/limit --diff --limit 3     what its last three changes did
   lograft history --prefix app/ --since 1h       the changes of the last hour, including deletions
+  lograft history --prefix app/ --user bob       the changes that bob has made
   lograft history --revision 812 --values        what revision 812 wrote
   lograft history keep 1GiB                      set a fixed limit for the history
   lograft history -- keep                        the changes of a key named keep
@@ -191,6 +192,12 @@ pub struct HistoryArgs {
     /// Print at most this many changes (0 for no limit)
     #[arg(long, value_name = "CHANGES", default_value_t = 0)]
     pub limit: u64,
+    /// List only the changes that this user has made
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub user: Option<String>,
+    /// Omit the keys of locks and elections
+    #[arg(long)]
+    pub no_locks: bool,
     /// Also print the value that each change wrote
     #[arg(long)]
     pub values: bool,
@@ -259,7 +266,14 @@ pub fn history(args: &HistoryArgs) -> Result<(), Failure> {
     let Some(HistoryCommand::Keep(keep_args)) = &args.subcommand else { return changes(args) };
     let Period { since, from, to } = args.period;
     let has_period = since.is_some() || from.is_some() || to.is_some() || args.revision.is_some();
-    if !args.selection.is_all() || has_period || args.limit > 0 || args.values || args.diff {
+    if !args.selection.is_all()
+        || has_period
+        || args.limit > 0
+        || args.values
+        || args.diff
+        || args.user.is_some()
+        || args.no_locks
+    {
         let why = "`history keep` takes only a size: for a key named keep, write `history -- keep`";
         return Err(Failure::new(Code::BadArguments, why));
     }
@@ -283,6 +297,8 @@ fn changes(args: &HistoryArgs) -> Result<(), Failure> {
         since_ms,
         since_time_ms,
         values: detail != Detail::None,
+        user: args.user.clone().unwrap_or_default(),
+        no_locks: args.no_locks,
         ..Default::default()
     };
     if let Some(revision) = args.revision {

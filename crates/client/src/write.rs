@@ -30,6 +30,26 @@ impl Client {
         Set { write: self.write(key), value: owned(value), expiry: Expiry::Never }
     }
 
+    /// Like [`Self::set`], with the JSON of `value`, which [`Entry::json`] reads back.
+    ///
+    /// ```no_run
+    /// # async fn example(client: lograft_client::Client) -> Result<(), lograft_client::Error> {
+    /// client.set_json("app/ports", &[80, 443])?.if_absent().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Decode`] if the value has no JSON form.
+    pub fn set_json(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: &(impl serde::Serialize + ?Sized),
+    ) -> Result<Set, Error> {
+        let json = serde_json::to_vec(value)
+            .map_err(|error| Error::Decode(format!("the value has no JSON form: {error}")))?;
+        Ok(self.set(key, json))
+    }
+
     /// Deletes a key, and returns whether it existed.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Delete {
         Delete { write: self.write(key) }

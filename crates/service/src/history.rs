@@ -14,6 +14,7 @@ use lograft_node::limits::MIN_HISTORY_BYTES;
 use lograft_node::{Consistency, Header, WriteBlocker};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
+use lograft_types::lock_key::lock_name;
 use tokio::time::timeout_at;
 
 use crate::admission::Work;
@@ -51,6 +52,10 @@ pub struct Changes {
     pub values: bool,
     /// Continue an earlier list. Overrides `since` and `to`.
     pub token: Option<ChangesToken>,
+    /// List only the changes of this user.
+    pub user: Option<String>,
+    /// Omit the keys of locks and elections.
+    pub no_locks: bool,
 }
 
 /// The position at which a list of changes continues. Its text form is valid on every node.
@@ -275,7 +280,7 @@ impl Service {
         request: Changes,
         consistency: Consistency,
     ) -> Result<Reply<ChangesPage>, Error> {
-        let Changes { range, since, to, limit, values, token } = request;
+        let Changes { range, since, to, limit, values, token, user, no_locks } = request;
         let size = self.page_size(context, &range, limit, values)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let mut view = self.view_range(context, range, consistency).await?;
@@ -295,8 +300,18 @@ impl Service {
             if from.get() > 0 && !is_complete() {
                 return Err(Compacted);
             }
-            let (changes, more, size_bytes) =
-                size.fill(store.changes(range, from, end), |change| &change.diff)?;
+            let is_omitted = |PastChange { author, diff, .. }: &PastChange| {
+                user.as_deref().is_some_and(|user| author.user.as_deref() != Some(user))
+                    || no_locks
+                        && diff
+                            .before
+                            .iter()
+                            .chain(&diff.after)
+                            .all(|version| lock_name(&diff.key, version.metadata().lease).is_some())
+            };
+            let selected =
+                store.changes(range, from, end).filter(|change| !change.as_ref().is_ok_and(is_omitted));
+            let (changes, more, size_bytes) = size.fill(selected, |change| &change.diff)?;
             let next = changes.last().filter(|_| more).map(|last| ChangesToken { from, end: last.position });
             let is_cut = !more && from.get() == 0 && !is_complete();
             let compacted_through = is_cut.then(|| store.history_status().floor);

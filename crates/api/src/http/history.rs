@@ -41,6 +41,8 @@ pub(super) async fn changes(call: Call, _: Parts, query: Query, _: Bytes) -> Han
     let request = v1::ChangesRequest {
         limit: validate::list_limit(query.number("limit")?.unwrap_or_default(), call.limits())?,
         values,
+        user: query.text("user")?.unwrap_or_default().to_owned(),
+        no_locks: query.flag("no_locks")?,
         page_token: query.text("page_token")?.unwrap_or_default().to_owned(),
         serializable: query.flag("serializable")?,
         ..selection

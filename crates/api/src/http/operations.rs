@@ -139,8 +139,10 @@ pub(super) const SEARCH: Operation = json("search", "Find keys by a part of thei
     .request("SearchRequest", &["text", "prefix", "start_after", "limit"]);
 
 pub(super) const CHANGES: Operation =
-    json("listChanges", "List past changes, newest first", "ChangesResponse")
-        .request("ChangesRequest", selection!("limit", "values", "page_token", "serializable"));
+    json("listChanges", "List past changes, newest first", "ChangesResponse").request(
+        "ChangesRequest",
+        selection!("limit", "values", "page_token", "user", "no_locks", "serializable"),
+    );
 
 pub(super) const HISTORY_STATUS: Operation =
     json("getHistoryStatus", "Show the size and extent of the history", "HistoryStatusResponse")

@@ -25,6 +25,8 @@ impl Call {
             limit: list.limit,
             values: list.values,
             token: page_token(&list.page_token)?,
+            user: Some(list.user).filter(|user| !user.is_empty()),
+            no_locks: list.no_locks,
         };
         let Reply { header: reply_header, value: page } =
             self.service().changes(&self.context, request, consistency(list.serializable)).await?;
