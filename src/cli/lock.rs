@@ -48,6 +48,8 @@ The exit code is that of the command, or 128 plus the signal number.";
 pub const ELECT_NOTES: &str = "\
 Examples:
   lograft elect jobs \"$HOSTNAME\"     campaign; once elected, print the key and value, and lead until Ctrl-C
+  lograft elect jobs \"$HOSTNAME\" -- ./run.sh
+                                     run a command once elected, and resign when it exits
   lograft elect jobs                 print the leader whenever it changes
 
 The leader is the oldest candidate. If it dies or is partitioned, the next candidate takes over after the TTL.
@@ -92,6 +94,9 @@ pub struct ElectArgs {
     ttl: Duration,
     #[command(flatten)]
     pub client: ClientArgs,
+    /// Command to run while leading; it gets the variables and signals that `lock` describes
+    #[arg(last = true, requires = "value")]
+    command: Vec<OsString>,
 }
 
 /// Listens for Ctrl-C, SIGTERM and SIGHUP.
@@ -103,47 +108,54 @@ fn signals() -> Result<Signals, Failure> {
 /// Waits for a lock, and runs a command while it is held.
 pub fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
-    let ended = run_to_completion(async {
+    run_to_completion(async {
         let mut stop = signals()?;
         let queue = || client.lock(&args.name).ttl(args.ttl).join();
         let lock = take(queue, args.client.command_timeout, &mut stop).await?;
-        let Some((program, arguments)) = args.command.split_first() else {
-            output::print(&format!("{}\n", lock.key()))?;
-            hold(lock, &mut stop).await?;
-            return Ok(None);
-        };
-        let mut command = Command::new(program);
-        command
-            .args(arguments)
-            .env("LOGRAFT_LOCK_KEY", lock.key())
-            .env("LOGRAFT_LOCK_LEASE", lock.lease().id().to_string())
-            .env("LOGRAFT_LOCK_REVISION", lock.revision().to_string());
-        terminate_on_parent_exit(command.as_std_mut());
-        // Use a new process group, so that the command's children are terminated with it. On a terminal, the command
-        // must stay in the foreground group instead, so that it can read input and Ctrl-Z stops both processes.
-        let is_alone = !has_terminal();
-        if is_alone {
-            command.process_group(0);
+        if let Some(command) = args.command.split_first() {
+            return run_command(lock, command, &mut stop).await;
         }
-        let mut sentinel = is_alone.then(Sentinel::start).flatten();
-        let child = match command.spawn() {
-            Ok(child) => child,
-            Err(error) => {
-                release(lock).await;
-                return Err(Failure::new(Code::InvalidInput, format!("{}: {error}", program.display())));
-            }
-        };
-        // Dropping the lock would release it. After an error or a panic the command may still run, so the lease is then
-        // left to expire.
-        let lock = ManuallyDrop::new(lock);
-        if let (Some(sentinel), Some(group)) = (&mut sentinel, child.id()) {
-            sentinel.guard(group).await;
+        output::print(&format!("{}\n", lock.key()))?;
+        hold(lock, &mut stop).await
+    })
+}
+
+/// Runs a command while `lock` is held, and releases it. If the command fails, exits with its code.
+async fn run_command(
+    lock: Lock,
+    (program, arguments): (&OsString, &[OsString]),
+    stop: &mut Signals,
+) -> Result<(), Failure> {
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .env("LOGRAFT_LOCK_KEY", lock.key())
+        .env("LOGRAFT_LOCK_LEASE", lock.lease().id().to_string())
+        .env("LOGRAFT_LOCK_REVISION", lock.revision().to_string());
+    terminate_on_parent_exit(command.as_std_mut());
+    // Use a new process group, so that the command's children are terminated with it. On a terminal, the command
+    // must stay in the foreground group instead, so that it can read input and Ctrl-Z stops both processes.
+    let is_alone = !has_terminal();
+    if is_alone {
+        command.process_group(0);
+    }
+    let mut sentinel = is_alone.then(Sentinel::start).flatten();
+    let child = match command.spawn() {
+        Ok(child) => child,
+        Err(error) => {
+            release(lock).await;
+            return Err(Failure::new(Code::InvalidInput, format!("{}: {error}", program.display())));
         }
-        let ended = run_locked(child, is_alone, &lock, &mut stop).await?;
-        release(ManuallyDrop::into_inner(lock)).await;
-        Ok(Some(ended))
-    })?;
-    match ended.and_then(|status: ExitStatus| status.code().or(status.signal().map(|signal| 128 + signal))) {
+    };
+    // Dropping the lock would release it. After an error or a panic the command may still run, so the lease is then
+    // left to expire.
+    let lock = ManuallyDrop::new(lock);
+    if let (Some(sentinel), Some(group)) = (&mut sentinel, child.id()) {
+        sentinel.guard(group).await;
+    }
+    let ended = run_locked(child, is_alone, &lock, stop).await?;
+    release(ManuallyDrop::into_inner(lock)).await;
+    match ended.code().or(ended.signal().map(|signal| 128 + signal)) {
         None | Some(0) => Ok(()),
         Some(code) => std::process::exit(code),
     }
@@ -330,6 +342,9 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
         let mut stop = signals()?;
         let queue = || client.campaign(&args.name, bytes(value)).ttl(args.ttl).join();
         let lock = take(queue, args.client.command_timeout, &mut stop).await?;
+        if let Some(command) = args.command.split_first() {
+            return run_command(lock, command, &mut stop).await;
+        }
         let own = v1::GetRequest { key: lock.key().to_owned(), ..Default::default() };
         let printed = match client.raw().get(own).await {
             Ok(own) => print_leader(args.client.write_out, own),
