@@ -200,10 +200,10 @@ pub enum CliCommand {
     /// Run a transaction: apply several operations atomically if the comparisons succeed
     #[command(after_help = format!("{TXN_NOTES}\n\n{EXIT_CODES}"))]
     Txn(TxnArgs),
-    /// Write keys and values to stdout as JSON lines, JSON or an env file
+    /// Write keys and values to stdout as JSON lines, JSON, YAML or an env file
     #[command(after_help = format!("{EXPORT_NOTES}\n\n{EXIT_CODES}"))]
     Export(ExportArgs),
-    /// Load keys from an export, a JSON or env file, Consul, etcd or a backup
+    /// Load keys from an export, a YAML, JSON or env file, Consul, etcd or a backup
     #[command(after_help = format!("{IMPORT_NOTES}\n\n{EXIT_CODES}"))]
     Import(ImportArgs),
     /// Watch keys: print each change, or run a command for it

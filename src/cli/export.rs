@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::args::{ClientArgs, Format, parse_revision};
 use super::exit::{Code, Failure, print_stderr};
+use super::import::nested::{Document, check_folder};
 use super::import::{env, quote_key};
 use super::keys::Target;
 use super::output;
@@ -21,10 +22,11 @@ pub const EXPORT_NOTES: &str = "\
 Examples:
   lograft export --prefix app/ > app.jsonl             every byte; `lograft import` reads it back
   lograft export --prefix app/ --format env > app.env  app/PORT becomes PORT=8080
+  lograft export --prefix app/ --format yaml           app/db/port becomes db: {port: 5432}
   lograft export --prefix app/ --revision 812          the keys as they were at revision 812
 
 All keys are read at one revision. Only keys and values are exported: leases and revisions are not.
-If json or env cannot represent a key or its value, nothing is written, and the error names the key.";
+If a format cannot represent a key or its value, nothing is written, and the error names the key.";
 
 /// How much jsonl output is collected before it is written.
 const FLUSH_BYTES: usize = 64 << 10;
@@ -54,6 +56,10 @@ pub enum ExportFormat {
     Jsonl,
     /// One object that maps each key to a string; UTF-8 only
     Json,
+    /// The keys without the prefix, nested at their slashes; UTF-8 only
+    Yaml,
+    /// The same in JSON
+    NestedJson,
     /// NAME=value lines for dotenv or a shell, where NAME is the key without the prefix; UTF-8 only
     Env,
 }
@@ -69,10 +75,14 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
     let escaping = if args.format == ExportFormat::Env { Format::Simple } else { Format::Json };
     let mut text = match args.format {
         ExportFormat::Jsonl => String::new(),
+        ExportFormat::Yaml | ExportFormat::NestedJson => {
+            check_folder(prefix).map_err(|why| Failure::new(Code::InvalidInput, why))?;
+            String::new()
+        }
         ExportFormat::Json => "{".to_owned(),
         ExportFormat::Env => env::header(prefix).map_err(|why| refusal(prefix, why))?,
     };
-    let (mut keys, mut leased) = (0, 0);
+    let (mut keys, mut leased, mut document) = (0, 0, Document::default());
     let mut entries = client.list(prefix).at_revision(args.revision.unwrap_or(0));
     while let Some(entry) = entries.next().await {
         let entry = entry.map_err(Failure::from).map_err(|failure| match keys {
@@ -82,6 +92,9 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
         let record = match args.format {
             ExportFormat::Jsonl => Ok(jsonl_line(&entry)),
             ExportFormat::Json => json_member(&entry, keys == 0),
+            ExportFormat::Yaml | ExportFormat::NestedJson => {
+                document.add(&entry.key()[prefix.len()..], entry.value()).map(|()| String::new())
+            }
             ExportFormat::Env => env::line(&entry.key()[prefix.len()..], entry.value()),
         };
         text += &record.map_err(|why| refusal(entry.key(), why))?;
@@ -95,8 +108,11 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
             }
         }
     }
-    if args.format == ExportFormat::Json {
-        text += "\n}\n";
+    match args.format {
+        ExportFormat::Json => text += "\n}\n",
+        ExportFormat::Yaml => text = document.to_yaml(""),
+        ExportFormat::NestedJson => text = document.to_json("") + "\n",
+        ExportFormat::Jsonl | ExportFormat::Env => {}
     }
     output::print_stored(escaping, text.as_bytes())?;
     if keys == 0 {

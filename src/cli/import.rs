@@ -6,8 +6,10 @@ mod apply;
 pub(super) mod env;
 mod file;
 mod json;
+pub(super) mod nested;
 mod plan;
 mod render;
+mod yaml;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -33,6 +35,7 @@ pub const IMPORT_NOTES: &str = "\
 Examples:
   lograft import app.jsonl --dry-run               print what would change
   lograft import app.json --prefix app/ --prune    also delete the keys of app/ that the file lacks
+  lograft import app.yaml --prefix app/            db: {port: 5432} becomes app/db/port
   lograft import .env --prefix app/                PORT=8080 becomes app/PORT
   lograft import monday.db --prefix app/           recover one prefix from a backup
   consul kv export | lograft import -              migrate from Consul
@@ -50,12 +53,15 @@ pub struct ImportArgs {
     pub file: PathBuf,
     #[command(flatten)]
     pub point: super::backups::PointArgs,
-    /// Import only keys with this prefix; for an env file, prepend it to each name
+    /// Import only keys with this prefix; for a nested or an env file, prepend it to each name
     #[arg(long)]
     pub prefix: Option<OsString>,
     /// File format [default: detected from the contents]
     #[arg(long, value_enum)]
     pub format: Option<ImportFormat>,
+    /// In a nested file, accept what an export would write differently, such as "8080", null, or a name with a slash
+    #[arg(long)]
+    pub lossy: bool,
     /// Delete the keys with the prefix that are not in the file
     #[arg(long, requires = "prefix")]
     pub prune: bool,
@@ -86,7 +92,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
             contents.add_store(&state.store);
             contents
         }
-        None => Contents::read(&args.file, args.format, prefix)?,
+        None => Contents::read(&args.file, args.format, prefix, args.lossy, args.prune)?,
     };
     check_selection(&contents, args.prune)?;
     run_to_completion(async {
@@ -118,12 +124,12 @@ fn check_selection(contents: &Contents, prune: bool) -> Result<(), Failure> {
     if contents.records.is_empty() && prune {
         return Err(contents.failure(Invalid::new(format!(
             "it has no key with the prefix {prefix}, so --prune would delete them all; for that, use `lograft del \
-             --prefix`"
+             --prefix`, and to prepend the prefix to JSON names, --format nested-json"
         ))));
     }
     if contents.records.is_empty() && contents.leased.is_empty() && contents.outside > 0 {
         return Err(contents.failure(Invalid::new(format!(
-            "it has no key with the prefix {prefix}; --prefix selects keys, and is prepended only in an env file"
+            "it has no key with the prefix {prefix}; --prefix selects keys, and is prepended only in nested and env files"
         ))));
     }
     if contents.outside > 0 {

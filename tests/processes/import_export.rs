@@ -1,5 +1,7 @@
 //! `lograft export` and `lograft import`: formats, refusals, pruning, conflicts and permissions.
 
+mod workflow;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
@@ -423,7 +425,7 @@ async fn an_invalid_file_is_refused_before_the_first_write() {
         ("", &b"{\n\"a\": 1,\n\"a\": 2}"[..], "line 3: duplicate key a, first on line 2"),
         ("", b"{\n\"a\": null}", "line 2: null cannot be stored"),
         ("", b"{\n\"a\": 1,\n}", "line 3: trailing comma"),
-        ("--prefix app/", b"{\"a\": 1}", "no key with the prefix app/"),
+        ("--prefix app/", b"{\"b/a\": 1}", "no key with the prefix app/"),
         ("", b"[\n{\"key\":\"a\",\"value\":\"test\"}]", "line 2: not an entry of `consul kv export`"),
         ("", br#"{"header":{"cluster_id":1},"kvs":[{"key":"YQ=="}]}"#, "without --keys-only"),
         ("", br#"{"header":{"cluster_id":1},"kvs":[],"more":true}"#, "without --limit"),
@@ -432,7 +434,7 @@ async fn an_invalid_file_is_refused_before_the_first_write() {
         ("--prefix p", b"A='1\n2'\nB=$A\n", "line 3: $ and ` are not expanded"),
         ("--prefix p", b"A=1\nB='2\n", "line 2: a quote is not closed"),
         ("--prefix p", b"A='1' 2\n", "line 1: text follows the closing quote"),
-        ("--prefix p", b"a: 1\n", "line 1: expected NAME=value"),
+        ("--prefix p", b"a 1\n", "line 1: expected NAME=value"),
         ("", b"\n\xff", "line 2: the file is neither UTF-8 text nor a Lograft backup"),
     ] {
         store.fails(&format!("import - {flags}"), file, INVALID_INPUT, message);

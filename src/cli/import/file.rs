@@ -19,7 +19,7 @@ use lograft_types::LeaseId;
 use lograft_types::file::check_symlinks;
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::{env, json, quote_key};
+use super::{env, json, nested, quote_key, yaml};
 use crate::cli::exit::{Code, Failure};
 
 /// The values of `--format`.
@@ -29,6 +29,10 @@ pub enum ImportFormat {
     Jsonl,
     /// One object that maps keys to values; a value that is not a string is stored as JSON
     Json,
+    /// Nested mappings, which become folders below the prefix
+    Yaml,
+    /// The same in JSON; detected if no top-level name has a slash or the prefix
+    NestedJson,
     /// NAME=value lines, as dotenv reads them
     Env,
     /// The output of `consul kv export`
@@ -51,6 +55,8 @@ pub(super) struct Record {
 pub(super) struct Contents {
     /// The file's name in messages.
     pub(super) name: String,
+    /// Whether keys that the file lacks will be deleted, which makes a wrong guess of its format costly.
+    pub(super) prunes: bool,
     /// The prefix that all records have; may be empty.
     pub(super) prefix: Vec<u8>,
     pub(super) records: BTreeMap<Bytes, Record>,
@@ -60,6 +66,8 @@ pub(super) struct Contents {
     pub(super) leased: BTreeSet<Bytes>,
     /// How many records lose their Consul flags.
     pub(super) flagged: usize,
+    /// Whether to accept nested values that an export would write differently.
+    pub(super) is_lossy: bool,
 }
 
 /// Why a file cannot be imported.
@@ -90,10 +98,15 @@ impl Contents {
         path: &Path,
         format: Option<ImportFormat>,
         prefix: Option<&[u8]>,
+        is_lossy: bool,
+        prunes: bool,
     ) -> Result<Self, Failure> {
+        let format = format
+            .or(path.extension().filter(|end| *end == "yaml" || *end == "yml").map(|_| ImportFormat::Yaml));
         let path = Some(path).filter(|path| path.as_os_str() != "-");
         let name = path.map_or_else(|| "stdin".to_owned(), |path| path.display().to_string());
-        let mut contents = Self { name, prefix: prefix.unwrap_or_default().to_vec(), ..Self::default() };
+        let mut contents =
+            Self { name, is_lossy, prunes, prefix: prefix.unwrap_or_default().to_vec(), ..Self::default() };
         let unreadable = |contents: &Self, error: io::Error| contents.failure(error.into());
         let input = open(path).map_err(|error| unreadable(&contents, error))?;
         if format.map_or_else(|| is_backup(&input.head), |format| format == ImportFormat::Backup) {
@@ -158,7 +171,12 @@ impl Contents {
             Invalid::at(line, "the file is neither UTF-8 text nor a Lograft backup")
         })?;
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        match format.unwrap_or_else(|| json::detect(text).unwrap_or(ImportFormat::Env)) {
+        let format = format.or_else(|| json::detect(text, &self.prefix, self.prunes));
+        match format
+            .unwrap_or_else(|| if yaml::detect(text) { ImportFormat::Yaml } else { ImportFormat::Env })
+        {
+            ImportFormat::Yaml => nested::flatten(yaml::parse(text)?, self),
+            ImportFormat::NestedJson => nested::flatten(json::parse_nested(text)?, self),
             ImportFormat::Jsonl => json::parse_lines(text, self),
             ImportFormat::Json => json::parse_object(text, self),
             ImportFormat::Env => env::parse(text, prefix, self),

@@ -12,9 +12,11 @@ use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::file::{Contents, ImportFormat, Invalid};
+use super::nested::{MAX_DEPTH, Member, Node};
+use crate::cli::exit::print_stderr;
 
 /// Recognizes the format of a file; `None` if it is not JSON.
-pub(super) fn detect(text: &str) -> Option<ImportFormat> {
+pub(super) fn detect(text: &str, prefix: &[u8], prunes: bool) -> Option<ImportFormat> {
     #[derive(Deserialize)]
     struct Response {
         header: Header,
@@ -37,7 +39,15 @@ pub(super) fn detect(text: &str) -> Option<ImportFormat> {
     let is_record = serde_json::from_str::<Members<'_>>(first_line).is_ok_and(|Members(members)| {
         first_line != text || members.iter().any(|(name, _)| name == "key" || name == "key64")
     });
-    Some(if is_record { ImportFormat::Jsonl } else { ImportFormat::Json })
+    if is_record {
+        return Some(ImportFormat::Jsonl);
+    }
+    let is_whole_key = |name: &str| name.contains('/') || name.as_bytes().starts_with(prefix);
+    let is_nested = serde_json::from_str(text).is_ok_and(|Members(members)| {
+        members.iter().any(|(_, value)| !prunes || value.get().starts_with('{'))
+            && !members.iter().any(|(name, _)| is_whole_key(name))
+    });
+    Some(if is_nested { ImportFormat::NestedJson } else { ImportFormat::Json })
 }
 
 /// Parses jsonl. Blank lines and unknown fields are ignored.
@@ -76,6 +86,11 @@ fn parse_line(text: &str) -> Result<(Vec<u8>, Vec<u8>), String> {
 /// Parses one object that maps keys to values.
 pub(super) fn parse_object(text: &str, contents: &mut Contents) -> Result<(), Invalid> {
     let Members(members) = parse_file(text)?;
+    if members.iter().any(|(name, value)| !name.contains('/') && value.get().starts_with('{')) {
+        print_stderr(
+            "hint: each top-level name is read as a whole key; to make folders of objects, pass --format nested-json",
+        );
+    }
     let mut lines = Lines::new(text);
     for (key, value) in members {
         let line = lines.advance_to(value);
@@ -83,6 +98,33 @@ pub(super) fn parse_object(text: &str, contents: &mut Contents) -> Result<(), In
         contents.add(line, key.into_bytes(), value)?;
     }
     Ok(())
+}
+
+/// Parses a document of any shape.
+pub(super) fn parse_nested(text: &str) -> Result<Node, Invalid> {
+    node(parse_file(text)?, &mut Lines::new(text), 0)
+}
+
+fn node(value: &RawValue, lines: &mut Lines<'_>, depth: usize) -> Result<Node, Invalid> {
+    let (line, text) = (lines.advance_to(value), value.get());
+    let invalid = |why| Invalid::at(line, why);
+    Ok(match text.as_bytes()[0] {
+        _ if depth > MAX_DEPTH => return Err(invalid("it is nested too deeply".to_owned())),
+        b'n' => Node::Null,
+        b'"' => Node::Text(parse_part(text).map_err(invalid)?),
+        b'[' => {
+            let items: Vec<_> = parse_part(text).map_err(invalid)?;
+            Node::List(items.into_iter().map(|item| node(item, lines, depth + 1)).collect::<Result<_, _>>()?)
+        }
+        b'{' => {
+            let Members(members) = parse_part(text).map_err(invalid)?;
+            let member = |(name, value)| {
+                Ok(Member { name, line: lines.advance_to(value), value: node(value, lines, depth + 1)? })
+            };
+            Node::Map(members.into_iter().map(member).collect::<Result<_, Invalid>>()?)
+        }
+        _ => Node::Literal(text.to_owned()),
+    })
 }
 
 /// Parses the output of `consul kv export`. Folders, which are empty keys that end in a slash, are skipped.

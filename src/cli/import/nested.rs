@@ -1,0 +1,197 @@
+//! Nested documents in YAML or JSON: a mapping is a folder, and everything else in it is a key.
+//!
+//! Stored values have no types. An export writes a value without quotes if it [is typed](is_typed), so an import refuses
+//! the scalars for which that guess would be wrong.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::file::{Contents, Invalid};
+use super::{json, quote_key, yaml};
+use crate::cli::history::prefix_flag;
+
+pub(super) const MAX_DEPTH: usize = 64;
+
+/// A part of a document.
+#[derive(Clone, Debug)]
+pub(super) enum Node {
+    Null,
+    Text(String),
+    /// A number or a boolean, as it was written.
+    Literal(String),
+    List(Vec<Node>),
+    Map(Vec<Member>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) name: String,
+    pub(super) line: usize,
+    pub(super) value: Node,
+}
+
+impl Node {
+    /// Compact JSON, unless a literal has a spelling that only YAML knows.
+    fn to_json(&self) -> String {
+        let member = |member: &Member| format!("{}:{}", Value::from(&*member.name), member.value.to_json());
+        match self {
+            Self::Null => "null".to_owned(),
+            Self::Text(text) => Value::from(&**text).to_string(),
+            Self::Literal(text) => text.clone(),
+            Self::List(items) => {
+                format!("[{}]", items.iter().map(Self::to_json).collect::<Vec<_>>().join(","))
+            }
+            Self::Map(members) => format!("{{{}}}", members.iter().map(member).collect::<Vec<_>>().join(",")),
+        }
+    }
+}
+
+/// Whether a value is what an import stores for a number, a boolean, a list or an empty mapping.
+fn is_typed(value: &str) -> bool {
+    value == "{}"
+        || json::parse_nested(value)
+            .is_ok_and(|node| matches!(node, Node::Literal(_) | Node::List(_)) && node.to_json() == value)
+}
+
+/// Checks that names can be appended to a prefix.
+pub(in crate::cli) fn check_folder(prefix: &[u8]) -> Result<(), String> {
+    if prefix.is_empty() || prefix.ends_with(b"/") {
+        return Ok(());
+    }
+    Err(format!(
+        "the prefix of nested keys must end with a slash: use {}",
+        prefix_flag(&[prefix, b"/"].concat())
+    ))
+}
+
+/// Adds the keys of a document below the prefix of `contents`.
+pub(super) fn flatten(document: Node, contents: &mut Contents) -> Result<(), Invalid> {
+    check_folder(&contents.prefix).map_err(Invalid::new)?;
+    let Node::Map(members) = document else {
+        return Err(Invalid::new("expected a mapping of names to values"));
+    };
+    add_folder(&contents.prefix.clone(), members, contents)
+}
+
+fn add_folder(folder: &[u8], members: Vec<Member>, contents: &mut Contents) -> Result<(), Invalid> {
+    let mut names = BTreeSet::new();
+    for Member { name, line, value } in members {
+        let key = [folder, name.as_bytes()].concat();
+        let refuse = |why: &str| Err(Invalid::at(line, format!("{}: {why}", quote_key(&key))));
+        if name.is_empty() {
+            return refuse("a name is empty");
+        }
+        if name.contains('/') && !contents.is_lossy {
+            return refuse("an export would split this name at its slash: nest it, or pass --lossy");
+        }
+        if !names.insert(name) {
+            return refuse("the name occurs twice");
+        }
+        let (text, is_text) = match value {
+            Node::Map(members) if !members.is_empty() => {
+                add_folder(&[&key[..], b"/"].concat(), members, contents)?;
+                continue;
+            }
+            Node::Null if contents.is_lossy => (String::new(), true),
+            Node::Null => {
+                return refuse(r#"null cannot be stored: use "" for an empty value, or pass --lossy"#);
+            }
+            Node::Text(text) => (text, true),
+            Node::Literal(_) | Node::List(_) | Node::Map(_) => (value.to_json(), false),
+        };
+        if is_text == is_typed(&text) && !contents.is_lossy {
+            return refuse(match is_text {
+                true => "an export would drop the quotes of this string: remove them, or pass --lossy",
+                false => "an export would quote this value: spell it as JSON does, quote it, or pass --lossy",
+            });
+        }
+        contents.add(line, key, text.into_bytes())?;
+    }
+    Ok(())
+}
+
+/// Collects keys for an export.
+#[derive(Debug, Default)]
+pub(in crate::cli) struct Document {
+    value: Option<String>,
+    members: BTreeMap<String, Document>,
+}
+
+impl Document {
+    /// Adds a key without the export's prefix. Keys must be added in order.
+    pub(in crate::cli) fn add(&mut self, path: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        /// YAML allows 1,024 characters.
+        const MAX_NAME_BYTES: usize = 1000;
+        let mut place = self;
+        for (depth, name) in str::from_utf8(path).map_err(|_| "it is not UTF-8")?.split('/').enumerate() {
+            if name.is_empty() {
+                return Err("it has an empty name before or after a slash");
+            }
+            if depth >= MAX_DEPTH / 2 || yaml::scalar(name).len() > MAX_NAME_BYTES {
+                return Err("it is too long or too deep");
+            }
+            if place.value.is_some() {
+                return Err("one of its folders is also a key");
+            }
+            place = place.members.entry(name.to_owned()).or_default();
+        }
+        place.value = Some(str::from_utf8(value).map_err(|_| "its value is not UTF-8")?.to_owned());
+        Ok(())
+    }
+
+    pub(in crate::cli) fn to_yaml(&self, indent: &str) -> String {
+        let member = |(name, member): (&String, &Self)| {
+            let name = yaml::scalar(name);
+            match &member.value {
+                Some(value) if is_typed(value) => format!("{indent}{name}: {}\n", yaml::printable(value)),
+                Some(value) => format!("{indent}{name}: {}\n", yaml::scalar(value)),
+                None => format!("{indent}{name}:\n{}", member.to_yaml(&format!("{indent}  "))),
+            }
+        };
+        if self.members.is_empty() { "{}\n".to_owned() } else { self.members.iter().map(member).collect() }
+    }
+
+    pub(in crate::cli) fn to_json(&self, indent: &str) -> String {
+        let inner = format!("{indent}  ");
+        let member = |(name, member): (&String, &Self)| {
+            format!("\n{inner}{}: {}", Value::from(&**name), member.to_json(&inner))
+        };
+        match &self.value {
+            Some(value) if is_typed(value) => value.clone(),
+            Some(value) => Value::from(&**value).to_string(),
+            None => {
+                format!("{{{}\n{indent}}}", self.members.iter().map(member).collect::<Vec<_>>().join(","))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::btree_map;
+    use proptest::test_runner::TestRunner;
+
+    use super::*;
+
+    #[test]
+    fn an_export_is_imported_byte_for_byte() {
+        let text = r#"(?s)[ -~]{0,4}|.{0,3}|null|True|no|<<|inf|\{\}|-?0?[1-9]{1,22}(\.10)?(e999)?|\[1, ?\{"[^"]":null\}\]"#;
+        let round_trip = |mut pairs: BTreeMap<String, String>| {
+            let mut document = Document::default();
+            pairs.retain(|key, value| {
+                !key.split('/').any(str::is_empty) && document.add(key.as_bytes(), value.as_bytes()).is_ok()
+            });
+            for node in [yaml::parse(&document.to_yaml("")), json::parse_nested(&document.to_json(""))] {
+                let mut contents = Contents::default();
+                node.and_then(|node| flatten(node, &mut contents)).map_err(|invalid| invalid.why).unwrap();
+                let imported = contents.records.iter().map(|(key, record)| (&key[..], &record.value[..]));
+                assert!(imported.eq(pairs.iter().map(|(key, value)| (key.as_bytes(), value.as_bytes()))));
+            }
+            Ok(())
+        };
+        TestRunner::deterministic()
+            .run(&btree_map(&*format!("([ab]/){{0,2}}({text})"), text, 0..20), round_trip)
+            .unwrap();
+    }
+}

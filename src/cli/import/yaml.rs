@@ -1,0 +1,161 @@
+//! YAML 1.2, read as events, which keeps the lines, and numbers exactly as they were written.
+
+use std::collections::BTreeMap;
+use std::str::Chars;
+
+use serde_json::Value;
+use yaml_rust2::Yaml;
+use yaml_rust2::parser::{Event, Parser};
+use yaml_rust2::scanner::TScalarStyle;
+
+use super::file::Invalid;
+use super::nested::{MAX_DEPTH, Member, Node};
+
+/// How much anchors and aliases may copy. Nested aliases grow exponentially.
+const MAX_COPIED_BYTES: usize = 64 << 20;
+
+/// Whether the first line with contents looks like YAML, and not like `NAME=value`.
+pub(super) fn detect(text: &str) -> bool {
+    let first = text
+        .lines()
+        .map(str::trim)
+        .find(|line| !line.is_empty() && !line.starts_with('#'))
+        .unwrap_or_default();
+    first.starts_with(['-', '%', '"']) || first.split('=').next().is_some_and(|name| name.contains(':'))
+}
+
+pub(super) fn parse(text: &str) -> Result<Node, Invalid> {
+    let mut reader =
+        Reader { parser: Parser::new_from_str(text), line: 1, anchors: BTreeMap::new(), copied_bytes: 0 };
+    let document = reader.node(0)?.unwrap_or(Node::Map(Vec::new()));
+    while let Some(next) = reader.node(0)? {
+        if !matches!(next, Node::Null) {
+            return Err(Invalid::new("it has several documents: import each with its own prefix"));
+        }
+    }
+    Ok(document)
+}
+
+struct Reader<'a> {
+    parser: Parser<Chars<'a>>,
+    line: usize,
+    anchors: BTreeMap<usize, Node>,
+    copied_bytes: usize,
+}
+
+impl Reader<'_> {
+    /// Reads the next node; `None` at the end of a collection or the file.
+    fn node(&mut self, depth: usize) -> Result<Option<Node>, Invalid> {
+        let (event, marker) =
+            self.parser.next_token().map_err(|error| Invalid::at(error.marker().line(), error.info()))?;
+        self.line = marker.line();
+        let (node, anchor) = match event {
+            _ if depth > MAX_DEPTH => return Err(self.invalid("it is nested too deeply")),
+            Event::Nothing | Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {
+                return self.node(depth);
+            }
+            Event::StreamEnd | Event::SequenceEnd | Event::MappingEnd => return Ok(None),
+            Event::Scalar(.., Some(_))
+            | Event::SequenceStart(_, Some(_))
+            | Event::MappingStart(_, Some(_)) => return Err(self.invalid("a tag cannot be stored")),
+            Event::Alias(anchor) => {
+                let node = self
+                    .anchors
+                    .get(&anchor)
+                    .cloned()
+                    .ok_or_else(|| self.invalid("an alias contains itself"))?;
+                self.charge(&node, depth)?;
+                (node, 0)
+            }
+            Event::Scalar(text, TScalarStyle::Plain, anchor, None) => (plain(text), anchor),
+            Event::Scalar(text, _, anchor, None) => (Node::Text(text), anchor),
+            Event::SequenceStart(anchor, None) => (
+                Node::List(
+                    std::iter::from_fn(|| self.node(depth + 1).transpose()).collect::<Result<_, _>>()?,
+                ),
+                anchor,
+            ),
+            Event::MappingStart(anchor, None) => (Node::Map(self.members(depth + 1)?), anchor),
+        };
+        if anchor > 0 {
+            self.charge(&node, depth)?;
+            self.anchors.insert(anchor, node.clone());
+        }
+        Ok(Some(node))
+    }
+
+    fn members(&mut self, depth: usize) -> Result<Vec<Member>, Invalid> {
+        let (mut members, mut merged) = (Vec::new(), Vec::new());
+        while let Some(name) = self.node(depth)? {
+            let (line, value) = (self.line, self.node(depth)?.unwrap_or(Node::Null));
+            match name {
+                Node::Literal(name) if name == "<<" => {
+                    merged.extend(if let Node::List(items) = value { items } else { vec![value] })
+                }
+                Node::Text(name) | Node::Literal(name) => members.push(Member { name, line, value }),
+                Node::Null | Node::List(_) | Node::Map(_) => {
+                    return Err(Invalid::at(line, "a name must be text"));
+                }
+            }
+        }
+        for defaults in merged {
+            let Node::Map(mut defaults) = defaults else { return Err(self.invalid("<< needs a mapping")) };
+            defaults.retain(|default| members.iter().all(|member| member.name != default.name));
+            members.append(&mut defaults);
+        }
+        Ok(members)
+    }
+
+    /// Counts a copy of `node` against the limits.
+    fn charge(&mut self, node: &Node, depth: usize) -> Result<(), Invalid> {
+        self.copied_bytes += size_of::<Member>();
+        match node {
+            _ if depth > MAX_DEPTH || self.copied_bytes > MAX_COPIED_BYTES => {
+                return Err(self.invalid("its aliases expand too far"));
+            }
+            Node::Null => {}
+            Node::Text(text) | Node::Literal(text) => self.copied_bytes += text.len(),
+            Node::List(items) => items.iter().try_for_each(|item| self.charge(item, depth + 1))?,
+            Node::Map(members) => {
+                for member in members {
+                    self.copied_bytes += member.name.len();
+                    self.charge(&member.value, depth + 1)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn invalid(&self, why: &str) -> Invalid {
+        Invalid::at(self.line, why)
+    }
+}
+
+fn plain(text: String) -> Node {
+    match &*text {
+        "" | "~" | "null" | "Null" | "NULL" => Node::Null,
+        _ if text != "<<" && matches!(Yaml::from_str(&text), Yaml::String(_)) => Node::Text(text),
+        _ => Node::Literal(text),
+    }
+}
+
+/// Writes a string, in quotes unless every version of YAML reads it as one.
+pub(super) fn scalar(text: &str) -> String {
+    const WORDS: &[&str] =
+        &["y", "n", "yes", "no", "on", "off", "true", "false", "null", "inf", "infinity", "nan"];
+    let is_plain = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./@".contains(letter))
+        && !WORDS.iter().any(|word| text.eq_ignore_ascii_case(word));
+    if is_plain { text.to_owned() } else { printable(&Value::from(text).to_string()) }
+}
+
+/// Escapes the characters that JSON allows in strings, and YAML does not.
+pub(super) fn printable(json: &str) -> String {
+    let escape = |letter| match letter {
+        '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
+            format!("\\u{:04x}", letter as u32)
+        }
+        _ => letter.to_string(),
+    };
+    json.chars().map(escape).collect()
+}
