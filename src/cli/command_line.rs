@@ -35,6 +35,7 @@ use super::cert::{CERT_NOTES, CertCommand};
 use super::du::{DU_NOTES, DuArgs};
 use super::export::{EXPORT_NOTES, ExportArgs};
 use super::history::{COMPACT_NOTES, CompactArgs, DIFF_NOTES, DiffArgs, HISTORY_NOTES, HistoryArgs};
+use super::import::copy::{COPY_NOTES, CopyArgs};
 use super::import::{IMPORT_NOTES, ImportArgs};
 use super::keys::KeyCommand;
 use super::lease::{LEASE_NOTES, LeaseCommand};
@@ -206,13 +207,19 @@ pub enum CliCommand {
     /// Load keys from an export, a YAML, JSON or env file, Consul, etcd or a backup
     #[command(after_help = format!("{IMPORT_NOTES}\n\n{EXIT_CODES}"))]
     Import(ImportArgs),
+    /// Copy a key or a prefix
+    #[command(after_help = format!("{COPY_NOTES}\n\n{EXIT_CODES}"))]
+    Cp(CopyArgs),
+    /// Move a key or a prefix
+    #[command(after_help = format!("{COPY_NOTES}\n\n{EXIT_CODES}"))]
+    Mv(CopyArgs),
     /// Watch keys: print each change, or run a command for it
     #[command(after_help = format!("{WATCH_NOTES}\n\n{EXIT_CODES}"))]
     Watch(WatchArgs),
     /// List past changes of a key, a prefix or all keys, newest first
     #[command(after_help = format!("{HISTORY_NOTES}\n\n{EXIT_CODES}"))]
     History(HistoryArgs),
-    /// Show how a key, a prefix or all keys differ between two revisions
+    /// Compare two prefixes, or the same keys at two revisions
     #[command(after_help = format!("{DIFF_NOTES}\n\n{EXIT_CODES}"))]
     Diff(DiffArgs),
     /// Revert recent changes of a key or a prefix, or the changes of one revision

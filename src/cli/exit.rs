@@ -200,7 +200,7 @@ mod tests {
             one_line(&error.render().to_string())
         };
         for (arguments, expected) in [
-            ("lograft diff k", "not provided: --since <WHEN> or --from <REVISION> (see --help)"),
+            ("lograft diff k", "not provided: --since <WHEN> or --from <REVISION> or OTHER (see --help)"),
             ("lograft member add", "not provided: <NAME>, <"),
             (
                 "lograft history --revision 3 --from 1 --to 2",

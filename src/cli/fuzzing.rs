@@ -46,6 +46,8 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         CliCommand::Export(args) => client(&args.client),
         CliCommand::Import(args) => client(&args.client),
         CliCommand::Du(args) => client(&args.client),
+        CliCommand::Cp(args) => client(&args.client),
+        CliCommand::Mv(args) => client(&args.client),
         CliCommand::Watch(args) => client(&args.client),
         CliCommand::History(args) => client(&args.client),
         CliCommand::Diff(args) => client(&args.client),

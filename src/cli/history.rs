@@ -9,6 +9,8 @@ use clap::{ArgGroup, Args, Subcommand};
 use super::args::{ClientArgs, EXIT_CODES, Format, parse_revision};
 use super::confirm::confirm;
 use super::exit::{Code, Failure, print_stderr};
+use super::hint;
+use super::import::copy;
 use super::keys::{SMALL_PAGE, Target, bytes, not_empty};
 use super::output::{self, quoted_bytes};
 use super::render::history::{self as render, ChangeLines, Detail};
@@ -39,6 +41,7 @@ At the limit, the prefix that uses the most loses its oldest changes first.";
 
 pub const DIFF_NOTES: &str = "\
 Examples:
+  lograft diff prod/ staging/                            what a copy of staging/ to prod/ would change
   lograft diff --prefix app/ --since 10m                 what changed in the last ten minutes
   lograft diff app/limit --from 812 --to 900             compare a key at two revisions
   lograft diff --since 2027-01-21T08:30:00+01:00         compare all keys with their state at this time
@@ -88,25 +91,9 @@ impl Selection {
     /// selection had no changes.
     pub async fn suggest_prefix(&self, client: &RawClient) {
         let key = self.key_bytes();
-        if key.is_empty() {
-            return;
+        if !hint::wildcard(&self.prefix_bytes()) && !key.is_empty() && !hint::wildcard(&key) {
+            hint::keys_below(client, &key).await;
         }
-        let mut prefix = key.clone();
-        if !key.ends_with(b"/") {
-            prefix = [&key[..], b"/"].concat().into();
-            let below = v1::ListRequest {
-                prefix_bytes: prefix.clone(),
-                limit: 1,
-                keys_only: true,
-                ..Default::default()
-            };
-            // The user may lack the permission to list them, which must not fail the command.
-            if !client.list(below).await.is_ok_and(|page| !page.kvs.is_empty()) {
-                return;
-            }
-        }
-        let (key, flag) = (quoted_bytes(&key), prefix_flag(&prefix));
-        print_stderr(&format!("{key} selects a single key: for the keys below it, use {flag}"));
     }
 }
 
@@ -238,10 +225,13 @@ fn parse_limit(text: &str) -> Result<u64, String> {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("start").args(["since", "from"]).required(true))]
+#[command(group = ArgGroup::new("start").args(["since", "from", "other"]).required(true))]
 pub struct DiffArgs {
     #[command(flatten)]
     pub selection: Selection,
+    /// Compare with this key instead of the past; both are prefixes if they end with a slash, or with --prefix
+    #[arg(value_parser = not_empty(), conflicts_with = "to")]
+    pub other: Option<OsString>,
     #[command(flatten)]
     pub period: Period,
     #[command(flatten)]
@@ -390,6 +380,9 @@ fn keep(args: &KeepArgs) -> Result<(), Failure> {
 /// Prints the keys that differ between two revisions, page by page.
 pub fn diff(args: &DiffArgs) -> Result<(), Failure> {
     args.selection.check()?;
+    if let (Some(one), Some(other)) = (&args.selection.key, &args.other) {
+        return copy::diff([&bytes(one), &bytes(other)], args.selection.prefix.is_some(), &args.client);
+    }
     let (client, format) = (raw_client(&args.client)?, args.client.write_out);
     let (since_ms, since_time_ms) = args.period.since_fields();
     let mut request = v1::DiffRequest {

@@ -3,6 +3,7 @@
 //! An import keeps no state of its own. After an interruption, the next run finds a smaller difference.
 
 mod apply;
+pub mod copy;
 pub(super) mod env;
 mod file;
 mod json;
@@ -12,6 +13,7 @@ mod render;
 mod yaml;
 
 use std::ffi::{OsStr, OsString};
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -19,7 +21,7 @@ use std::pin::pin;
 use clap::Args;
 use lograft_client::{Client, v1};
 
-use super::args::ClientArgs;
+use super::args::{ClientArgs, Format};
 use super::confirm::{confirm, warn_irreversible};
 use super::exit::{Code, Failure, print_stderr};
 use super::output::{self, quoted_bytes};
@@ -95,24 +97,18 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         None => Contents::read(&args.file, args.format, prefix, args.lossy, args.prune)?,
     };
     check_selection(&contents, args.prune)?;
-    run_to_completion(async {
-        let mut ctrl_c = CtrlC::listen()?;
-        let mut interrupt = pin!(async {
-            ctrl_c.pressed().await;
-            Failure::new(Code::Interrupted, "interrupted")
-        });
-        let plan = tokio::select! {
-            plan = confirmed_plan(&client, &contents, args) => plan?,
-            failure = &mut interrupt => {
-                return Err(Failure::new(failure.code, "interrupted: nothing was imported"));
-            }
-        };
-        if args.dry_run {
-            let format = args.client.write_out;
-            return output::print_stored(format, render::plan(format, &plan).as_bytes());
-        }
-        report(args, &contents, &plan, apply(&client, &plan.changes, interrupt).await)
-    })
+    let job = Job {
+        operation: Operation::Import,
+        prune: args.prune,
+        dry_run: args.dry_run,
+        yes: args.yes,
+        args: &args.client,
+        client,
+        contents,
+    };
+    let scope =
+        if job.contents.prefix.is_empty() { job.contents.common_prefix() } else { &job.contents.prefix };
+    run_to_completion(job.run(&[scope]))
 }
 
 /// Rejects a file that has nothing for the prefix, and warns about what is not imported.
@@ -141,55 +137,118 @@ fn check_selection(contents: &Contents, prune: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Plans the import. Asks for confirmation if it removes most keys, as a wrong or truncated file would.
-async fn confirmed_plan(client: &Client, contents: &Contents, args: &ImportArgs) -> Result<Plan, Failure> {
-    let mut plan = Plan::new(client, contents, args.prune).await?;
-    let change = v1::HistoryStatusRequest {
-        prefix_bytes: contents.common_prefix().to_vec().into(),
-        replaced_keys: plan.replaced.keys,
-        replaced_bytes: plan.replaced.bytes,
-        ..Default::default()
-    };
-    if change.replaced_keys > 0 && client.raw().is_irreversible(change).await? {
-        plan.irreversible = true;
-        warn_irreversible("import");
-    }
-    if plan.kept_leased > 0 {
-        print_stderr(&format!("--prune keeps {} with a lease", count_keys(plan.kept_leased)));
-    }
-    let removed = count(&plan.changes, Action::Remove);
-    let existing = removed + count(&plan.changes, Action::Change) + plan.unchanged;
-    if removed > existing / 2 && !args.dry_run && !args.yes {
-        let (existing, prefix) = (count_keys(existing), quote_key(&contents.prefix));
-        print_stderr(&format!(
-            "--prune would delete {removed} of {existing} in {prefix}; --dry-run lists them"
-        ));
-        confirm("Import anyway?").await?;
-    }
-    Ok(plan)
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Import,
+    Copy,
+    Move,
 }
 
-/// Prints the outcome, and fails unless all changes were written.
-fn report(args: &ImportArgs, contents: &Contents, plan: &Plan, applied: Applied) -> Result<(), Failure> {
-    let prefix = if contents.prefix.is_empty() { contents.common_prefix() } else { &contents.prefix };
-    let undo = revert_command(b"", prefix, &args.client, &applied.revisions)
-        .filter(|_| !applied.is_uncertain && !plan.irreversible);
-    let format = args.client.write_out;
-    output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;
-    if let Some(failure) = applied.failure {
-        let counts = if applied.is_uncertain { "the counts may be too low; " } else { "" };
-        return Err(Failure::new(
-            failure.code,
-            format!("{failure}; {counts}to continue, run the import again"),
-        ));
+/// Makes the store match `contents`.
+struct Job<'a> {
+    operation: Operation,
+    contents: Contents,
+    prune: bool,
+    dry_run: bool,
+    yes: bool,
+    args: &'a ClientArgs,
+    client: Client,
+}
+
+impl Job<'_> {
+    const fn name(&self) -> &'static str {
+        match self.operation {
+            Operation::Import => "import",
+            Operation::Copy => "copy",
+            Operation::Move => "move",
+        }
     }
-    if applied.conflicts.is_empty() {
-        return Ok(());
+
+    /// `scopes` are the prefixes that contain all changes, in the order in which to undo them.
+    async fn run(&self, scopes: &[&[u8]]) -> Result<(), Failure> {
+        let mut ctrl_c = CtrlC::listen()?;
+        let plan = ctrl_c.interruptible(self.confirmed_plan(), "interrupted: nothing was changed").await?;
+        if self.dry_run {
+            return Ok(());
+        }
+        let interrupt = pin!(async {
+            ctrl_c.pressed().await;
+            Failure::new(Code::Interrupted, "interrupted")
+        });
+        self.report(
+            &plan,
+            apply(&self.client, &plan.changes, self.operation == Operation::Import, interrupt).await,
+            scopes,
+        )
     }
-    let keys = count_keys(applied.conflicts.len());
-    let message =
-        format!("skipped {keys} that changed during the import; to overwrite, run the import again");
-    Err(Failure::new(Code::ConditionFailed, message))
+
+    /// Makes the plan. Asks for confirmation if it removes most keys, as a wrong source would. On a terminal, a copy or
+    /// move asks before it replaces any key.
+    async fn confirmed_plan(&self) -> Result<Plan, Failure> {
+        let (contents, format, is_import) =
+            (&self.contents, self.args.write_out, self.operation == Operation::Import);
+        let mut plan = Plan::new(&self.client, contents, self.prune).await?;
+        let change = v1::HistoryStatusRequest {
+            prefix_bytes: contents.common_prefix().to_vec().into(),
+            replaced_keys: plan.replaced.keys,
+            replaced_bytes: plan.replaced.bytes,
+            ..Default::default()
+        };
+        if change.replaced_keys > 0 && self.client.raw().is_irreversible(change).await? {
+            plan.irreversible = true;
+            warn_irreversible(self.name());
+        }
+        let flag = if is_import { "--prune" } else { "--delete" };
+        if plan.kept_leased > 0 {
+            print_stderr(&format!("{flag} keeps {} with a lease", count_keys(plan.kept_leased)));
+        }
+        let shows_plan = self.dry_run || !is_import && format != Format::Json;
+        if shows_plan {
+            output::print_stored(format, render::plan(format, &plan, self.name(), self.dry_run).as_bytes())?;
+        }
+        if self.dry_run || self.yes {
+            return Ok(plan);
+        }
+        let removed = count(&plan.changes, Action::Remove) - contents.sources.len();
+        let existing = removed + count(&plan.changes, Action::Change) + plan.unchanged;
+        if removed > existing / 2 {
+            let (existing, prefix) = (count_keys(existing), quote_key(&contents.prefix));
+            print_stderr(&format!(
+                "{flag} would delete {removed} of {existing} in {prefix}; --dry-run lists them"
+            ));
+            confirm("Continue anyway?").await?;
+        } else if shows_plan && plan.replaced.keys > 0 && std::io::stdin().is_terminal() {
+            confirm("Make these changes?").await?;
+        }
+        Ok(plan)
+    }
+
+    /// Prints the outcome, and fails unless all changes were written.
+    fn report(&self, plan: &Plan, applied: Applied, scopes: &[&[u8]]) -> Result<(), Failure> {
+        let undo: Option<Vec<_>> =
+            scopes.iter().map(|scope| revert_command(b"", scope, self.args, &applied.revisions)).collect();
+        let undo =
+            undo.filter(|_| !applied.is_uncertain && !plan.irreversible).map(|commands| commands.join("\n"));
+        let (format, name) = (self.args.write_out, self.name());
+        output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;
+        if let Some(failure) = applied.failure {
+            let counts = if applied.is_uncertain { "the counts may be too low; " } else { "" };
+            // The source lacks the keys that were moved already.
+            let flags =
+                if self.operation == Operation::Move && self.prune { " without --delete" } else { "" };
+            return Err(Failure::new(
+                failure.code,
+                format!("{failure}; {counts}to continue, run the {name} again{flags}"),
+            ));
+        }
+        if applied.conflicts.is_empty() {
+            return Ok(());
+        }
+        let keys = count_keys(applied.conflicts.len());
+        let message =
+            format!("skipped {keys} that changed during the import; to overwrite, run the import again");
+        Err(Failure::new(Code::ConditionFailed, message))
+    }
 }
 
 /// Quotes a key for a message, and shortens a long one.

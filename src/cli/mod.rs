@@ -36,6 +36,7 @@ pub mod exit;
 pub mod export;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+mod hint;
 pub mod history;
 pub mod import;
 pub mod keys;
@@ -89,6 +90,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Export(args) => export::export(&args),
         CliCommand::Import(args) => import::import(&args),
         CliCommand::Du(args) => du::du(&args),
+        CliCommand::Cp(args) => import::copy::copy(&args, import::Operation::Copy),
+        CliCommand::Mv(args) => import::copy::copy(&args, import::Operation::Move),
         CliCommand::Watch(args) => watch::watch(&args),
         CliCommand::History(args) => history::history(&args),
         CliCommand::Diff(args) => history::diff(&args),

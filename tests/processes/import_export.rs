@@ -104,9 +104,9 @@ impl Store {
         txn.await.expect("a write");
     }
 
-    /// Starts an import through a proxy, and returns when the proxy has held back a request that contains `HOLD`. The
+    /// Starts a command through a proxy, and returns when the proxy has held back a request that contains `HOLD`. The
     /// request continues when the returned sender is dropped.
-    async fn held_import(&self, flags: &str, input: &str) -> (Child, oneshot::Sender<()>) {
+    async fn held(&self, line: &str, input: &str) -> (Child, oneshot::Sender<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let (proxy, port) = (listener.local_addr().expect("an address"), self.cluster.nodes[0].client_port);
         let ((is_held, held), (release, released)) = (oneshot::channel(), oneshot::channel::<()>());
@@ -125,7 +125,7 @@ impl Store {
             to_node.write_all(&received[forwarded..]).await?;
             tokio::io::copy(&mut from_client, &mut to_node).await
         });
-        let child = self.spawn(&format!("import - --endpoints {proxy} {flags}"), input);
+        let child = self.spawn(&format!("{line} --endpoints {proxy}"), input);
         tokio::time::timeout(TIMEOUT, held).await.expect("a write in time").expect("a write");
         (child, release)
     }
@@ -493,7 +493,7 @@ async fn a_key_that_changes_during_the_import_is_left_alone() {
     // The limits are checked with the longest key and the largest value, so only the write contains HOLD.
     let file =
         r#"{"app/a":"HOLD","app/changed":"imported","app/created":"imported","app/deleted":"imported"}"#;
-    let (import, release) = store.held_import("--prefix app/ --prune -w json", file).await;
+    let (import, release) = store.held("import - --prefix app/ --prune -w json", file).await;
     let theirs = [("app/changed", "theirs"), ("app/created", "theirs"), ("app/pruned", "theirs")];
     store.reset(&pairs(&theirs)).await;
     drop(release);
@@ -511,7 +511,7 @@ async fn a_key_that_changes_during_the_import_is_left_alone() {
 async fn an_interrupted_import_reports_exactly_what_it_wrote_and_can_be_run_again() {
     let store = Store::start(&[]).await;
     let file = numbered("app/", 1, "HOLD") + &numbered("app/k", 4999, "a longer value");
-    let (import, release) = store.held_import("-w json", &file).await;
+    let (import, release) = store.held("import - -w json", &file).await;
     kill_process(Pid::from_child(&import), Signal::INT).expect("a signal");
     drop(release);
     let (code, report, errors) = finish(import);

@@ -49,13 +49,14 @@ enum Attempt {
 }
 
 /// Writes the changes. After an error or `interrupt`, it still waits for the transactions in flight, so that the result
-/// is exact.
+/// is exact. A conflict is an error unless the caller `skips_conflicts`.
 pub(super) async fn apply(
     client: &Client,
     changes: &[Change],
+    skips_conflicts: bool,
     mut interrupt: Pin<&mut impl Future<Output = Failure>>,
 ) -> Applied {
-    let bar = output::progress_bar("import", changes.len() as u64, "{prefix} [{bar:40}] {pos}/{len} keys");
+    let bar = output::progress_bar("write", changes.len() as u64, "{prefix} [{bar:40}] {pos}/{len} keys");
     let (mut waiting, mut in_flight, mut applied) =
         (batches(changes), FuturesUnordered::new(), Applied::default());
     loop {
@@ -79,6 +80,12 @@ pub(super) async fn apply(
             Ok(Attempt::Written { revision }) => {
                 applied.revisions.push(revision);
                 applied.written.append(&mut batch);
+            }
+            Ok(Attempt::Conflict { .. }) if !skips_conflicts => {
+                applied.failure.get_or_insert(Failure::new(
+                    Code::ConditionFailed,
+                    "a key has changed since the plan was made",
+                ));
             }
             Ok(Attempt::Conflict { revisions }) => {
                 let mut rest = Vec::new();
@@ -122,10 +129,13 @@ pub(super) fn batches(changes: &[Change]) -> VecDeque<Vec<Change>> {
     let (mut batches, mut batch_bytes) = (VecDeque::<Vec<Change>>::new(), 0);
     for change in changes {
         // The key occurs in the comparison and in the operation.
-        let size_bytes = 2 * change.key.len() + change.value.len();
+        let size_bytes: usize = change.writes().map(|write| 2 * write.key.len() + write.value.len()).sum();
         batch_bytes += size_bytes;
         match batches.back_mut() {
-            Some(batch) if batch.len() < BATCH_KEYS && batch_bytes <= BATCH_BYTES => {
+            Some(batch)
+                if batch.iter().chain([change]).flat_map(Change::writes).count() <= BATCH_KEYS
+                    && batch_bytes <= BATCH_BYTES =>
+            {
                 batch.push(change.clone())
             }
             _ => {
@@ -138,7 +148,8 @@ pub(super) fn batches(changes: &[Change]) -> VecDeque<Vec<Change>> {
 }
 
 async fn attempt(client: &Client, batch: &[Change]) -> Result<Attempt, Error> {
-    let (compare, success) = batch.iter().map(|change| (comparison(change), operation(change))).unzip();
+    let (compare, success) =
+        batch.iter().flat_map(Change::writes).map(|change| (comparison(change), operation(change))).unzip();
     let response = client.raw().txn(v1::TxnRequest { compare, success, ..Default::default() }).await?;
     if response.succeeded {
         return Ok(Attempt::Written { revision: response.header.map_or(0, |header| header.revision) });

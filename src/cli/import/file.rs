@@ -68,6 +68,8 @@ pub(super) struct Contents {
     pub(super) flagged: usize,
     /// Whether to accept nested values that an export would write differently.
     pub(super) is_lossy: bool,
+    /// For a move: the key that each record comes from, and its `mod_revision`.
+    pub(super) sources: BTreeMap<Bytes, (Bytes, u64)>,
 }
 
 /// Why a file cannot be imported.

@@ -37,6 +37,15 @@ pub(super) struct Change {
     pub(super) value: Bytes,
     /// The key's `mod_revision` when it was compared; 0 if it did not exist.
     pub(super) compared_revision: u64,
+    /// For a move: the removal of the source, which belongs in the same transaction.
+    pub(super) source: Option<Box<Change>>,
+}
+
+impl Change {
+    /// This write, and the removal of its source.
+    pub(super) fn writes(&self) -> impl Iterator<Item = &Self> {
+        [Some(self), self.source.as_deref()].into_iter().flatten()
+    }
 }
 
 /// The difference between a file and the store.
@@ -88,7 +97,9 @@ impl Plan {
             contents.records.iter().map(|(key, record)| (&key[..], &record.value)).collect();
         while let Some(entry) = stored.try_next().await? {
             match missing.remove(entry.key()) {
-                Some(value) if value == entry.value() => plan.unchanged += 1,
+                Some(value) if value == entry.value() && !contents.sources.contains_key(entry.key()) => {
+                    plan.unchanged += 1
+                }
                 Some(value) => plan.replace(Action::Change, &entry, value),
                 None if !prune || contents.leased.contains(entry.key()) => {}
                 None if entry.lease().is_some() => plan.kept_leased += 1,
@@ -97,6 +108,18 @@ impl Plan {
         }
         for (key, value) in missing {
             plan.push(Action::Add, key, value, 0);
+        }
+        for change in &mut plan.changes {
+            let Some((key, compared_revision)) = contents.sources.get(&change.key).cloned() else { continue };
+            plan.replaced.keys += 1;
+            plan.replaced.bytes += (key.len() + change.value.len()) as u64;
+            change.source = Some(Box::new(Change {
+                action: Action::Remove,
+                key,
+                value: Bytes::new(),
+                compared_revision,
+                source: None,
+            }));
         }
         plan.changes.sort_by_key(|change| (change.action == Action::Remove, change.key.clone()));
         Ok(plan)
@@ -110,13 +133,13 @@ impl Plan {
 
     fn push(&mut self, action: Action, key: &[u8], value: &Bytes, compared_revision: u64) {
         let (key, value) = (Bytes::copy_from_slice(key), value.clone());
-        self.changes.push(Change { action, key, value, compared_revision });
+        self.changes.push(Change { action, key, value, compared_revision, source: None });
     }
 }
 
 /// Counts the changes with this action.
 pub(super) fn count(changes: &[Change], action: Action) -> usize {
-    changes.iter().filter(|change| change.action == action).count()
+    changes.iter().flat_map(Change::writes).filter(|change| change.action == action).count()
 }
 
 /// Checks that the server accepts the longest key and the largest value, and returns the store's revision.

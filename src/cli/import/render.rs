@@ -43,15 +43,18 @@ enum KeyDoc<'a> {
 }
 
 fn documents(changes: &[Change]) -> Vec<ChangeDoc<'_>> {
-    let documents = changes.iter().map(|Change { action, key, .. }| ChangeDoc {
+    let documents = changes.iter().flat_map(Change::writes).map(|Change { action, key, .. }| ChangeDoc {
         action: *action,
         key: str::from_utf8(key).map_or_else(|_| KeyDoc::Key64(STANDARD.encode(key)), KeyDoc::Key),
     });
     documents.collect()
 }
 
-/// Renders a dry run: each key that would be written, then a summary.
-pub(super) fn plan(format: Format, plan: &Plan) -> String {
+/// How many changes a plan shows, unless it is a dry run.
+const PREVIEW_CHANGES: usize = 20;
+
+/// Renders the plan of an `operation`: the keys that would be written, then a summary.
+pub(super) fn plan(format: Format, plan: &Plan, operation: &str, is_dry_run: bool) -> String {
     #[derive(Serialize)]
     struct PlanDoc<'a> {
         #[serde(flatten)]
@@ -69,7 +72,13 @@ pub(super) fn plan(format: Format, plan: &Plan) -> String {
             keys: documents(&plan.changes),
         });
     }
-    let keys = keys(format, &plan.changes, |action| match action {
+    let (title, shown) = if is_dry_run {
+        ("dry run", plan.changes.len())
+    } else {
+        ("plan", plan.changes.len().min(PREVIEW_CHANGES))
+    };
+    let more = if shown < plan.changes.len() { "… --dry-run lists all keys\n" } else { "" };
+    let keys = keys(format, &plan.changes[..shown], |action| match action {
         Action::Add => "add",
         Action::Change => "change",
         Action::Remove => "remove",
@@ -77,10 +86,10 @@ pub(super) fn plan(format: Format, plan: &Plan) -> String {
     let Counts { added, changed, unchanged, removed } = counts;
     let atomicity = match transactions {
         0 | 1 => String::new(),
-        _ => format!("the import is not atomic: it takes {transactions} transactions\n"),
+        _ => format!("the {operation} is not atomic: it takes {transactions} transactions\n"),
     };
     format!(
-        "{keys}dry run: {added} to add, {changed} to change, {unchanged} unchanged, {removed} to remove\n{atomicity}"
+        "{keys}{more}{title}: {added} to add, {changed} to change, {unchanged} unchanged, {removed} to remove\n{atomicity}"
     )
 }
 
@@ -114,6 +123,7 @@ pub(super) fn outcome(format: Format, plan: &Plan, applied: &Applied, undo_comma
 fn keys(format: Format, changes: &[Change], label: fn(Action) -> &'static str) -> String {
     let rows = changes
         .iter()
+        .flat_map(Change::writes)
         .map(|change| [label(change.action).to_owned(), visible(&String::from_utf8_lossy(&change.key), "")]);
     if format == Format::Table && !changes.is_empty() {
         return table(&["ACTION", "KEY"], rows);

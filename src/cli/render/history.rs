@@ -124,16 +124,25 @@ fn change_detail(change: &v1::Change, detail: Detail) -> String {
 
 /// Renders a Diff response.
 pub fn diff(format: Format, answer: &v1::DiffResponse) -> String {
+    diff_below(format, answer, [b"", b""])
+}
+
+/// Renders a diff whose keys are relative to a prefix on each side.
+pub fn diff_below(format: Format, answer: &v1::DiffResponse, prefixes: [&[u8]; 2]) -> String {
     let body = |diff: &v1::KeyDiff| key_diff(diff.before.as_ref(), diff.after.as_ref());
     match format {
         Format::Simple => {
             let section = |diff: &v1::KeyDiff| {
-                let label = |version: &Option<v1::KeyVersion>, revision| {
+                let label = |version: &Option<v1::KeyVersion>, revision, prefix| {
                     let absent = if version.is_none() { ", absent" } else { "" };
-                    format!("{}\t(revision {revision}{absent})", cell(diff.raw_key()))
+                    format!("{}\t(revision {revision}{absent})", cell(&[prefix, diff.raw_key()].concat()))
                 };
-                let before = label(&diff.before, answer.from_revision);
-                format!("--- {before}\n+++ {}\n{}", label(&diff.after, answer.to_revision), body(diff))
+                let before = label(&diff.before, answer.from_revision, prefixes[0]);
+                format!(
+                    "--- {before}\n+++ {}\n{}",
+                    label(&diff.after, answer.to_revision, prefixes[1]),
+                    body(diff)
+                )
             };
             answer.diffs.iter().map(section).collect()
         }

@@ -39,3 +39,54 @@ async fn nested_files_become_keys_and_what_would_not_come_back_is_refused() {
     store.ok("import - --prefix a/ --lossy", "db: '80'");
     store.fails("export a/ --format yaml", "", INVALID_INPUT, "also a key");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prefix_is_compared_promoted_moved_and_restored() {
+    let store = Store::start(&[]).await;
+    store.ok("import -", "s: {a: 1, b: 2, c: 3}\np: {b: 2, c: 4, d: 5}");
+    let before = store.pairs("").await;
+    assert!(
+        store
+            .ok("diff s/ p/", "")
+            .contains("--- s/c\t(revision 2)\n+++ p/c\t(revision 2)\n@@ -1 +1 @@\n-3\n+4\n")
+    );
+    assert!(
+        store
+            .ok("cp s/ p/ --prefix --delete --dry-run", "")
+            .starts_with("add     p/a\nchange  p/c\nremove  p/d\n")
+    );
+    let copied = store.ok("cp s/ p/ --prefix --delete", "");
+    assert!(copied.ends_with("--revision 3\n") && store.ok("diff s/ p/", "").is_empty(), "{copied}");
+    store.undo(&copied);
+    let moved = store.ok("mv s/ p/ --prefix", "");
+    assert_eq!(store.pairs("").await, pairs(&[("p/a", "1"), ("p/b", "2"), ("p/c", "3"), ("p/d", "5")]));
+    store.undo(&moved);
+    for (line, message) in [
+        ("mv s/ s/x/ --prefix", "overlap"),
+        ("cp s/ p --prefix", "slash"),
+        ("cp s/ p/", "--prefix"),
+        ("cp x/ p/ --prefix --delete", "no key"),
+    ] {
+        store.fails(line, "", INVALID_INPUT, message);
+    }
+    assert_eq!(store.pairs("").await, before);
+    store.ok("import -", numbered("big/a/", 500, "v"));
+    store.ok("set big/a/lock held --ttl 1h", "");
+    let moved = store.ok("mv big/a/ big/b/ --prefix", "");
+    assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (1, 500));
+    store.undo(&moved);
+    assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (501, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_after_the_plan_stops_the_whole_transaction() {
+    let store = Store::start(&[]).await;
+    for (command, key) in [("cp", "app/p/a"), ("mv", "app/p/a"), ("mv", "app/s/a")] {
+        store.reset(&pairs(&[("app/s/a", "HOLD"), ("app/s/longest", "the largest")])).await;
+        let (child, release) = store.held(&format!("{command} app/s/ app/p/ --prefix"), "").await;
+        store.client.set(key, "theirs").await.unwrap();
+        let before = store.pairs("").await;
+        drop(release);
+        assert_eq!((finish(child).0, store.pairs("").await), (CONDITION_FAILED, before));
+    }
+}

@@ -1,0 +1,190 @@
+//! `lograft cp` and `mv`, which import keys from the store itself, and `lograft diff` of two prefixes.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+
+use bytes::Bytes;
+use clap::Args;
+use lograft_client::{Client, Entry, Error, v1};
+
+use super::file::{Contents, Record};
+use super::{Job, Operation, count_keys, quote_key};
+use crate::cli::args::ClientArgs;
+use crate::cli::exit::{Code, Failure, print_stderr};
+use crate::cli::keys::not_empty;
+use crate::cli::subcommands::{client, run, run_to_completion};
+use crate::cli::{hint, output, render};
+
+pub const COPY_NOTES: &str = "\
+Examples:
+  lograft cp staging/ prod/ --prefix --dry-run    print what would change; `lograft diff` shows the values
+  lograft cp staging/ prod/ --prefix --delete     make prod/ equal to staging/
+  lograft mv app/old app/new                      rename one key
+The values are those that the plan saw. If another client changes a key that the plan replaces or removes, the
+command stops with exit code 8. Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are
+never separated. Keys with a lease are not copied, moved or deleted. The output ends with the command that
+undoes it all.";
+
+#[derive(Debug, Args)]
+pub struct CopyArgs {
+    /// Key or prefix to read
+    #[arg(value_parser = not_empty())]
+    source: OsString,
+    /// Key or prefix to write
+    #[arg(value_parser = not_empty())]
+    target: OsString,
+    /// Treat SOURCE and TARGET as prefixes
+    #[arg(long)]
+    prefix: bool,
+    /// Delete the keys of TARGET that SOURCE lacks
+    #[arg(long, requires = "prefix")]
+    delete: bool,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation. Without a terminal, only a --delete of most keys needs this
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+/// Copies or moves keys.
+pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
+    let (source, target) = (args.source.as_bytes(), args.target.as_bytes());
+    check_slashes(source, target, args.prefix)?;
+    if source == target || args.prefix && (source.starts_with(target) || target.starts_with(source)) {
+        return Err(Failure::new(Code::InvalidInput, "the source and the target overlap"));
+    }
+    let client = client(&args.client)?;
+    run_to_completion(async {
+        let mut contents =
+            Contents { name: quote_key(source), prefix: target.to_vec(), ..Contents::default() };
+        for entry in read(&client, source, args.prefix, 0).await? {
+            let key = Bytes::from([target, &entry.key()[source.len()..]].concat());
+            if entry.lease().is_some() {
+                contents.leased.insert(key);
+                continue;
+            }
+            if operation == Operation::Move {
+                contents.sources.insert(key.clone(), (Bytes::copy_from_slice(entry.key()), entry.revision()));
+            }
+            contents.records.insert(key, Record { value: entry.into_value(), line: None });
+        }
+        if !contents.leased.is_empty() {
+            print_stderr(&format!("ignoring {} with a lease", count_keys(contents.leased.len())));
+        }
+        if contents.records.is_empty() {
+            return Err(Failure::new(
+                Code::InvalidInput,
+                format!("nothing was changed: {} selects no key", contents.name),
+            ));
+        }
+        let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
+        // One undo is atomic, but needs the permission for a prefix of both.
+        let scopes: &[_] = match operation {
+            Operation::Move if client.count(shared).await.is_ok() => &[shared],
+            Operation::Move => &[source, target],
+            Operation::Copy | Operation::Import => &[target],
+        };
+        Job {
+            operation,
+            contents,
+            prune: args.delete,
+            dry_run: args.dry_run,
+            yes: args.yes,
+            args: &args.client,
+            client,
+        }
+        .run(scopes)
+        .await
+    })
+}
+
+/// Prints how two keys or prefixes differ, at one revision.
+pub fn diff(names: [&[u8]; 2], is_prefix: bool, args: &ClientArgs) -> Result<(), Failure> {
+    let (client, is_prefix) = (client(args)?, is_prefix || names.iter().any(|name| name.ends_with(b"/")));
+    check_slashes(names[0], names[1], is_prefix)?;
+    let compare = async {
+        let header = client.raw().history_status().await?.header;
+        let (revision, mut pairs) =
+            (header.map_or(0, |header| header.revision), BTreeMap::<_, [_; 2]>::new());
+        for (side, name) in names.into_iter().enumerate() {
+            for entry in read(&client, name, is_prefix, revision).await? {
+                pairs.entry(entry.key()[name.len()..].to_vec()).or_default()[side] = Some(version(&entry));
+            }
+        }
+        if pairs.is_empty() {
+            return Err(Failure::new(Code::InvalidInput, "neither argument selects a key"));
+        }
+        pairs.retain(|_, [one, other]| {
+            one.as_ref().map(v1::KeyVersion::raw_value) != other.as_ref().map(v1::KeyVersion::raw_value)
+        });
+        let diffs = pairs.into_iter().map(|(rest, [before, after])| {
+            let (key, key_bytes) = text_or_bytes(&rest);
+            v1::KeyDiff { key, key_bytes, before, after }
+        });
+        Ok(v1::DiffResponse {
+            header,
+            diffs: diffs.collect(),
+            more: false,
+            from_revision: revision,
+            to_revision: revision,
+        })
+    };
+    output::print_stored(
+        args.write_out,
+        render::history::diff_below(args.write_out, &run(compare, "interrupted")?, names).as_bytes(),
+    )
+}
+
+fn check_slashes(one: &[u8], other: &[u8], is_prefix: bool) -> Result<(), Failure> {
+    let why = match [one, other].map(|name| name.ends_with(b"/")) {
+        [true, false] | [false, true] if is_prefix => {
+            "only one of the prefixes ends with a slash: add the other one"
+        }
+        [true, _] | [_, true] if !is_prefix => {
+            "a name ends with a slash: give two whole keys, or two prefixes and --prefix"
+        }
+        _ => {
+            if is_prefix {
+                hint::missing_slash(other);
+            }
+            return Ok(());
+        }
+    };
+    Err(Failure::new(Code::InvalidInput, why))
+}
+
+async fn read(client: &Client, name: &[u8], is_prefix: bool, revision: u64) -> Result<Vec<Entry>, Error> {
+    let entries = match is_prefix {
+        true => client.list(name).at_revision(revision).await?,
+        false => Vec::from_iter(client.get(name).at_revision(revision).await?),
+    };
+    if entries.is_empty() && !hint::wildcard(name) && !is_prefix {
+        hint::keys_below(client.raw(), name).await;
+    }
+    Ok(entries)
+}
+
+fn version(entry: &Entry) -> v1::KeyVersion {
+    let (value, value_bytes) = text_or_bytes(entry.value());
+    v1::KeyVersion {
+        value,
+        value_bytes,
+        size_bytes: entry.value().len() as u64,
+        create_revision: entry.create_revision(),
+        mod_revision: entry.revision(),
+        version: entry.version(),
+        lease: entry.lease().unwrap_or(0),
+        value_compacted: false,
+    }
+}
+
+fn text_or_bytes(bytes: &[u8]) -> (String, Bytes) {
+    str::from_utf8(bytes).map_or_else(
+        |_| (String::new(), Bytes::copy_from_slice(bytes)),
+        |text| (text.to_owned(), Bytes::new()),
+    )
+}
