@@ -248,6 +248,9 @@ pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
     match subcommand {
         &RoleCommand::Set { ref name, ref keys, operator, observer, backup, lease, quota, ref client } => {
             let (keys, ranges) = (keys.prefixes(), keys.ranges());
+            for permission in &keys {
+                super::hint::wildcard(permission.raw_prefix());
+            }
             let QuotaArgs { max_keys, max_bytes, max_leases, max_watches } = quota;
             let quota = v1::Resources {
                 keys: max_keys.unwrap_or(0),

@@ -48,6 +48,9 @@ pub(super) fn du(args: &DuArgs) -> Result<(), Failure> {
         ..Default::default()
     };
     let usage = run(async { Ok(client.usage(request).await?) }, "interrupted")?;
+    if usage.keys == 0 {
+        super::hint::wildcard(&bytes(prefix));
+    }
     if format == Format::Json {
         return output::print_stored(format, line(&usage).as_bytes());
     }

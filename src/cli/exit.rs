@@ -135,7 +135,17 @@ pub fn bad_arguments(error: &clap::Error) -> ExitCode {
 fn equivalent(error: &clap::Error) -> Option<String> {
     let unknown =
         error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg))?.to_string();
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    let is_in = |subcommand| usage.split_whitespace().nth(2) == Some(subcommand);
     let instead = match unknown.as_str() {
+        "save" if is_in("snapshot") => "`lograft backup FILE`",
+        "restore" if is_in("snapshot") => "`lograft restore FILE`",
+        "status" if is_in("snapshot") => "`lograft verify FILE`",
+        "add" | "create" | "grant-role" if is_in("user") => "`lograft user set NAME ROLE…`",
+        "add" | "create" | "grant-permission" if is_in("role") => {
+            "`lograft role set NAME --read PREFIX --write PREFIX`"
+        }
+        "--user" => "--username",
         "endpoint" | "ping" => "`lograft status` or `lograft health`",
         "kv" => "`lograft get`, `set`, `del`, `list`, `import` or `export`",
         "scan" => "`lograft list PREFIX`",

@@ -116,6 +116,7 @@ async fn write_keys(client: &Client, args: &ExportArgs, prefix: &[u8]) -> Result
     }
     output::print_stored(escaping, text.as_bytes())?;
     if keys == 0 {
+        super::hint::wildcard(prefix);
         print_stderr("warning: no keys were found, so the export is empty");
     }
     if leased > 0 {

@@ -96,6 +96,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         }
         None => Contents::read(&args.file, args.format, prefix, args.lossy, args.prune)?,
     };
+    super::hint::missing_slash(&contents.prefix);
     check_selection(&contents, args.prune)?;
     let job = Job {
         operation: Operation::Import,

@@ -13,6 +13,7 @@ use super::args::{ClientArgs, EXIT_CODES, Format, parse_revision};
 use super::del::{DEL_NOTES, DelArgs, del};
 use super::edit::{EDIT_NOTES, EditArgs, edit};
 use super::exit::{Code, Failure};
+use super::hint;
 use super::subcommands::{INTERRUPTED_WRITE, client, input, run, write_failure};
 use super::{lease, output, render};
 use lograft_client::v1::list_request::Sort;
@@ -288,7 +289,17 @@ fn get(args: &GetArgs) -> Result<(), Failure> {
     let target = Target::parse(&args.key, &args.prefix)?;
     let client = client(&args.client)?;
     let is_found = match target {
-        Target::Key(key) => run(get_key(&client, args, key), "interrupted")?,
+        Target::Key(key) => {
+            let read = async {
+                let (is_found, key) = (get_key(&client, args, key).await?, key.as_bytes());
+                // Only a final slash is worth a hint, because scripts test for missing keys.
+                if !is_found && !hint::wildcard(key) && key.ends_with(b"/") {
+                    hint::keys_below(client.raw(), key).await;
+                }
+                Ok(is_found)
+            };
+            run(read, "interrupted")?
+        }
         Target::Prefix(prefix) => run(get_prefix(&client, args, prefix), "interrupted")?,
     };
     // A missing key writes no --value-file, so fail: otherwise a script could continue with a stale file.
@@ -497,6 +508,9 @@ pub(super) async fn print_list_with(
             return Ok(count);
         }
     };
+    if count == 0 && whole.count.unwrap_or(0) == 0 {
+        hint::wildcard(&request.prefix_bytes);
+    }
     output::print_stored(format, &render(whole))?;
     if incomplete {
         let message = "too many keys to sort in one response: narrow the range with a longer --prefix, --start \

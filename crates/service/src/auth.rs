@@ -296,8 +296,8 @@ fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<()
             Denial::NoCredentials
             | Denial::Unknown(_)
             | Denial::UnknownCertificate
-            | Denial::Forbidden(_)
-            | Denial::LeaseKeys,
+            | Denial::Forbidden(..)
+            | Denial::LeaseKeys(_),
         ) => {
             let operators: Vec<_> =
                 access.operators().map(|(name, _)| name.escape_debug().to_string()).collect();

@@ -104,7 +104,7 @@ impl Permission<'_> {
                 .or_else(|| access.missing_privilege(user, Privilege::Read(KeyRange::default()))),
             Self::Operate => access.missing_privilege(user, Privilege::Operate),
         };
-        missing.map_or(Ok(Some(user)), |privilege| Err(Denial::Forbidden(privilege)))
+        missing.map_or(Ok(Some(user)), |privilege| Err(Denial::Forbidden(user.to_owned(), privilege)))
     }
 }
 
@@ -135,7 +135,7 @@ impl Authorizer {
         permission.check(context, auth).map_err(|denial| {
             let event = match (permission, &denial) {
                 (Permission::Undo(range), _) => Some(AuditEvent::undo(range)),
-                (_, Denial::Forbidden(Privilege::Read(range))) => Some(AuditEvent::read(range)),
+                (_, Denial::Forbidden(_, Privilege::Read(range))) => Some(AuditEvent::read(range)),
                 _ => None,
             };
             self.audit.denied(context, denial.into(), event)
@@ -224,7 +224,7 @@ impl Authorizer {
     async fn deny_write(&self, context: &RequestContext, denial: Denial, command: &Command) -> Error {
         let user = match &denial {
             Denial::Expired(user, _) => Some(user.clone()),
-            Denial::Forbidden(_) | Denial::LeaseKeys => {
+            Denial::Forbidden(..) | Denial::LeaseKeys(_) => {
                 let current = context.principal.known_user(self.node.auth().as_ref()).map(str::to_owned);
                 current.or_else(|| context.admitted_user.as_deref().map(str::to_owned))
             }

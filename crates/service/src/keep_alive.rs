@@ -107,7 +107,11 @@ impl Service {
         let _work = reserve_scan(context, cost_bytes).await?;
         match offload(context, cost_bytes, move || store.may_keep_alive(&user, lease)).await {
             true => Ok(None),
-            false => Err(self.0.audit.denied(context, Denial::LeaseKeys.into(), None)),
+            false => Err(self.0.audit.denied(
+                context,
+                Denial::LeaseKeys(context.admitted_user.clone()).into(),
+                None,
+            )),
         }
     }
 }

@@ -107,7 +107,7 @@ impl Service {
         // missing lease or another user's lease, reject the request before it is proposed, so that the user cannot fill
         // the Raft log with failing revocations.
         let may_not_grant =
-            |auth| matches!(Permission::GrantLeases.check(context, auth), Err(Denial::Forbidden(_)));
+            |auth| matches!(Permission::GrantLeases.check(context, auth), Err(Denial::Forbidden(..)));
         let local = self.0.node.auth();
         if may_not_grant(local.as_ref()) {
             let (_, store) =
@@ -119,7 +119,11 @@ impl Service {
                 return Err(Error::lease_expired(lease).not_applied());
             }
             if may_not_grant(store.enabled_access()) && store.count_attached(lease) > 0 {
-                return Err(self.0.audit.denied(context, Denial::LeaseKeys.into(), None).not_applied());
+                return Err(self
+                    .0
+                    .audit
+                    .denied(context, Denial::LeaseKeys(context.admitted_user.clone()).into(), None)
+                    .not_applied());
             }
         }
         match self.write(context, Command::Revoke { lease, granted: None }).await? {
@@ -155,7 +159,9 @@ impl Service {
                 let is_allowed = user.is_none_or(|user| store.can_list_lease_keys(&user, lease));
                 is_allowed.then(|| attached_keys(&store, lease, &after, max_bytes))
             };
-            let denied = || self.0.audit.denied(context, Denial::LeaseKeys.into(), None);
+            let denied = || {
+                self.0.audit.denied(context, Denial::LeaseKeys(context.admitted_user.clone()).into(), None)
+            };
             keys = offload(context, cost_bytes, list).await.ok_or_else(denied)?;
         }
         Ok(Reply { header, value: LeaseStatus { time, keys } })
@@ -182,7 +188,8 @@ impl Service {
             let key_bytes = store.attached_keys(lease).map(<[u8]>::len).sum::<usize>();
             is_allowed.then_some((cost_bytes + key_bytes, store))
         };
-        let denied = || self.0.audit.denied(context, Denial::LeaseKeys.into(), None);
+        let denied =
+            || self.0.audit.denied(context, Denial::LeaseKeys(context.admitted_user.clone()).into(), None);
         let (bytes, store) = offload(context, cost_bytes, measure).await.ok_or_else(denied)?;
         // The keys may exceed the most that a response can reserve, so they also count as request memory.
         context.reservation.cover_body(bytes)?;

@@ -57,9 +57,10 @@ pub(crate) enum Denial {
     Invalid(&'static str),
     /// This user's token has expired.
     Expired(String, Token),
-    Forbidden(Privilege),
+    /// This user lacks a privilege.
+    Forbidden(String, Privilege),
     /// The user lacks a permission for a key attached to a lease. The error must not reveal which key.
-    LeaseKeys,
+    LeaseKeys(Option<Arc<str>>),
 }
 
 const UNKNOWN_TOKEN: Denial =
@@ -176,7 +177,7 @@ impl From<Denial> for Error {
                 Reason::TokenExpired,
                 format!("the token expired at {}: ask an operator for a new one", date(token.expires_s)),
             ),
-            Denial::Forbidden(privilege) => {
+            Denial::Forbidden(user, privilege) => {
                 let action = match privilege {
                     Privilege::Read(range) => format!("read {}", describe(&range)),
                     Privilege::Write(range) => format!("write {}", describe(&range)),
@@ -185,11 +186,11 @@ impl From<Denial> for Error {
                     Privilege::Observe => "view the cluster's status".to_owned(),
                     Privilege::Operate => "administer the cluster, its users and its roles".to_owned(),
                 };
-                Self::new(Reason::PermissionDenied, format!("the user lacks permission to {action}"))
+                Self::new(Reason::PermissionDenied, format!("the user {} lacks permission to {action}", quote_half(user.as_bytes())))
             }
-            Denial::LeaseKeys => Self::new(
+            Denial::LeaseKeys(user) => Self::new(
                 Reason::PermissionDenied,
-                "the user lacks permission for a key that is attached to the lease",
+                format!("the user {} lacks permission for a key that is attached to the lease", quote_half(user.unwrap_or_default().as_bytes())),
             ),
         }
     }

@@ -53,9 +53,11 @@ impl Service {
         let (user_ref, unsigned) = command.split_user();
         let event = || AuditEvent::write(&command, None);
         match (&refusal, unsigned) {
-            (Refusal::Forbidden, Command::Revoke { .. }) => {
-                Err(self.0.audit.denied(context, Error::from(Denial::LeaseKeys).not_applied(), event()))
-            }
+            (Refusal::Forbidden, Command::Revoke { .. }) => Err(self.0.audit.denied(
+                context,
+                Error::from(Denial::LeaseKeys(context.admitted_user.clone())).not_applied(),
+                event(),
+            )),
             // The auth state changed while the write was in flight. Authorize it again with the new state, which either
             // yields a precise error or allows one more attempt.
             (Refusal::Unauthenticated | Refusal::Forbidden, _) => {

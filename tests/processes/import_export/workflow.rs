@@ -90,3 +90,41 @@ async fn a_change_after_the_plan_stops_the_whole_transaction() {
         assert_eq!((finish(child).0, store.pairs("").await), (CONDITION_FAILED, before));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn common_mistakes_get_a_hint_and_denials_and_the_history_name_the_user() {
+    let store = Store::start(&[]).await;
+    for (line, hint) in [
+        ("get app/", "--prefix app/"),
+        ("ls 'app/*'", "use the prefix app/"),
+        ("role set r --read 'shop/*'", "use the prefix shop/"),
+        ("import - --prefix shop/prod --dry-run", "did you mean shop/prod/"),
+        ("snapshot save f", "lograft backup FILE"),
+        ("user add bob", "lograft user set"),
+    ] {
+        let errors = finish(store.spawn(line, "A=1")).2;
+        assert!(errors.contains(hint), "{line}: {errors}");
+    }
+    store.client.set_json("p/a", &[1, 2]).unwrap().await.unwrap();
+    for line in [
+        "role set r --read p/ --write p/ --operator",
+        "user set bob r",
+        "token new bob t",
+        "auth enable --token-file t",
+    ] {
+        store.ok(line, "");
+    }
+    store.fails("get k --token-file t", "", ERROR, "the user \"bob\" lacks");
+    assert_eq!(
+        finish(store.spawn("elect p/e me --token-file t -- sh -c 'exit ${LOGRAFT_LOCK_REVISION}'", "")).0,
+        3
+    );
+    store.ok("del p/a --token-file t", "");
+    store.ok("auth disable --token-file t", "");
+    assert_eq!(store.ok("history --prefix p/ --user bob --no-locks", "").lines().count(), 2);
+    let changes = store.client.history("p/").prefix().user("bob").await.unwrap();
+    assert_eq!(changes.iter().map(|change| change.revision).collect::<Vec<_>>(), [5, 4, 3]);
+    assert!(
+        matches!(&changes[0].before, lograft_client::PastValue::Present(entry) if entry.value() == b"[1,2]")
+    );
+}

@@ -96,8 +96,10 @@ impl AuditEvent {
         let event = Self::write(command, None)?;
         Some(match denial {
             // This range also stands for "may write nothing". If it was requested, the event lists it already.
-            Denial::Forbidden(Privilege::Write(range)) if *range == KeyRange::default() => event,
-            Denial::Forbidden(Privilege::Read(range) | Privilege::Write(range)) => event.starting_with(range),
+            Denial::Forbidden(_, Privilege::Write(range)) if *range == KeyRange::default() => event,
+            Denial::Forbidden(_, Privilege::Read(range) | Privilege::Write(range)) => {
+                event.starting_with(range)
+            }
             _ => event,
         })
     }
