@@ -74,10 +74,7 @@ fn help_and_version_go_to_stdout_and_exit_with_0() {
         assert_contains(&stdout(&output), &["Usage:", "lograft"]);
     }
     let help = stdout(&run(&["--help"]));
-    assert_contains(
-        &help,
-        &["Exit codes:", "LOGRAFT_ENDPOINTS", "Examples:", "128", "completions", "man", "--color"],
-    );
+    assert_contains(&help, &["Observe:", "LOGRAFT_ENDPOINTS", "Examples:", "completions", "man", "--color"]);
     let help = stdout(&run(&["serve", "--help"]));
     assert_contains(
         &help,
@@ -91,10 +88,8 @@ fn help_and_version_go_to_stdout_and_exit_with_0() {
 }
 
 #[test]
-fn without_a_subcommand_the_help_is_shown_with_the_bad_arguments_code() {
-    let output = run(&[]);
-    assert_eq!(output.status.code(), Some(BAD_ARGUMENTS));
-    assert!(output.stdout.is_empty() && !output.stderr.is_empty());
+fn without_arguments_the_help_is_shown() {
+    assert_eq!(run(&[]), run(&["--help"]));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod backup;
 mod bench;
 mod doctor;
+mod overview;
 #[cfg(test)]
 mod reference_tests;
 #[cfg(test)]
@@ -48,48 +49,7 @@ use super::undo::{UNDO_NOTES, UndoArgs};
 use super::watch::{WATCH_NOTES, WatchArgs};
 use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
 
-const TOP_EXAMPLES: &str = "\
-Examples:
-  lograft cluster                          run three nodes on this machine; Ctrl-C stops them
-  lograft cluster --tls                    run them with mutual TLS
-  lograft set greeting hello               store a value
-  lograft get greeting                     print the key, then the value
-  lograft set logo --value-file logo.png   store a file
-  lograft set limit 20 --if-value 10       change a value only if it is still as expected
-  lograft edit greeting                    change a value in $EDITOR
-  lograft ls gr                            print the keys with a prefix, in order
-  lograft del greeting                     delete a key, print how many were deleted
-  lograft txn                              run a transaction read from stdin
-  lograft export --prefix gr > gr.jsonl    save keys to a file
-  lograft import gr.jsonl                  load keys from a file
-  lograft watch greeting                   print each change of a key
-  lograft watch gr --prefix --debounce 1s -- ./reload.sh
-                                           run a command when keys have changed
-  lograft history greeting                 print who changed a key, and when
-  lograft diff --prefix gr --since 10m     print what changed in the last ten minutes
-  lograft undo --prefix gr --since 10m     revert those changes
-  lograft lock cleanup -- ./cleanup.sh     run a command under a distributed lock
-  lograft locks                            list who holds each lock, and who waits
-  lograft elect jobs \"$HOSTNAME\"           campaign in a leader election
-  lograft lease grant 1m                   create a lease; attach keys with `set --lease`
-  lograft lease list                       list leases, oldest first, with time left and key count
-  lograft status --cluster -w table        print the role, term and indexes of each member
-  lograft health                           check the health of each endpoint
-  lograft top                              watch the cluster in the terminal
-  lograft serve --name n1 --data-dir d     run one node; see `lograft serve --help`
-  lograft etcd --config-file etcd.yml      run one node with the settings of etcd
-  lograft move-leader n2                   transfer leadership to n2
-  lograft member add n4 http://h4:2380     add a member, print the command that starts it
-  lograft bench                            benchmark the cluster
-  lograft backup monday.db                 write a backup of the cluster to a file
-  lograft restore monday.db --data-dir d   create a data directory from a backup
-  lograft verify monday.db                 check the integrity of a backup or data directory
-  lograft auth show                        show roles, users and tokens
-  lograft cert ca                          create a certificate authority for TLS
-  lograft log d                            print the log of a stopped node, one entry per line
-  source <(lograft completions bash)       enable tab completion in this shell
-  lograft man serve | man -l -             read the manual page of a subcommand
-
+const TOP_LEVEL_NOTES: &str = "\
 Client flags may also come before the subcommand: lograft --endpoints n1:2379 get greeting
 
 Environment:
@@ -116,9 +76,9 @@ Sizes may have the unit KiB, MiB or GiB; durations are written as 100ms, 5s or 1
 
 /// A Raft-replicated key-value node, and its client
 #[derive(Debug, Parser)]
-#[command(name = "lograft", version, max_term_width = 110)]
+#[command(name = "lograft", version)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
-#[command(after_help = format!("{TOP_EXAMPLES}\n\n{EXIT_CODES}"))]
+#[command(after_help = format!("{TOP_LEVEL_NOTES}\n\n{EXIT_CODES}"))]
 pub struct Cli {
     /// Color the help and the `serve` log: auto (on a terminal, unless NO_COLOR is set), always or never
     #[arg(
@@ -139,7 +99,9 @@ pub struct Cli {
 /// subcommands lists them, and only those read their environment variables.
 fn command() -> Command {
     let early = client_flags().map(|flag| flag.global(true).hide(true).env(None));
-    Cli::command().args(early)
+    // Only a terminal has a width. The notes below the flags are wrapped already.
+    let width = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(120, |size| size.ws_col.min(120));
+    Cli::command().args(early).term_width(width.into()).override_help(overview::styled())
 }
 
 fn client_flags() -> impl Iterator<Item = Arg> {
@@ -479,18 +441,6 @@ mod tests {
     #[test]
     fn the_definition_of_the_arguments_is_sound() {
         command().debug_assert();
-    }
-
-    #[test]
-    fn the_help_lists_the_key_subcommands_among_the_others() {
-        let help = command().render_long_help().to_string();
-        assert!(help.starts_with("A Raft-replicated key-value node"), "{help}");
-        let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-        let subcommands: Vec<_> =
-            lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
-        let subcommands: Vec<_> =
-            subcommands.into_iter().filter(|subcommand| !subcommand.is_empty()).take(4).collect();
-        assert_eq!(subcommands, ["serve", "cluster", "get", "set"]);
     }
 
     fn read(arguments: &[&str]) -> Result<Cli, clap::Error> {

@@ -67,7 +67,10 @@ pub use exit::{Code, Failure};
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
-    let arguments = etcd::route(std::env::args_os().collect());
+    let mut arguments = etcd::route(std::env::args_os().collect());
+    if arguments.len() == 1 {
+        arguments.push("--help".into());
+    }
     let color = color::wanted(&arguments);
     let cli = match command_line::parse(arguments, color) {
         Ok(cli) => cli,

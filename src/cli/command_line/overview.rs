@@ -1,0 +1,81 @@
+//! The text of `lograft --help`. Clap cannot group subcommands.
+
+use clap::builder::styling::Styles;
+
+const TEXT: &str = r#"A Raft-replicated key-value node, and its client
+
+Usage: lograft [--endpoints HOST:PORT,…] [--color WHEN] <COMMAND>
+
+Run:
+  cluster                    Run three nodes on this machine
+  serve, config              Run one node, or print its settings
+  etcd                       Run one node with etcd's flags and data
+
+Read and write:
+  get, list, watch           Read a key, list keys, or follow their changes
+  set, edit, del, txn        Change a key, or several atomically
+
+Manage configuration:
+  import, export             Load or save keys as YAML, JSON or an env file
+  diff                       Compare two prefixes, or two revisions
+  cp, mv                     Copy or move a key or a prefix
+  history, undo, compact     List, revert or discard past changes
+
+Coordinate:
+  lock, elect                Run a command under a lock, or as the elected leader
+  locks, lease               List locks; manage leases
+
+Observe:
+  status, health, doctor     Check the cluster, and get advice
+  du                         Find the largest prefixes and keys
+  top                        Find the busiest keys, users and clients
+  bench, log                 Measure the cluster; print a stopped node's log
+
+Operate:
+  member, move-leader        Add, remove or replace members; transfer leadership
+  backup, backups, snapshot  Save a backup; list a continuous one; make a node write a snapshot
+  verify, restore, recover   Check data; start again from a backup, or from a survivor
+  auth, user, role, token    Manage authentication and permissions
+  cert                       Generate TLS certificates
+
+Get help:
+  help, man                  Show a command's flags, examples and exit codes
+  completions, version       Print shell completions, or the version
+
+Examples:
+  lograft cluster
+  lograft set greeting hello
+  lograft import app.yaml --prefix staging/
+  lograft cp staging/ prod/ --prefix
+  lograft undo --prefix prod/ --since 10m
+  lograft lock cleanup -- ./cleanup.sh
+
+Clients read LOGRAFT_ENDPOINTS (default: 127.0.0.1:2379) and LOGRAFT_TOKEN."#;
+
+/// The text, with headings in clap's style.
+pub(super) fn styled() -> String {
+    let style = *Styles::default().get_header();
+    TEXT.lines()
+        .map(
+            |line| {
+                if line.ends_with(':') { format!("{style}{line}{style:#}\n") } else { format!("{line}\n") }
+            },
+        )
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::TEXT;
+
+    #[test]
+    fn every_subcommand_is_listed_within_sixty_lines() {
+        let rows = TEXT.lines().filter_map(|line| line.strip_prefix("  ")?.split_once("  "));
+        let (listed, command): (BTreeSet<_>, _) =
+            (rows.flat_map(|(names, _)| names.split(", ")).collect(), super::super::command());
+        assert_eq!(listed, command.get_subcommands().map(clap::Command::get_name).chain(["help"]).collect());
+        assert!(TEXT.lines().count() <= 60);
+    }
+}
