@@ -281,7 +281,7 @@ def test_a_new_key_is_formatted_without_changing_its_json(page, cluster):
     page.find("textarea").send_keys(Keys.CONTROL, "s")
     page.wait_for_text(".path", "json/\\xFF")
     assert cluster.get(b"json/\xff") == b'{\n  "b": 12345678901234567890,\n  "1": [\n    1.0,\n    {}\n  ],\n  "b": "\\u00e9"\n}'
-    page.wait_for_text(".json-number", "12345678901234567890")
+    page.wait_for_text(".token-number", "12345678901234567890")
 
 
 def test_upload_and_download_keep_every_byte(page, cluster):
@@ -366,7 +366,7 @@ def test_a_draft_survives_an_expired_token(page, cluster):
     token = cluster.add_user("drafter", "--read", "flags/", "--write", "flags/")
     with cluster.auth():
         page.open("keys/flags/dark-mode", token=token)
-        page.wait_for_text(".editor", "Valid JSON")
+        page.press("Edit")
         page.type("textarea", "draft")
         cluster.http("POST", "/v1/auth", {"remove_user": "drafter"})
         page.wait_for_text("#sign-in", "no longer valid")

@@ -1,12 +1,15 @@
 // Edits a value without changing any byte that the user did not change.
 //
 // A textarea turns every line ending into LF, so the original endings and a byte order mark are kept beside it, and put
-// back into the draft. Binary values are shown as hex, and replaced by upload.
+// back into the draft. Binary values are shown as hex, and replaced by upload. A value that is easier to read in another form
+// opens in that form, which is read-only.
 
 import { asText, diffLines, endingName, splitLines } from "./diff.js";
 import { download, h, patch } from "./dom.js";
 import { encode, hex, sameBytes, size } from "./format.js";
-import { formatJson, jsonError, tokens } from "./json.js";
+import { highlight, isJson, isYaml } from "./highlight.js";
+import { formatJson, jsonError } from "./json.js";
+import { decodeKubernetes } from "./kubernetes.js";
 import { button, reporting } from "./widgets.js";
 
 const BOM = "\ufeff";
@@ -60,16 +63,18 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
   /** The saved bytes; those that the text on screen began as, which differ after an upload; and the draft. */
   let [saved, shown, draft] = [new Uint8Array(), null, new Uint8Array()];
   let isDirty = false;
-  const [gutter, colors] = [h("pre.gutter", { "aria-hidden": "true" }), h("pre.colors", { "aria-hidden": "true" })];
+  /** The easier form of the value, if it has one, and whether that is on screen. */
+  let [readable, isReading] = [null, true];
+  const colors = h("pre.colors", { "aria-hidden": "true" });
+  const reader = h("pre.reader", { tabindex: 0, role: "group", "aria-label": "Formatted value" });
   const input = h("textarea", {
     "aria-label": "Value",
-    wrap: "off",
     spellcheck: "false",
     autocapitalize: "off",
     readonly: !isWritable,
   });
   const [text, binary] = [
-    h("div.code", gutter, h("div.code-text", colors, input)),
+    h("div.code", colors, input),
     h("pre.hex", { tabindex: 0, role: "group", "aria-label": "Value in hexadecimal" }),
   ];
   const [status, actions] = [h("span.editor-status"), h("div.actions")];
@@ -81,43 +86,50 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
 
   function decorate() {
     const source = input.value;
-    const isJson = /^\s*[[{]/.test(source) && !/^\s*\[[a-zA-Z_][^\]",]*\]\s*\n/.test(source);
-    const [problem, isDecorated] = [isJson && jsonError(source), source.length <= MAX_DECORATED_CHARS];
-    text.classList.toggle("colored", isJson && isDecorated);
-    colors.replaceChildren(
-      isJson && isDecorated
-        ? h(
-            "span",
-            [...tokens(source)].map((token) => (token.kind ? h(`span.json-${token.kind}`, token.text) : token.text)),
-          )
-        : "",
-    );
-    gutter.textContent = isDecorated
-      ? source
-          .split("\n")
-          .map((_, at) => at + 1)
-          .join("\n")
-      : "";
+    const [problem, isDecorated] = [isJson(source) && jsonError(source), source.length <= MAX_DECORATED_CHARS];
+    text.classList.toggle("colored", isDecorated);
+    colors.replaceChildren(isDecorated ? highlight(source) : "");
+    readable = isJson(source) && !problem && !source.trim().includes("\n") && (() => formatJson(source, "  "));
     const endings = [...new Set(shown.lines.map(({ ending }) => ending).filter(Boolean))].map(endingName).join(" and ");
     const validity =
-      isJson && h("span", { class: problem ? "error" : "ok" }, problem ? `Invalid JSON in ${problem}` : "Valid JSON");
+      isJson(source) &&
+      h("span", { class: problem ? "error" : "ok" }, problem ? `Invalid JSON in ${problem}` : "Valid JSON");
     patch(
       status,
-      [shown.bom ? "UTF-8 with BOM" : "UTF-8", endings].filter(Boolean).join(" · "),
+      [shown.bom ? "UTF-8 with BOM" : "UTF-8", endings, isYaml(source) && "YAML"].filter(Boolean).join(" · "),
       validity && [" · ", validity],
     );
-    format.hidden = !isJson || !isWritable;
+    format.hidden = !isJson(source) || !isWritable;
     format.disabled = Boolean(problem);
+    drawMode();
     input.onscroll();
+  }
+
+  function drawMode() {
+    reader.hidden = !(readable && isReading);
+    [text.hidden, binary.hidden] = [!reader.hidden || !shown, !reader.hidden || Boolean(shown)];
+    const source = reader.hidden ? "" : readable();
+    reader.replaceChildren(source.length <= 5 * MAX_DECORATED_CHARS ? highlight(source) : source);
+    const labels = shown ? [isWritable ? "Edit" : "Raw", "View formatted"] : ["Hex", "Decoded"];
+    [mode.hidden, mode.textContent] = [!readable, labels[Number(reader.hidden)]];
+    format.hidden ||= !reader.hidden;
+  }
+
+  function toggleMode() {
+    isReading = !isReading;
+    if (shown) decorate();
+    else drawMode();
   }
 
   function show(bytes) {
     const source = asText(bytes);
     setDraft(bytes);
-    [text.hidden, binary.hidden, format.hidden] = [source === null, source !== null, true];
     if (source === null) {
+      const object = decodeKubernetes(bytes);
+      [shown, readable, format.hidden] = [null, object && (() => object.text), true];
       binary.replaceChildren(h("span", hexDump(bytes)));
-      return patch(status, `Binary · ${size(bytes.length)}`);
+      drawMode();
+      return patch(status, `${object?.title ?? "Binary"} · ${size(bytes.length)}`);
     }
     const bom = source.startsWith(BOM) ? BOM : "";
     shown = { bom, lines: splitLines(source.slice(bom.length)) };
@@ -128,13 +140,13 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
   }
 
   input.oninput = () => {
+    isReading = false;
     setDraft(encode(shown.bom + withEndings(input.value, shown.lines)));
     decorate();
     onchange();
   };
   input.onscroll = () => {
-    colors.style.translate = `${-input.scrollLeft}px ${-input.scrollTop}px`;
-    gutter.scrollTop = input.scrollTop;
+    colors.scrollTop = input.scrollTop;
   };
 
   function reformat() {
@@ -159,7 +171,9 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
 
   const chooser = h("input", { type: "file", hidden: true, onchange: reporting(upload) });
   const format = button("Format", reformat, { class: "small quiet" });
+  const mode = button("Edit", toggleMode, { class: "small" });
   const tools = [
+    mode,
     format,
     button("Download", () => download(fileName, [draft]), { class: "small quiet" }),
     isWritable && [button("Upload", () => chooser.click(), { class: "small quiet" }), chooser],
@@ -168,6 +182,7 @@ export function createEditor({ isWritable, fileName, onchange, onsave }) {
     element: h(
       "div.editor",
       { onkeydown },
+      reader,
       text,
       binary,
       h("div.editor-bar", status, h("div.actions", tools), actions),
