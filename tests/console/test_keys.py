@@ -300,6 +300,7 @@ def test_a_conflict_shows_both_versions_and_keeps_the_draft(page, cluster):
     open_key(page, "conflict/key")
     page.type("textarea", "mine")
     page.press("Save…")
+    page.find("dialog .diff")
     cluster.set("conflict/key", "theirs")
     page.press("Save")
     until("both versions", lambda: page.texts(".versions .diff-text") == ["theirs", "mine"])
@@ -307,9 +308,8 @@ def test_a_conflict_shows_both_versions_and_keeps_the_draft(page, cluster):
     page.press("Keep editing")
     assert (draft(page), cluster.get("conflict/key")) == ("mine", b"theirs")
 
-    # Overwriting is conditional too.
+    # The first Save shows a change that came before it. Overwriting is conditional too.
     page.press("Save…")
-    page.press("Save")
     page.wait_for_text(".versions", "theirs")
     cluster.set("conflict/key", "third")
     page.press("Overwrite with my draft")

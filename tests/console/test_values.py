@@ -39,3 +39,17 @@ def test_a_kubernetes_object_is_decoded(page, cluster):
     page.review("value-kubernetes")
     cluster.set("values/pod", stored[:-1])
     page.wait_for_text(".hex:not([hidden])", "6b 38 73 00")
+
+
+def test_a_key_with_a_ttl(page, cluster):
+    page.open("keys/values/banner?new")
+    page.type("#ttl", "soon")
+    page.press("Create key")
+    page.wait_for_text(".pane", "Write a duration")
+    page.type("#ttl", "10m")
+    page.review("value-ttl")
+    page.press("Create key")
+    page.wait_for_text(".pane-facts", "Lease")
+    lease = f"/v1/leases/{lease_of(cluster, 'values/banner')}"
+    assert 600_000 in cluster.http("GET", lease).values()
+    cluster.http("DELETE", lease)

@@ -99,21 +99,22 @@ export async function readKey(key, signal, { keysOnly = false } = {}) {
 export const isAt = (key, revision) => ({ key64: btoa(key), mod_revision: revision });
 
 /** A transaction that sets a key if its mod_revision is `revision`, which is 0 for a new key. The key keeps its lease. */
-export const conditionalSet = (key, value, revision) => ({
+export const conditionalSet = (key, value, revision, lease) => ({
   compare: [isAt(key, revision)],
-  success: [{ set: { key64: btoa(key), value64: btoa(bytesToKey(value)), keep_lease: revision > 0 } }],
+  success: [{ set: { key64: btoa(key), value64: btoa(bytesToKey(value)), keep_lease: revision > 0, lease } }],
 });
 
 /** Executes `conditionalSet`, and returns the new revision, or 0 if the condition did not hold. */
-export async function writeKey(key, value, revision) {
+export async function writeKey(key, value, revision, lease) {
   // The largest values do not fit into a transaction as base64. But browsers and proxies may rewrite these paths.
   if (/(^|\/)\.{0,2}(\/|$)|[\0\\]/.test(key)) {
-    const { succeeded, header } = await txn(conditionalSet(key, value, revision));
+    const { succeeded, header } = await txn(conditionalSet(key, value, revision, lease));
     return succeeded ? header.revision : 0;
   }
   const path = `/v1/kv/${percentEncode(key).replaceAll("%2F", "/")}`;
   try {
-    return (await send("PUT", path, { if_mod_revision: revision, keep_lease: revision > 0 }, value)).header.revision;
+    const query = { if_mod_revision: revision, keep_lease: revision > 0, lease };
+    return (await send("PUT", path, query, value)).header.revision;
   } catch (error) {
     if (error.reason === "CONDITION_FAILED") return 0;
     throw error;

@@ -96,6 +96,13 @@ export function span(ms) {
   return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${count(Math.floor(seconds / 86_400))} days`;
 }
 
+/** Parses a duration such as `10m` into milliseconds; 0 if it is empty. */
+export function parseDuration(text) {
+  const [, number, unit] = /^([1-9]\d*) ?([smhd])$/.exec(text.trim()) ?? [];
+  if (text.trim() && !unit) throw new Error("write a duration as 30s, 10m, 2h or 7d");
+  return unit ? number * 1000 * { s: 1, m: 60, h: 3600, d: 86_400 }[unit] : 0;
+}
+
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /** Turns a message of the server into a sentence. A leading member name keeps its case. */

@@ -1,11 +1,11 @@
 // The right pane for one key, and for a new key.
 
-import { get, href, isAt, keyHref, poll, readKey, txn, writeKey } from "./api.js";
+import { get, href, isAt, keyHref, poll, readKey, send, txn, writeKey } from "./api.js";
 import { diffView, sideBySide } from "./diff.js";
 import { h, patch } from "./dom.js";
 import { createEditor } from "./editor.js";
 import { paneHead } from "./folder.js";
-import { count, fileName, parentOf, parseKey, sameBytes, sentence, showKey, size } from "./format.js";
+import { count, fileName, parentOf, parseDuration, parseKey, sameBytes, sentence, showKey, size } from "./format.js";
 import { canRead, canWrite, session } from "./session.js";
 import { undoNow, undoOutlook } from "./undo.js";
 import {
@@ -37,25 +37,28 @@ function saveDialog(key, base, value, saved) {
     const theirs = await readKey(key, dialog.signal);
     // An earlier attempt may have been applied, although its response was lost.
     if (theirs && sameBytes(theirs.value, value)) return saved(theirs.mod_revision);
-    dialog.show({
-      title: theirs ? "The key has changed since you opened it" : "The key was deleted since you opened it",
-      body: [
-        h("p", "Nothing was saved, and your draft is kept."),
-        !theirs &&
-          base.lease &&
-          notice("warning", "The key had a lease. If you create it again, it has none, and never expires."),
-        sideBySide(theirs ? "Current value" : "Deleted", theirs?.value ?? NOTHING, "Your draft", value),
-      ],
-      cancel: "Keep editing",
-      actions: [
-        { label: theirs ? "Overwrite with my draft" : "Create it again", tone: "danger", run: attempt(theirs) },
-      ],
-    });
+    dialog.show(conflict(theirs));
   };
-  dialog.show({
-    body: [h("code.key", showKey(key)), diffView(base.value, value)],
+  const conflict = (theirs) => ({
+    title: theirs ? "The key has changed since you opened it" : "The key was deleted since you opened it",
+    body: [
+      h("p", "Nothing was saved, and your draft is kept."),
+      !theirs &&
+        base.lease &&
+        notice("warning", "The key had a lease. If you create it again, it has none, and never expires."),
+      sideBySide(theirs ? "Current value" : "Deleted", theirs?.value ?? NOTHING, "Your draft", value),
+    ],
     cancel: "Keep editing",
-    actions: [{ label: "Save", run: attempt(base) }],
+    actions: [{ label: theirs ? "Overwrite with my draft" : "Create it again", tone: "danger", run: attempt(theirs) }],
+  });
+  dialog.prepare(async () => {
+    const current = await readKey(key, dialog.signal);
+    if (current?.mod_revision !== base.mod_revision) return conflict(current);
+    return {
+      body: [h("code.key", showKey(key)), diffView(base.value, value)],
+      cancel: "Keep editing",
+      actions: [{ label: "Save", run: attempt(base) }],
+    };
   });
 }
 
@@ -186,10 +189,19 @@ export function keyPane(key, { element, changed, signal }) {
   return { isDirty: editor.isDirty };
 }
 
+/** Creates a key with a lease of its own. Returns false if the key exists. */
+async function createExpiring(key, value, ttl_ms) {
+  const { id } = await send("POST", "/v1/leases", { ttl_ms, name: "console" });
+  const isCreated = await writeKey(key, value, 0, id);
+  if (!isCreated) await send("DELETE", `/v1/leases/${id}`);
+  return isCreated;
+}
+
 /** Creates a key in the folder `source`, or a copy of the key `source`. */
 export function newKeyPane(source, isCopy, { element, changed, signal }) {
   const suggestion = isCopy ? `${source}-copy` : canWrite(source) ? source : (session.me.write[0] ?? source);
   const name = h("input", { value: showKey(suggestion), spellcheck: "false", autocomplete: "off" });
+  const ttl = h("input", { id: "ttl", placeholder: "Never", autocomplete: "off" });
   const messages = h("div", { role: "alert" });
   const editor = createEditor({ isWritable: true, fileName: "value", onchange() {}, onsave: create });
   const submit = button("Create key", create, { class: "primary", disabled: isCopy });
@@ -203,7 +215,9 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
       if (!key) throw new Error("enter a name");
       if (!canWrite(key))
         throw new Error(`you may only write keys that start with ${session.me.write.map(showKey).join(" or ")}`);
-      if (!(await writeKey(key, value, 0))) throw new Error("a key with this name exists: choose another name");
+      const ttlMs = parseDuration(ttl.value);
+      const isCreated = await (ttlMs ? createExpiring(key, value, ttlMs) : writeKey(key, value, 0));
+      if (!isCreated) throw new Error("a key with this name exists: choose another name");
       editor.load(value);
       toast(`Created ${showKey(key)}`);
       changed();
@@ -214,7 +228,7 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
     submit.disabled = editor.element.inert = false;
   }
 
-  name.onkeydown = (event) => {
+  name.onkeydown = ttl.onkeydown = (event) => {
     if (event.key === "Enter" && !event.isComposing) create();
   };
 
@@ -225,6 +239,7 @@ export function newKeyPane(source, isCopy, { element, changed, signal }) {
   element.append(
     h("div.pane-head", h("h2", isCopy ? ["Copy of ", h("code.key", showKey(source))] : "New key")),
     h("label.field", h("span", "Name ", h("small", "Slashes make folders, and \\xNN is any byte.")), name),
+    h("label.field", h("span", "TTL ", h("small", "Deletes the key after a time such as 30s, 10m or 2h.")), ttl),
     messages,
     editor.element,
   );
