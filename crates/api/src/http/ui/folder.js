@@ -1,15 +1,18 @@
-// The right pane for a folder: its totals, its actions and its recent changes.
+// The right pane for a folder: its totals, its actions and its recent changes or its largest contents.
 
-import { get, href, poll, send, txn } from "./api.js";
+import { get, href, keyHref, poll, send, txn } from "./api.js";
+import { compareDialog, copyDialog } from "./copy.js";
 import { h, icon, patch } from "./dom.js";
-import { count, parentOf, plural, showKey, size } from "./format.js";
+import { count, keyOf, parentOf, plural, showKey, size } from "./format.js";
 import { timeline } from "./history.js";
-import { canRead, canWrite } from "./session.js";
+import { canRead, canWrite, session } from "./session.js";
 import { exportDialog, importDialog } from "./transfer.js";
 import { undoDialog, undoOutlook } from "./undo.js";
-import { button, empty, facts, notice, openDialog, toast } from "./widgets.js";
+import { button, empty, facts, failed, loading, notice, openDialog, segmented, table, toast } from "./widgets.js";
 
 const POLL_MS = 2000;
+/** Ranking by size visits every key of the folder. */
+const SIZES_POLL_MS = 30_000;
 /** A folder with up to this many keys is deleted in one transaction, and a larger one in batches of this size. */
 const DELETE_BATCH_KEYS = 20_000;
 
@@ -94,7 +97,28 @@ function deleteDialog(prefix, changed) {
   });
 }
 
-export function folderPane(prefix, { element, changed, signal }) {
+/** The subfolders by size, and the largest keys. Returns the `element` and `refresh()`. */
+function largest(prefix, signal) {
+  const element = h("div", { id: "sizes" }, loading());
+  const load = async () => {
+    const { folders, largest_keys, size_bytes: total } = await get("/v1/usage", { prefix, limit: 50 }, signal);
+    const row = (entry) => {
+      const key = keyOf(entry);
+      const link = entry.keys ? href("keys", key, { sizes: true }) : keyHref("keys", key);
+      const name = h("a", { href: link }, h("code.key", showKey(key.slice(prefix.length) || key)));
+      const share = `${Math.round((100 * entry.size_bytes) / total)}%`;
+      return { cells: [name, ...(entry.keys ? [count(entry.keys)] : []), size(entry.size_bytes), share] };
+    };
+    patch(
+      element,
+      folders.length > 0 && table("Folders by size", ["Folder", ">Keys", ">Size", ">Share"], folders.map(row)),
+      table("Largest keys", ["Largest keys", ">Size", ">Share"], largest_keys.map(row)),
+    );
+  };
+  return { element, refresh: poll(signal, SIZES_POLL_MS, load, (error) => patch(element, failed(error))) };
+}
+
+export function folderPane(prefix, bySize, { element, changed, signal }) {
   if (!canRead(prefix)) {
     element.append(
       paneHead(prefix),
@@ -104,16 +128,26 @@ export function folderPane(prefix, { element, changed, signal }) {
   }
   const [totals, changes] = [
     h("div"),
-    timeline({ prefix, title: "Recent changes", changed, folder: parentOf(`${prefix}-`) }, signal),
+    bySize
+      ? largest(prefix, signal)
+      : timeline({ prefix, title: "Recent changes", changed, folder: parentOf(`${prefix}-`) }, signal),
   ];
   const refreshAll = () => [changed, changes.refresh, refresh].forEach((reload) => reload());
   const actions = [
     canWrite(prefix) && h("a.button", { href: href("keys", prefix, { new: true }) }, "New key"),
+    prefix && button("Compare", () => compareDialog(prefix)),
+    prefix && session.me.write.length > 0 && button("Copy", () => copyDialog(prefix, false, refreshAll)),
+    prefix && canWrite(prefix) && button("Move", () => copyDialog(prefix, true, refreshAll)),
     button("Export", () => exportDialog(prefix)),
     canWrite(prefix) && button("Import", () => importDialog(prefix, refreshAll)),
     canWrite(prefix) && prefix && button("Delete", () => deleteDialog(prefix, refreshAll), { class: "danger-text" }),
   ];
-  element.append(paneHead(prefix, actions), totals, h("div.pane-scroll", changes.element));
+  const link = (sizes) => href("keys", prefix, { prefix: prefix !== "" && !prefix.endsWith("/"), sizes });
+  const tabs = segmented("Contents of the folder", [
+    ["Changes", link(false), !bySize],
+    ["By size", link(true), bySize],
+  ]);
+  element.append(paneHead(prefix, actions), h("div.pane-tabs", totals, tabs), h("div.pane-scroll", changes.element));
   const draw = (keys, bytes) =>
     patch(
       totals,

@@ -1,7 +1,7 @@
 // The view Keys: the tree on the left, and a folder, a key or a new key on the right.
 //
 // A path that is empty or ends with a slash is a folder. The parameters `key` and `prefix` override that. With `new`,
-// the pane creates a key in the folder, and with `duplicate`, a copy of the key.
+// the pane creates a key in the folder, and with `duplicate`, a copy of the key. `sizes` sorts a folder by size.
 
 import { href } from "./api.js";
 import { h, icon } from "./dom.js";
@@ -13,7 +13,9 @@ import { createTree } from "./tree.js";
 
 export function keysView(root, route, signal) {
   const newKey = h("a.button.small", icon("plus"), "New key");
-  const tree = createTree(session.me.write.length > 0 && newKey, signal);
+  const sizes = h("a.button.small.quiet", "Largest");
+  const tree = createTree(h("div.actions", sizes, session.me.write.length > 0 && newKey), signal);
+  sizes.href = href("keys", session.me.read[0], { prefix: true, sizes: true });
   const split = h("div.split", tree.element, h("div"));
   root.append(h("h1.unseen", "Keys"), split);
   let [closer, pane] = [null, null];
@@ -24,11 +26,11 @@ export function keysView(root, route, signal) {
     const isFolder = !key || query.has("prefix") || (key.endsWith("/") && !query.has("key"));
     const element = h("section.pane.card", { "aria-label": "Details" });
     split.lastChild.replaceWith(element);
-    split.classList.toggle("has-selection", Boolean(key) || query.has("new"));
+    split.classList.toggle("has-selection", Boolean(key) || query.has("new") || query.has("sizes"));
     newKey.href = href("keys", isFolder ? key : parentOf(key), { new: true });
     const context = { element, changed: tree.refresh, signal: AbortSignal.any([signal, closer.signal]) };
     if (query.has("new") || query.has("duplicate")) pane = newKeyPane(key, query.has("duplicate"), context);
-    else pane = isFolder ? folderPane(key, context) : keyPane(key, context);
+    else pane = isFolder ? folderPane(key, query.has("sizes"), context) : keyPane(key, context);
     tree.select(key, isFolder);
   }
 

@@ -20,9 +20,9 @@ import {
 import { jsonError, objectMembers } from "./json.js";
 import { badge, notice, openDialog, toast } from "./widgets.js";
 
-const BATCH_KEYS = 96;
+export const BATCH_KEYS = 96;
 /** As base64, this is well below the default `--max-request-bytes`. */
-const BATCH_BYTES = 512 << 10;
+export const BATCH_BYTES = 512 << 10;
 /** The file and the current values are held in the browser's memory. */
 const MAX_FILE_BYTES = 64 << 20;
 const MAX_LISTED = 100;
@@ -158,7 +158,7 @@ async function apply(changes, dialog) {
   return conflicts;
 }
 
-const keyList = (changes, describe) =>
+export const keyList = (changes, describe) =>
   h(
     "ul.key-list",
     changes.slice(0, MAX_LISTED).map((change) => h("li", describe?.(change), showKey(change.key))),

@@ -16,6 +16,10 @@ export const reporting = (action) => async (event) => {
 export const button = (label, action, attributes = {}) =>
   h("button.button", { type: "button", onclick: reporting(action), ...attributes }, label);
 
+/** A labeled checkbox. Its input is the result's `control`. */
+export const checkbox = (label, attributes = {}) =>
+  h("label.check", h("input", { type: "checkbox", ...attributes }), label);
+
 export const badge = ({ label, tone }) => h("span.badge", { class: tone }, label);
 
 export const heading = (title, ...actions) => h("div.heading", h("h1", title), h("div.actions", actions));

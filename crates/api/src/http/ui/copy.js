@@ -1,0 +1,152 @@
+// Compares, copies and moves folders, by the rules of `lograft cp` and `mv`.
+
+import { conditionalSet, get, isAt, txn } from "./api.js";
+import { diffView } from "./diff.js";
+import { h } from "./dom.js";
+import { count, keyOf, parseKey, plural, sameBytes, showKey, size, valueOf } from "./format.js";
+import { canRead, canWrite } from "./session.js";
+import { BATCH_BYTES, BATCH_KEYS, keyList } from "./transfer.js";
+import { undoNow, undoOutlook } from "./undo.js";
+import { badge, checkbox, notice, openDialog, toast } from "./widgets.js";
+
+/** Both folders are held in the browser's memory. */
+const MAX_FOLDER_BYTES = 32 << 20;
+const MAX_DIFFS = 100;
+const NOTHING = new Uint8Array();
+
+/** Reads two folders at one revision. Returns each `name` within them, with its pair `here` and `there`, if any. */
+async function readBoth(source, target, dialog) {
+  const rows = new Map();
+  let revision;
+  for (const [side, prefix] of Object.entries({ here: source, there: target })) {
+    const { header, size_bytes } = await get("/v1/tree", { prefix, limit: 1 }, dialog.signal);
+    if (size_bytes > MAX_FOLDER_BYTES)
+      throw new Error(`the folder is larger than ${size(MAX_FOLDER_BYTES)}: use \`lograft diff\`, \`cp\` or \`mv\``);
+    revision ??= header.revision;
+    for (let page; page?.more !== false; ) {
+      dialog.progress(`Read ${plural(rows.size, "key")}`);
+      page = await get("/v1/kv", { prefix, revision, start_after: page && keyOf(page.kvs.at(-1)) }, dialog.signal);
+      for (const kv of page.kvs) {
+        const name = keyOf(kv).slice(prefix.length);
+        rows.set(name, { name, ...rows.get(name), [side]: { ...kv, value: valueOf(kv) } });
+      }
+    }
+  }
+  return [...rows.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
+}
+
+const differs = ({ here, there }) => !here || !there || !sameBytes(here.value, there.value);
+
+function folderField(label, source) {
+  const input = h("input", { spellcheck: "false", autocomplete: "off" });
+  const read = () => {
+    const folder = parseKey(input.value);
+    if (!folder) throw new Error("enter a folder");
+    return source.endsWith("/") && !folder.endsWith("/") ? `${folder}/` : folder;
+  };
+  return [h("label.field", label, input), read];
+}
+
+export function compareDialog(source) {
+  const dialog = openDialog(`Compare ${showKey(source)}`, { isWide: true });
+  const [field, other] = folderField("With the folder", source);
+  const run = async () => {
+    const rows = await readBoth(source, other(), dialog);
+    const different = rows.filter(differs);
+    const item = ({ name, here, there }) => [
+      h("h3", showKey(name), " ", !(here && there) && badge({ label: `only in ${showKey(here ? source : other())}` })),
+      diffView(here?.value ?? NOTHING, there?.value ?? NOTHING),
+    ];
+    dialog.show({
+      title: `From ${showKey(source)} to ${showKey(other())}`,
+      body: [
+        h("p", `${count(different.length)} different, ${count(rows.length - different.length)} equal.`),
+        different.slice(0, MAX_DIFFS).map(item),
+        different.length > MAX_DIFFS && h("p.soft", `These are the first ${MAX_DIFFS}.`),
+      ],
+      cancel: "Close",
+    });
+  };
+  dialog.show({ body: field, actions: [{ label: "Compare", run, isAbortable: true }] });
+}
+
+/** Returns transactions, each a list of writes: a `key`, its `old` pair, and a `value` unless it is removed. */
+function plan(rows, source, target, isMove, prunes) {
+  const copied = rows.filter((row) => row.here && !row.here.lease && (isMove || differs(row)));
+  const steps = copied.map(({ name, here, there }) =>
+    [{ key: target + name, old: there, value: here.value }].concat(isMove ? { key: source + name, old: here } : []),
+  );
+  for (const { name, here, there } of rows)
+    if (prunes && !here && !there.lease) steps.push([{ key: target + name, old: there }]);
+  const batches = [];
+  let bytes = Infinity;
+  for (const step of steps) {
+    const stepBytes = step.reduce((sum, { key, value }) => sum + 2 * key.length + (value?.length ?? 0), 0);
+    if ((bytes += stepBytes) > BATCH_BYTES || batches.at(-1).length + step.length > BATCH_KEYS) {
+      batches.push([]);
+      bytes = stepBytes;
+    }
+    batches.at(-1).push(...step);
+  }
+  return batches;
+}
+
+/** Returns the revision of the last transaction. */
+async function apply(batches, dialog) {
+  const operation = ({ key, old, value }) =>
+    value ? conditionalSet(key, value, old?.mod_revision ?? 0).success[0] : { delete: { key64: btoa(key) } };
+  let done;
+  for (const [at, batch] of batches.entries()) {
+    dialog.progress(`${count(at)} of ${plural(batches.length, "transaction")}`, at, batches.length);
+    const compare = batch.map(({ key, old }) => isAt(key, old?.mod_revision ?? 0));
+    done = await txn({ compare, success: batch.map(operation) });
+    if (!done.succeeded)
+      throw new Error(`a key has changed meanwhile, so ${at ? "only a part" : "nothing"} was written: start again`);
+  }
+  return done.header.revision;
+}
+
+export function copyDialog(source, isMove, changed) {
+  const verb = isMove ? "Move" : "Copy";
+  const dialog = openDialog(`${verb} ${showKey(source)}`);
+  const [field, readTarget] = folderField("To the folder", source);
+  const prune = checkbox("Delete the keys there that this folder lacks");
+
+  async function review() {
+    const target = readTarget();
+    if (source.startsWith(target) || target.startsWith(source)) throw new Error("the two folders overlap");
+    if (!canWrite(target)) throw new Error("you may not write to that folder");
+    const rows = await readBoth(source, target, dialog);
+    if (!rows.some(({ here }) => here && !here.lease)) throw new Error("this folder has no key without a lease");
+    const batches = plan(rows, source, target, isMove, prune.control.checked);
+    if (!batches.length) return dialog.show({ body: h("p", "There is nothing to change."), cancel: "Close" });
+    const replaced = batches.flat().filter(({ old }) => old);
+    const replaced_bytes = replaced.reduce((sum, { key, old }) => sum + key.length + old.value.length, 0);
+    const change = { prefix: target, replaced_keys: Math.max(replaced.length, 1), replaced_bytes };
+    const { canUndo, note } = await undoOutlook(change, "the values", dialog.signal);
+    const run = async () => {
+      const revision = await apply(batches, dialog).finally(changed);
+      const undo = async () => {
+        for (const prefix of !isMove ? [target] : canRead("") ? [undefined] : [source, target])
+          await undoNow({ prefix, revision });
+        changed();
+      };
+      toast(`${isMove ? "Moved" : "Copied"} to ${showKey(target)}`, { undo: canUndo && batches.length === 1 && undo });
+    };
+    const action = ({ old, value }) => {
+      const [label, tone] = !value ? ["remove", "error"] : old ? ["change", "accent"] : ["add", "ok"];
+      return badge({ label, tone });
+    };
+    dialog.show({
+      body: [
+        keyList(batches.flat(), action),
+        rows.some(({ here }) => here?.lease) && notice("warning", "Keys with a lease are left out."),
+        batches.length > 1 && notice("warning", "This takes several transactions, so clients may see a part of it."),
+        note,
+      ],
+      actions: [{ label: verb, run }],
+    });
+  }
+
+  dialog.show({ body: [field, !isMove && prune], actions: [{ label: "Review", run: review, isAbortable: true }] });
+}
