@@ -55,7 +55,7 @@ def test_observer_sees_quotas_but_no_actions(page, cluster):
         page.open("cluster", token=token)
         page.wait_for_text("#quotas", "0 of 7")
         page.wait_for_text("#member-list", "Leader")
-        assert page.texts("#nav a") == ["Overview", "Cluster"]
+        assert page.texts("#nav a") == ["Overview", "Traffic", "Cluster"]
         assert not page.all("#view button, #access")
 
 
@@ -73,3 +73,40 @@ def test_look(page, cluster):
             page.wait_for_text("#member-list", "Unreachable")
             page.review("cluster-degraded")
         until("recovery", lambda: "Unreachable" not in page.text("#member-list"))
+
+
+def test_an_operator_manages_roles_users_and_tokens(page, cluster):
+    cluster.run("role", "set", "shop", "--read-range", "a", "c", "--write", "shop/", "--max-keys", "9")
+    named = lambda kind, name: [one for one in cluster.http("GET", "/v1/auth")[kind] if one["name"] == name]
+    with cluster.auth() as token:
+        [before] = named("roles", "shop")
+        page.open("cluster", token=token)
+        page.press("New role…")
+        page.type("[name=name]", "shop")
+        page.press("Save")
+        page.wait_for_text("dialog", "exists already")
+        page.press("Cancel")
+        page.press("Edit the role shop")
+        page.click(".check", "observer")
+        page.review("access-role")
+        page.press("Save")
+        until("the role", lambda: named("roles", "shop") == [before | {"observer": True}])
+
+        page.press("New user…")
+        page.type("[name=name]", "carol")
+        page.click(".check", "shop")
+        page.type("dialog [type=password]", "sesame")
+        page.review("access-user")
+        page.press("Save")
+        page.press("New token for carol")
+        page.press("Create")
+        assert cluster.http("GET", "/v1/whoami", token=page.find("dialog code").text)["user"] == "carol"
+        assert cluster.http("POST", "/v1/login", {"user": "carol", "password": "sesame"})["token"]
+        page.press("Close")
+        page.press(f"Revoke the token {named('users', 'carol')[0]['tokens'][0][:12]}")
+        page.press("Revoke")
+        until("no token", lambda: not named("users", "carol")[0]["tokens"])
+        for kind, name in (("user", "carol"), ("role", "shop")):
+            page.press(f"Remove the {kind} {name}")
+            page.press("Remove")
+            until("the removal", lambda: not named(f"{kind}s", name))

@@ -6,6 +6,7 @@ from waiting import until
 
 VIEWS = {
     "overview": "Overview",
+    "traffic": "Traffic",
     "keys": "Keys",
     "history": "History",
     "locks": "Locks and leases",
@@ -88,7 +89,7 @@ def test_sub_path(page, cluster):
 def test_user_with_one_prefix(page, cluster):
     token = cluster.add_user("flags", "--read", "flags/")
     with cluster.auth():
-        page.open(token=token)
+        page.open("overview", token=token)
         page.wait_for_text("#health", "Connected")
         page.wait_for_text("#account", "flags")
         page.wait_for_text("#view", "flags")

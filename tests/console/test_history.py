@@ -151,3 +151,12 @@ def test_a_reader_gets_a_prefix_and_no_undo(page, cluster):
         assert not page.all(".revision-action button")
         page.open("history/config/")
         page.wait_for_text("#view", "Permission denied")
+
+
+def test_lock_keys_can_be_hidden(page, cluster):
+    cluster.set("hidden/key", "value")
+    cluster.http("DELETE", f"/v1/leases/{cluster.join_lock('hidden/lock', 'worker')}")
+    page.open("history/hidden/")
+    until("all changes", lambda: len(page.all(".change")) == 3)
+    page.click(".check")
+    until("no lock", lambda: page.texts(".change-key") == ["hidden/key"])

@@ -160,10 +160,11 @@ def test_look_healthy(page, cluster):
         {"time_ms": hour["now_ms"] - age_ms, "method": method, "duration_us": duration_us, "stage": "majority"}
         for age_ms, method, duration_us in ((335_000, "Txn", 412_000), (320_000, "DeleteRange", 655_000))
     ]
+    hour["nodes"][1]["slow_requests"][0] |= {"keys": {"from": "a/b", "to": "a/b\0"}, "user": "bob", "client": "10.0.0.7"}
     with page.answering("/v1/samples", hour):
         open_with_samples(page)
         page.wait_for_text("#slow-requests", "655 ms")
-        page.picture("overview")
+        page.wait_for_text("#slow-requests", "Txn: the key a/b\tbob at 10.0.0.7")
         page.review("overview")
 
 
@@ -179,3 +180,11 @@ def test_look_degraded(page, cluster):
         page.wait_for_text("#health", "1 of 3 nodes answer")
         page.find(".banner.error")
         page.review("overview-no-quorum")
+
+
+def test_traffic_names_the_busiest_key_and_its_client(page, cluster):
+    for _ in range(300):
+        cluster.set("busy/key", "value", node="n3")
+    page.open("traffic?by=writes")
+    page.wait_for_text("#traffic", "busy/key\t127.0.0.1")
+    page.review("traffic")

@@ -13,6 +13,7 @@ import { keysView } from "./keys.js";
 import { locksView } from "./locks.js";
 import { overviewView } from "./overview.js";
 import { onCluster, session, setCluster, statuses, verdict } from "./session.js";
+import { trafficView } from "./traffic.js";
 import { button, confirmDiscard, empty, failed, heading, loading, notice, updateTimes } from "./widgets.js";
 
 const HEARTBEAT_MS = 1000;
@@ -22,6 +23,7 @@ const STALE_MS = 3000;
 
 const VIEWS = [
   { name: "overview", title: "Overview", open: overviewView, allows: (me) => me.permissions.observer },
+  { name: "traffic", title: "Traffic", open: trafficView, allows: (me) => me.permissions.observer },
   { name: "keys", title: "Keys", open: keysView, allows: (me) => me.read.length > 0 },
   { name: "history", title: "History", open: historyView, allows: (me) => me.read.length > 0 },
   {
@@ -76,11 +78,12 @@ function drawNav() {
 
 function showRoute() {
   const [route, allowed] = [parseRoute(), allowedViews()];
-  if (!route.name && allowed.length) {
+  const view = VIEWS.find(({ name }) => name === route.name);
+  // A bookmark or the previous user may have left the URL of a view that this user may not see.
+  if ((!route.name || (view && !current && !allowed.includes(view))) && allowed.length) {
     history.replaceState(null, "", href(allowed[0].name));
     return showRoute();
   }
-  const view = VIEWS.find(({ name }) => name === route.name);
   drawNav();
   closeDialogs();
   document.title = view ? `${view.title} · Lograft` : "Lograft";

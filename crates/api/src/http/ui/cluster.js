@@ -1,8 +1,9 @@
 // The view Cluster: members, certificates, quotas, users and roles, and the operator's actions.
 
+import { accessTables } from "./access.js";
 import { get, poll, request, send } from "./api.js";
 import { download, h, patch } from "./dom.js";
-import { count, keyOf, plural, shellWord, showKey, size } from "./format.js";
+import { count, plural, shellWord, size } from "./format.js";
 import { endpointsFlag, members, newestStatus, now, onCluster, session } from "./session.js";
 import {
   badge,
@@ -103,63 +104,6 @@ async function quotaTable(signal) {
   return table("Quotas", ["Role", "Resource", "Usage", ">Used"], rows);
 }
 
-function describeKeys(keys) {
-  const code = (key) => h("code.key", showKey(key));
-  if ("prefix" in keys || "prefix64" in keys) return keyOf(keys, "prefix") ? code(keyOf(keys, "prefix")) : "all keys";
-  const [from, to] = [keyOf(keys, "from"), keyOf(keys, "to")];
-  if (to === `${from}\0`) return ["the key ", code(from)];
-  return to ? ["from ", code(from), " to ", code(to)] : ["from ", code(from), " on"];
-}
-
-function permissionList(role) {
-  const keys = [...role.keys, ...(role.ranges ?? [])].map((keys) => {
-    const verb = keys.read && keys.write ? "Read and write" : keys.read ? "Read" : "Write";
-    return h("div", `${verb} `, describeKeys(keys));
-  });
-  const others = ["operator", "observer", "backup", "lease"].filter((name) => role[name]);
-  return keys.length || others.length ? [keys, others.map((label) => badge({ label }))] : h("span.soft", "None");
-}
-
-async function accessTables(signal) {
-  const { enabled, users, roles, tokens } = await get("/v1/auth", {}, signal);
-  const state = badge(enabled ? { label: "Auth is enabled", tone: "ok" } : { label: "Auth is disabled" });
-  const user = ({ name, roles: names, tokens: own }) => {
-    const ends = tokens
-      .filter((token) => token.user === name && token.expires_s)
-      .map((token) => token.expires_s * 1000);
-    return {
-      key: name,
-      cells: [
-        h("strong", name),
-        names.join(", ") || "–",
-        count(own.length),
-        ends.length ? time(Math.min(...ends)) : "–",
-      ],
-    };
-  };
-  const role = (one) => ({ key: one.name, cells: [h("strong", one.name), permissionList(one)] });
-  const none = (what, usage) =>
-    empty("keys", `No ${what}s`, h("code", `lograft ${what} set ${usage}`), " creates one.");
-  return [
-    card(
-      "Users",
-      {},
-      state,
-      users.length
-        ? table("List of users", ["Name", "Roles", ">Tokens", ">Next token expiry"], users.map(user))
-        : none("user", "NAME ROLE"),
-    ),
-    card(
-      "Roles",
-      {},
-      null,
-      roles.length
-        ? table("List of roles", ["Name", "Permissions"], roles.map(role))
-        : none("role", "NAME --read PREFIX"),
-    ),
-  ];
-}
-
 function moveLeader() {
   const candidates = members().filter(({ role }) => role.label === "Follower");
   const dialog = openDialog("Move the leader");
@@ -245,11 +189,11 @@ function keepCurrent(element, signal, load) {
   element.append(problem, content);
   let hasLoaded = false;
   const reload = async () => {
-    patch(content, await load(signal));
+    patch(content, await load(signal, refresh));
     patch(problem);
     hasLoaded = true;
   };
-  poll(signal, POLL_MS, reload, (error) =>
+  const refresh = poll(signal, POLL_MS, reload, (error) =>
     hasLoaded ? patch(problem, outdated("This is", error)) : patch(content, failed(error)),
   );
   return element;
@@ -275,7 +219,7 @@ export function clusterView(root, _route, signal) {
     card("Members", {}, operator && button("Add member…", addMember, { class: "small" }), list),
     keepCurrent(card("Quotas", { id: "quotas" }), signal, quotaTable),
   );
-  if (operator) root.append(keepCurrent(h("div.columns", { id: "access" }), signal, accessTables));
+  if (operator) root.append(keepCurrent(h("div.columns.single", { id: "access" }), signal, accessTables));
   onCluster(signal, () => {
     numbers.hidden = !session.cluster;
     if (!session.cluster) return patch(list, session.clusterError ? failed(session.clusterError) : loading());

@@ -77,6 +77,7 @@ function morph(old, next) {
 const RING = "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18";
 const ICONS = {
   overview: "M3 12h4l3-8 4 16 3-8h4",
+  traffic: "M4 6h16M4 12h11M4 18h6",
   keys: "M8 11a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9M11.3 12.4 20 4M16 8l3 3",
   history: "M4 12a8.5 8.5 0 1 0 2.5-6L4 8.5M4 4v4.5h4.5M12.5 8v4.5l3 2",
   locks: "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3",

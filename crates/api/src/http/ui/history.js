@@ -11,6 +11,7 @@ import { undoDialog } from "./undo.js";
 import {
   badge,
   button,
+  checkbox,
   empty,
   failed,
   heading,
@@ -90,8 +91,8 @@ function groupsOf({ changes, next_page_token }) {
  * The live list of the changes of a `key` or a `prefix`, newest first. Keys are shown relative to `folder`. Returns the
  * list's `element` and `refresh()`.
  */
-export function timeline({ key, prefix, title, changed, folder = "" }, signal) {
-  const read = (query) => get("/v1/history", { key, prefix, ...query, limit: PAGE }, signal);
+export function timeline({ key, prefix, no_locks, title, changed, folder = "" }, signal) {
+  const read = (query) => get("/v1/history", { key, prefix, no_locks, ...query, limit: PAGE }, signal);
   const [body, tools] = [h("div", loading()), h("div.actions")];
   const element = h("section.timeline", h("div.card-head", h("h2", title), tools), body);
   /** The content of each open diff, by revision and key. Values are loaded only for these. */
@@ -267,7 +268,11 @@ export function timeline({ key, prefix, title, changed, folder = "" }, signal) {
 export function historyView(root, route, signal) {
   const path = route.key || (canRead("") ? "" : session.me.read[0]);
   const isPrefix = !route.key || route.query.has("prefix") || (path.endsWith("/") && !route.query.has("key"));
-  const prefixHref = (prefix) => href("history", prefix, { prefix: prefix !== "" && !prefix.endsWith("/") });
+  const hidesLocks = route.query.has("no_locks");
+  const prefixHref = (prefix, no_locks = hidesLocks) =>
+    href("history", prefix, { prefix: prefix !== "" && !prefix.endsWith("/"), no_locks });
+  const onchange = () => (location.hash = prefixHref(path, !hidesLocks));
+  const locks = isPrefix && checkbox("Hide lock keys", { checked: hidesLocks, onchange });
   const search = searchBox(isPrefix ? "Filter by prefix" : "Key");
   search.input.value = showKey(path);
   const onsubmit = (event) => {
@@ -285,11 +290,11 @@ export function historyView(root, route, signal) {
   const inKeys = isPrefix ? href("keys", path, { prefix: !path.endsWith("/") }) : keyHref("keys", path);
   const name = h("code.key", showKey(path));
   const selection = isPrefix
-    ? { prefix: path, title: path ? ["Changes in ", name] : "All changes" }
+    ? { prefix: path, no_locks: hidesLocks, title: path ? ["Changes in ", name] : "All changes" }
     : { key: path, title: ["Versions of ", name] };
   root.append(
     heading("History", path && h("a.button", { href: inKeys }, "Open in Keys")),
-    h("form.history-filter", { onsubmit }, search, modes),
+    h("form.history-filter", { onsubmit }, search, modes, locks),
     h(
       "div",
       session.me.read.length > 1 &&

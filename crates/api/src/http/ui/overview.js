@@ -1,5 +1,6 @@
 // The view Overview: the verdict, the members, and the last hour of charts, events and slow requests.
 
+import { describeKeys } from "./access.js";
 import { get, href, poll } from "./api.js";
 import { createChart } from "./chart.js";
 import { h, icon, patch } from "./dom.js";
@@ -161,12 +162,19 @@ function slowRequestTable(requests) {
       h("code", "--slow-request"),
       " appear here.",
     );
-  const row = ({ time_ms, method, member, stage, waitedFor, duration_us }) => ({
-    cells: [time(time_ms), method, member, waitedFor ? `${stage} (${waitedFor})` : stage, latency(duration_us)],
+  const row = ({ time_ms, method, keys, user, client, member, stage, waitedFor, duration_us }) => ({
+    cells: [
+      time(time_ms),
+      [method, keys && [": ", describeKeys(keys)]],
+      [user, client].filter(Boolean).join(" at ") || "–",
+      member,
+      waitedFor ? `${stage} (${waitedFor})` : stage,
+      latency(duration_us),
+    ],
   });
   return table(
     "Slow requests",
-    ["When", "Method", "Member", "Slowest stage", ">Duration"],
+    ["When", "Request", "From", "Member", "Slowest stage", ">Duration"],
     requests.slice(-MAX_LISTED).reverse().map(row),
   );
 }
@@ -186,7 +194,7 @@ export function overviewView(root, route, signal) {
       charts.map((chart) => chart.element),
     ),
     h(
-      "div.columns",
+      "div.columns.single",
       card("Events", { id: "events" }, null, events),
       card("Slow requests", { id: "slow-requests" }, null, slowRequests),
     ),

@@ -121,17 +121,17 @@ export function updateTimes() {
 }
 
 /** A shell command, with a button that copies it. */
-export function command(text) {
+export function command(text, what = "command") {
   const copy = async ({ currentTarget }) => {
     getSelection().selectAllChildren(currentTarget.previousSibling);
     // The clipboard API exists only over HTTPS and on localhost.
     if (!document.execCommand("copy")) await navigator.clipboard.writeText(text);
-    toast("Copied the command");
+    toast(`Copied the ${what}`);
   };
   return h(
     "div.command",
     h("code", text),
-    button(icon("copy"), copy, { class: "quiet square", "aria-label": "Copy the command" }),
+    button(icon("copy"), copy, { class: "quiet square", "aria-label": `Copy the ${what}` }),
   );
 }
 
