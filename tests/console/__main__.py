@@ -16,6 +16,7 @@ import traceback
 from pathlib import Path
 
 from browser import Page, start_browser
+from capture import capture
 from cluster import Cluster
 from proxy import Proxy
 from seed import seed
@@ -54,8 +55,9 @@ def main():
     parser.add_argument("--pictures", type=Path, metavar="DIR", help="save screenshots in DIR")
     parser.add_argument("--ui", type=Path, metavar="DIR", help="serve the console from DIR instead of the binary")
     parser.add_argument("--base-port", type=int, default=23790, metavar="P", help="use the ports P to P+9")
+    parser.add_argument("--capture", action="store_true", help="take the screenshots of the documentation instead")
     given = parser.parse_args()
-    tests = list(find_tests(given.only))
+    tests = [("capture", capture)] if given.capture else list(find_tests(given.only))
     for word in given.only or [""]:
         if not list(find_tests([word])):
             parser.error(f"no test matches --only {word}")
