@@ -33,6 +33,9 @@ pub use file::ImportFormat;
 use file::{Contents, Invalid};
 use plan::{Action, Plan, count};
 
+/// A transaction can compare two prefixes of this size.
+const MAX_GUARDED_KEYS: usize = lograft_kv::MAX_TOUCHED_KEYS / 4;
+
 pub const IMPORT_NOTES: &str = "\
 Examples:
   lograft import app.jsonl --dry-run               print what would change
@@ -100,6 +103,7 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     check_selection(&contents, args.prune)?;
     let job = Job {
         operation: Operation::Import,
+        source_guard: None,
         prune: args.prune,
         dry_run: args.dry_run,
         yes: args.yes,
@@ -149,6 +153,8 @@ pub enum Operation {
 struct Job<'a> {
     operation: Operation,
     contents: Contents,
+    /// Holds until someone writes to the source of a copy or move.
+    source_guard: Option<v1::Compare>,
     prune: bool,
     dry_run: bool,
     yes: bool,
@@ -178,7 +184,7 @@ impl Job<'_> {
         });
         self.report(
             &plan,
-            apply(&self.client, &plan.changes, self.operation == Operation::Import, interrupt).await,
+            apply(&self.client, &plan, self.operation == Operation::Import, interrupt).await,
             scopes,
         )
     }
@@ -189,6 +195,19 @@ impl Job<'_> {
         let (contents, format, is_import) =
             (&self.contents, self.args.write_out, self.operation == Operation::Import);
         let mut plan = Plan::new(&self.client, contents, self.prune).await?;
+        plan.is_indivisible = self.operation == Operation::Move && self.prune;
+        if plan.is_indivisible && apply::batches(&plan.changes).len() > 1 {
+            // After an interruption, a second run would delete the keys that the first has moved.
+            let why = "a move with --delete must fit one transaction: use `cp --delete`, then `del --prefix`";
+            return Err(Failure::new(Code::InvalidInput, why));
+        }
+        if let Some(guard) = &self.source_guard
+            && contents.records.len() + contents.leased.len() + plan.kept_leased <= MAX_GUARDED_KEYS
+        {
+            plan.guards.push(guard.clone());
+            plan.guards
+                .extend(self.prune.then(|| plan::not_written_after(&contents.prefix, true, plan.revision)));
+        }
         let change = v1::HistoryStatusRequest {
             prefix_bytes: contents.common_prefix().to_vec().into(),
             replaced_keys: plan.replaced.keys,
@@ -218,7 +237,7 @@ impl Job<'_> {
                 "{flag} would delete {removed} of {existing} in {prefix}; --dry-run lists them"
             ));
             confirm("Continue anyway?").await?;
-        } else if shows_plan && plan.replaced.keys > 0 && std::io::stdin().is_terminal() {
+        } else if !is_import && plan.replaced.keys > 0 && std::io::stdin().is_terminal() {
             confirm("Make these changes?").await?;
         }
         Ok(plan)
@@ -234,12 +253,9 @@ impl Job<'_> {
         output::print_stored(format, render::outcome(format, plan, &applied, undo.as_deref()).as_bytes())?;
         if let Some(failure) = applied.failure {
             let counts = if applied.is_uncertain { "the counts may be too low; " } else { "" };
-            // The source lacks the keys that were moved already.
-            let flags =
-                if self.operation == Operation::Move && self.prune { " without --delete" } else { "" };
             return Err(Failure::new(
                 failure.code,
-                format!("{failure}; {counts}to continue, run the {name} again{flags}"),
+                format!("{failure}; {counts}to continue, run the {name} again"),
             ));
         }
         if applied.conflicts.is_empty() {

@@ -88,8 +88,9 @@ impl Store {
     /// Runs the `undo` command that an import has printed.
     #[track_caller]
     fn undo(&self, report: &str) {
-        let command = report.split_once("to undo this, run: lograft ").expect("an undo command").1;
-        self.ok(&format!("{} --yes", command.trim_end()), "");
+        for command in report.split_once("to undo this, run: ").expect("an undo command").1.lines() {
+            self.ok(&format!("{} --yes", command.strip_prefix("lograft ").expect("a plain command")), "");
+        }
     }
 
     async fn pairs(&self, prefix: &str) -> Pairs {

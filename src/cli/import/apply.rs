@@ -10,12 +10,12 @@ use lograft_client::v1::compare::{Operand, Result as Relation};
 use lograft_client::v1::op::Op;
 use lograft_client::{Client, Entry, Error, Outcome, Reason, v1};
 
-use super::plan::{Action, Change};
+use super::plan::{Action, Change, Plan};
 use crate::cli::exit::{Code, Failure};
 use crate::cli::output;
 
 /// The keys of a transaction. The result of more deletions would be too large for the cluster to keep for a retry.
-const BATCH_KEYS: usize = 96;
+pub(super) const BATCH_KEYS: usize = 96;
 
 /// The size of a transaction's keys and values: half of the default `--max-request-bytes`.
 const BATCH_BYTES: usize = 1 << 20;
@@ -52,7 +52,7 @@ enum Attempt {
 /// is exact. A conflict is an error unless the caller `skips_conflicts`.
 pub(super) async fn apply(
     client: &Client,
-    changes: &[Change],
+    Plan { changes, guards, is_indivisible, .. }: &Plan,
     skips_conflicts: bool,
     mut interrupt: Pin<&mut impl Future<Output = Failure>>,
 ) -> Applied {
@@ -65,7 +65,8 @@ pub(super) async fn apply(
             // Remove keys only after all earlier batches have succeeded.
             && let Some(batch) = waiting.pop_front_if(|batch| in_flight.is_empty() || !has_removals(batch))
         {
-            in_flight.push(async move { (attempt(client, &batch).await, batch) });
+            let guards = if batch.len() == changes.len() { &guards[..] } else { &[] };
+            in_flight.push(async move { (attempt(client, &batch, guards).await, batch) });
         }
         let finished = tokio::select! {
             biased;
@@ -99,7 +100,9 @@ pub(super) async fn apply(
                 }
             }
             // The server has a lower limit than the default.
-            Err(error) if error.reason() == Some(Reason::RequestTooLarge) && batch.len() > 1 => {
+            Err(error)
+                if error.reason() == Some(Reason::RequestTooLarge) && batch.len() > 1 && !is_indivisible =>
+            {
                 waiting.push_front(batch.split_off(batch.len() / 2));
                 waiting.push_front(batch);
             }
@@ -147,9 +150,10 @@ pub(super) fn batches(changes: &[Change]) -> VecDeque<Vec<Change>> {
     batches
 }
 
-async fn attempt(client: &Client, batch: &[Change]) -> Result<Attempt, Error> {
-    let (compare, success) =
+async fn attempt(client: &Client, batch: &[Change], guards: &[v1::Compare]) -> Result<Attempt, Error> {
+    let (mut compare, success): (Vec<_>, _) =
         batch.iter().flat_map(Change::writes).map(|change| (comparison(change), operation(change))).unzip();
+    compare.extend_from_slice(guards);
     let response = client.raw().txn(v1::TxnRequest { compare, success, ..Default::default() }).await?;
     if response.succeeded {
         return Ok(Attempt::Written { revision: response.header.map_or(0, |header| header.revision) });
@@ -175,7 +179,8 @@ fn operation(change: &Change) -> v1::Op {
         Action::Add | Action::Change => Op::Set(v1::SetRequest {
             key_bytes,
             value_bytes: change.value.clone(),
-            keep_lease: change.action == Action::Change,
+            // A move must not leave the only copy of a value to expire.
+            keep_lease: change.action == Action::Change && change.source.is_none(),
             ..Default::default()
         }),
         Action::Remove => Op::Delete(v1::DeleteRequest { key_bytes, ..Default::default() }),

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use clap::Args;
 use lograft_client::{Client, Entry, Error, v1};
 
+use super::apply::BATCH_KEYS;
 use super::file::{Contents, Record};
+use super::plan::not_written_after;
 use super::{Job, Operation, count_keys, quote_key};
 use crate::cli::args::ClientArgs;
 use crate::cli::exit::{Code, Failure, print_stderr};
@@ -21,9 +23,9 @@ Examples:
   lograft cp staging/ prod/ --prefix --dry-run    print what would change; `lograft diff` shows the values
   lograft cp staging/ prod/ --prefix --delete     make prod/ equal to staging/
   lograft mv app/old app/new                      rename one key
-The values are those that the plan saw. If another client changes a key that the plan replaces or removes, the
-command stops with exit code 8. Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are
-never separated. Keys with a lease are not copied, moved or deleted. The output ends with the command that
+Up to 96 writes and 1 MiB are atomic; moving a key takes two writes, which are never separated. The command stops with
+exit code 8 if another client changes a key that the plan replaces or removes or, if it is atomic, sets a source key.
+Keys with a lease are not copied, moved or deleted. The output ends with the command that
 undoes it all.";
 
 #[derive(Debug, Args)]
@@ -61,7 +63,10 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
     run_to_completion(async {
         let mut contents =
             Contents { name: quote_key(source), prefix: target.to_vec(), ..Contents::default() };
-        for entry in read(&client, source, args.prefix, 0).await? {
+        let entries = read(&client, source, args.prefix, 0).await?;
+        let newest = entries.iter().map(Entry::revision).max().unwrap_or(0);
+        let source_guard = Some(not_written_after(source, args.prefix, newest));
+        for entry in entries {
             let key = Bytes::from([target, &entry.key()[source.len()..]].concat());
             if entry.lease().is_some() {
                 contents.leased.insert(key);
@@ -82,15 +87,21 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
             ));
         }
         let shared = &source[..source.iter().zip(target).take_while(|(one, other)| one == other).count()];
-        // One undo is atomic, but needs the permission for a prefix of both.
+        // One undo is atomic, but needs the permission for a prefix of both. The undo of a large move selects a period,
+        // in which others may have written to that prefix.
         let scopes: &[_] = match operation {
-            Operation::Move if client.count(shared).await.is_ok() => &[shared],
+            Operation::Move
+                if 2 * contents.records.len() <= BATCH_KEYS && client.count(shared).await.is_ok() =>
+            {
+                &[shared]
+            }
             Operation::Move => &[source, target],
             Operation::Copy | Operation::Import => &[target],
         };
         Job {
             operation,
             contents,
+            source_guard,
             prune: args.delete,
             dry_run: args.dry_run,
             yes: args.yes,

@@ -5,7 +5,7 @@ use std::future::ready;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use lograft_client::{Client, Entry, Error, Reason, key};
+use lograft_client::{Client, Entry, Error, Reason, key, v1};
 use lograft_kv::Usage;
 use serde::Serialize;
 
@@ -54,6 +54,12 @@ pub(super) struct Plan {
     /// In key order, but with the removals last: an interrupted import should leave too many keys rather than too few.
     pub(super) changes: Vec<Change>,
     pub(super) unchanged: usize,
+    /// The revision that was compared.
+    pub(super) revision: u64,
+    /// More conditions, for a plan that fits one transaction. Otherwise its own writes would violate them.
+    pub(super) guards: Vec<v1::Compare>,
+    /// Whether the plan must take one transaction, even if the server has a lower limit than the default.
+    pub(super) is_indivisible: bool,
     /// How many keys `--prune` keeps because they have a lease.
     pub(super) kept_leased: usize,
     /// The keys that are changed or removed, with their present values.
@@ -69,6 +75,15 @@ impl Plan {
             return Ok(Self::default());
         }
         let revision = check_limits(client, contents).await?;
+        Ok(Self { revision, ..Self::at_revision(client, contents, prune, revision).await? })
+    }
+
+    async fn at_revision(
+        client: &Client,
+        contents: &Contents,
+        prune: bool,
+        revision: u64,
+    ) -> Result<Self, Failure> {
         if prune {
             let stored = client.list(&contents.prefix).at_revision(revision);
             return Ok(Self::compare(contents, stored, true).await?);
@@ -134,6 +149,20 @@ impl Plan {
     fn push(&mut self, action: Action, key: &[u8], value: &Bytes, compared_revision: u64) {
         let (key, value) = (Bytes::copy_from_slice(key), value.clone());
         self.changes.push(Change { action, key, value, compared_revision, source: None });
+    }
+}
+
+/// The condition that a key, or every key of a prefix, was last written at `revision` or before.
+pub(super) fn not_written_after(name: &[u8], is_prefix: bool, revision: u64) -> v1::Compare {
+    let (name, none) = (Bytes::copy_from_slice(name), Bytes::new());
+    let (key_bytes, prefix_bytes) = if is_prefix { (none, name) } else { (name, none) };
+    let operand = Some(v1::compare::Operand::ModRevision(revision + 1));
+    v1::Compare {
+        key_bytes,
+        prefix_bytes,
+        result: v1::compare::Result::Less.into(),
+        operand,
+        ..Default::default()
     }
 }
 

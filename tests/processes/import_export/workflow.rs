@@ -72,16 +72,26 @@ async fn a_prefix_is_compared_promoted_moved_and_restored() {
     assert_eq!(store.pairs("").await, before);
     store.ok("import -", numbered("big/a/", 500, "v"));
     store.ok("set big/a/lock held --ttl 1h", "");
+    store.fails("mv big/a/ big/b/ --prefix --delete", "", INVALID_INPUT, "must fit one transaction");
     let moved = store.ok("mv big/a/ big/b/ --prefix", "");
     assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (1, 500));
     store.undo(&moved);
     assert_eq!((store.pairs("big/a/").await.len(), store.pairs("big/b/").await.len()), (501, 0));
+    store.ok("mv s/a big/a/lock", "");
+    assert_eq!(store.client.get("big/a/lock").await.unwrap().unwrap().lease(), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_after_the_plan_stops_the_whole_transaction() {
     let store = Store::start(&[]).await;
-    for (command, key) in [("cp", "app/p/a"), ("mv", "app/p/a"), ("mv", "app/s/a")] {
+    for (command, key) in [
+        ("cp", "app/p/a"),
+        ("mv", "app/p/a"),
+        ("mv", "app/s/a"),
+        ("cp", "app/s/a"),
+        ("cp", "app/s/new"),
+        ("cp --delete", "app/p/new"),
+    ] {
         store.reset(&pairs(&[("app/s/a", "HOLD"), ("app/s/longest", "the largest")])).await;
         let (child, release) = store.held(&format!("{command} app/s/ app/p/ --prefix"), "").await;
         store.client.set(key, "theirs").await.unwrap();
@@ -127,4 +137,12 @@ async fn common_mistakes_get_a_hint_and_denials_and_the_history_name_the_user() 
     assert!(
         matches!(&changes[0].before, lograft_client::PastValue::Present(entry) if entry.value() == b"[1,2]")
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_move_that_deletes_is_not_divided_for_a_lower_request_limit() {
+    let store = Store::start(&["--max-request-bytes", "256KiB", "--max-value-bytes", "128KiB"]).await;
+    store.ok("import -", numbered("s/", 4, &"v".repeat(100_000)));
+    assert_ne!(finish(store.spawn("mv s/ t/ --prefix --delete", "")).0, 0);
+    assert_eq!(store.pairs("s/").await.len(), 4);
 }

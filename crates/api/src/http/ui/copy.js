@@ -12,9 +12,11 @@ import { badge, checkbox, notice, openDialog, toast } from "./widgets.js";
 /** Both folders are held in the browser's memory. */
 const MAX_FOLDER_BYTES = 32 << 20;
 const MAX_DIFFS = 100;
+/** A transaction can compare two folders of this size. */
+const MAX_GUARDED_KEYS = 25_000;
 const NOTHING = new Uint8Array();
 
-/** Reads two folders at one revision. Returns each `name` within them, with its pair `here` and `there`, if any. */
+/** Reads two folders at one revision. A row has a `name` within them, and its pair `here` and `there`, if any. */
 async function readBoth(source, target, dialog) {
   const rows = new Map();
   let revision;
@@ -32,7 +34,7 @@ async function readBoth(source, target, dialog) {
       }
     }
   }
-  return [...rows.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
+  return { revision, rows: [...rows.values()].sort((a, b) => (a.name < b.name ? -1 : 1)) };
 }
 
 const differs = ({ here, there }) => !here || !there || !sameBytes(here.value, there.value);
@@ -51,7 +53,7 @@ export function compareDialog(source) {
   const dialog = openDialog(`Compare ${showKey(source)}`, { isWide: true });
   const [field, other] = folderField("With the folder", source);
   const run = async () => {
-    const rows = await readBoth(source, other(), dialog);
+    const { rows } = await readBoth(source, other(), dialog);
     const different = rows.filter(differs);
     const item = ({ name, here, there }) => [
       h("h3", showKey(name), " ", !(here && there) && badge({ label: `only in ${showKey(here ? source : other())}` })),
@@ -91,19 +93,23 @@ function plan(rows, source, target, isMove, prunes) {
   return batches;
 }
 
-/** Returns the revision of the last transaction. */
-async function apply(batches, dialog) {
+/** Returns the revisions, newest first. `guards` are more conditions for a single transaction. */
+async function apply(batches, guards, isMove, dialog) {
   const operation = ({ key, old, value }) =>
-    value ? conditionalSet(key, value, old?.mod_revision ?? 0).success[0] : { delete: { key64: btoa(key) } };
-  let done;
+    value
+      ? conditionalSet(key, value, old && !isMove ? old.mod_revision : 0).success[0]
+      : { delete: { key64: btoa(key) } };
+  const revisions = [];
   for (const [at, batch] of batches.entries()) {
     dialog.progress(`${count(at)} of ${plural(batches.length, "transaction")}`, at, batches.length);
     const compare = batch.map(({ key, old }) => isAt(key, old?.mod_revision ?? 0));
-    done = await txn({ compare, success: batch.map(operation) });
+    if (batches.length === 1) compare.push(...guards);
+    const done = await txn({ compare, success: batch.map(operation) });
     if (!done.succeeded)
       throw new Error(`a key has changed meanwhile, so ${at ? "only a part" : "nothing"} was written: start again`);
+    revisions.unshift(done.header.revision);
   }
-  return done.header.revision;
+  return revisions;
 }
 
 export function copyDialog(source, isMove, changed) {
@@ -116,7 +122,7 @@ export function copyDialog(source, isMove, changed) {
     const target = readTarget();
     if (source.startsWith(target) || target.startsWith(source)) throw new Error("the two folders overlap");
     if (!canWrite(target)) throw new Error("you may not write to that folder");
-    const rows = await readBoth(source, target, dialog);
+    const { revision, rows } = await readBoth(source, target, dialog);
     if (!rows.some(({ here }) => here && !here.lease)) throw new Error("this folder has no key without a lease");
     const batches = plan(rows, source, target, isMove, prune.control.checked);
     if (!batches.length) return dialog.show({ body: h("p", "There is nothing to change."), cancel: "Close" });
@@ -125,13 +131,15 @@ export function copyDialog(source, isMove, changed) {
     const change = { prefix: target, replaced_keys: Math.max(replaced.length, 1), replaced_bytes };
     const { canUndo, note } = await undoOutlook(change, "the values", dialog.signal);
     const run = async () => {
-      const revision = await apply(batches, dialog).finally(changed);
+      const guarded = rows.length > MAX_GUARDED_KEYS ? [] : prune.control.checked ? [source, target] : [source];
+      const guards = guarded.map((prefix) => ({ prefix64: btoa(prefix), result: "LESS", mod_revision: revision + 1 }));
+      const revisions = await apply(batches, guards, isMove, dialog).finally(changed);
       const undo = async () => {
-        for (const prefix of !isMove ? [target] : canRead("") ? [undefined] : [source, target])
-          await undoNow({ prefix, revision });
+        const prefixes = !isMove ? [target] : canRead("") ? [undefined] : [source, target];
+        await undoNow(revisions.flatMap((revision) => prefixes.map((prefix) => ({ prefix, revision }))));
         changed();
       };
-      toast(`${isMove ? "Moved" : "Copied"} to ${showKey(target)}`, { undo: canUndo && batches.length === 1 && undo });
+      toast(`${isMove ? "Moved" : "Copied"} to ${showKey(target)}`, { undo: canUndo && undo });
     };
     const action = ({ old, value }) => {
       const [label, tone] = !value ? ["remove", "error"] : old ? ["change", "accent"] : ["add", "ok"];

@@ -57,8 +57,13 @@ async function run(selection, signal, progress) {
   return result;
 }
 
-export async function undoNow(selection, progress) {
-  const { reverted, skipped } = await run(selection, undefined, progress);
+export async function undoNow(selections, progress) {
+  let [reverted, skipped] = [0, 0];
+  for (const selection of [selections].flat()) {
+    const result = await run(selection, undefined, progress);
+    reverted += result.reverted;
+    skipped += result.skipped;
+  }
   toast(`Reverted ${plural(reverted, "key")}${skipped ? `, and left ${count(skipped)} alone` : ""}`, {
     tone: skipped ? "warning" : "ok",
   });
