@@ -3,7 +3,7 @@
 //! Each works on one linearizable view, and returns a bounded page.
 
 use bytes::Bytes;
-use lograft_kv::{KeyRange, LockCandidate, Store, TreeEntry, Usage};
+use lograft_kv::{CompareTarget, KeyRange, LockCandidate, Store, TreeEntry, Usage};
 use lograft_node::limits::MIB;
 use lograft_node::{Consistency, Header, Limits};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES, Revision};
@@ -253,7 +253,12 @@ impl Service {
         context: &RequestContext,
         permission: Permission<'_>,
     ) -> Result<(Header, Store, Option<String>), Error> {
-        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let range = if let Permission::Read(range) = permission { Some(range) } else { None };
+        if let Some(range) = range {
+            self.0.traffic.read(context, || range.clone());
+        }
+        let keys = range.cloned().map(CompareTarget::Range);
+        let (header, store) = self.0.node.view_for(context, Consistency::Linearizable, keys).await?;
         let user = self.0.authorizer.authorize_in(context, store.enabled_access(), permission)?;
         let user = user.map(str::to_owned);
         Ok((header, store, user))

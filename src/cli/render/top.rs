@@ -26,9 +26,37 @@ pub fn rankings(format: Format, top: &v1::TopResponse, rows: usize) -> String {
         parts.push(columns(
             format,
             ["READS", "WRITES", "EVENTS", "MOSTLY FROM", "AS USER", title],
-            list.iter().take(rows).map(row),
+            first_rows(list, rows).map(row),
         ));
     }
     parts.extend(top.clients.is_empty().then(|| "no requests in the last five minutes\n".to_owned()));
     parts.join("\n")
+}
+
+/// Selects rows by their best rank in any column, so that many reads do not hide the busiest writer.
+fn first_rows(list: &[v1::TopRow], rows: usize) -> impl Iterator<Item = &v1::TopRow> {
+    let count = |at: usize, kind: usize| [list[at].reads, list[at].writes, list[at].events][kind];
+    let rank = |at, kind| (0..list.len()).filter(|other| count(*other, kind) > count(at, kind)).count();
+    let mut positions: Vec<_> = (0..list.len()).collect();
+    positions.sort_by_cached_key(|at| {
+        (0..3).filter(|kind| count(*at, *kind) > 0).map(|kind| rank(*at, kind)).min()
+    });
+    positions.truncate(rows);
+    positions.sort_unstable();
+    positions.into_iter().map(|at| &list[at])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_list_keeps_the_busiest_writer() {
+        let list = [(9, 0), (8, 0), (0, 2), (0, 1)].map(|(reads, writes)| v1::TopRow {
+            reads,
+            writes,
+            ..Default::default()
+        });
+        assert!(first_rows(&list, 2).eq([&list[0], &list[2]]));
+    }
 }
