@@ -239,6 +239,31 @@ async fn a_cluster_on_older_disks_leaves_the_backup_alone() {
 }
 
 #[tokio::test]
+async fn older_disks_are_noticed_if_both_histories_end_with_the_same_election() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = &url_of(&dir.path().join("backup"));
+    let mut cluster = start(1, url, &[]).await;
+    let (node, copy) = (&mut cluster.nodes[0], dir.path().join("copy"));
+    backed_up(node, "k", "old").await;
+    node.terminate();
+    assert!(Command::new("cp").arg("-a").args([&node.data_dir, &copy]).status().unwrap().success());
+    node.start();
+    node.eventually_sets("k", "lost").await;
+    node.kill();
+    node.start();
+    until("the write is backed up", async || series(url)[0]["spans"][0]["to"]["revision"] == 3).await;
+    node.kill();
+    fs::remove_dir_all(&node.data_dir).unwrap();
+    fs::rename(copy, &node.data_dir).unwrap();
+    for _ in 0..2 {
+        node.start();
+        node.eventually_sets("k", "other").await;
+        node.terminate();
+    }
+    assert_eq!(replayed(url, Goal::Latest).await.get(b"k").unwrap().value(), b"lost");
+}
+
+#[tokio::test]
 async fn an_error_of_the_server_is_reported_without_the_credentials_that_it_quotes() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());

@@ -143,7 +143,7 @@ pub(crate) struct Head {
     /// The cluster from whose backup this one was restored, if the uploader knew it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaces: Option<ClusterId>,
-    /// In a manifest: the XXH3-64 of the last entry as a chunk has it, if the uploader knew it.
+    /// In a manifest: the XXH3-64 of the last command as a chunk has it, if the uploader knew it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) entry_hash: Option<u64>,
 }

@@ -236,13 +236,18 @@ impl Uploader {
         let Some((start, entry_hash, snapshot_bytes)) = intact else { return Ok(Cursor::default()) };
         // Only the last upload can have been interrupted.
         let mut damaged = Vec::new();
-        let (chain, last) = loop {
+        let (chain, last) = 'find: loop {
             let chain = catalog.chain(start.index, &damaged);
-            let Some(chunk) = chain.last() else { break (chain, entry_hash) };
-            match unless_damaged(series.read(*chunk, decode_entries).await)? {
-                Some((_, mut entries)) => break (chain, entries.pop().map(hash)),
-                None => damaged.push(*chunk),
+            for chunk in chain.iter().rev() {
+                let Some((_, entries)) = unless_damaged(series.read(*chunk, decode_entries).await)? else {
+                    damaged.push(*chunk);
+                    continue 'find;
+                };
+                if let Some(entry) = entries.into_iter().rfind(is_command) {
+                    break 'find (chain, Some((entry.id.index, hash(entry))));
+                }
             }
+            break (chain, entry_hash.map(|hash| (start.index, hash)));
         };
         let end = chain.last().map_or(start, |chunk| chunk.label.point());
         if leads {
@@ -260,7 +265,7 @@ impl Uploader {
     }
 
     /// Fails if the backup ends with an entry that this cluster has not committed.
-    async fn check_same_history(&self, end: LogIndex, last: Option<u64>) -> Result<(), Error> {
+    async fn check_same_history(&self, end: LogIndex, last: Option<(LogIndex, u64)>) -> Result<(), Error> {
         let is_ahead =
             async || self.node.status().await.map(|status| end > status.commit_index).map_err(Error::node);
         // Only a new leader needs this. The last upload of a cluster that is shutting down has no majority.
@@ -270,7 +275,11 @@ impl Uploader {
                 .await
                 .map_err(Error::node)?;
         }
-        if is_ahead().await? || self.entry_hash(end).await.zip(last).is_some_and(|(own, last)| own != last) {
+        let differs = match last {
+            Some((index, theirs)) => self.entry_hash(index).await.is_some_and(|own| own != theirs),
+            None => false,
+        };
+        if is_ahead().await? || differs {
             let why =
                 "the backup has entries that this cluster lacks, as after a start from copies of older disks";
             return Err(Error::node(format!("{why}: restore it, or choose another --backup-url")));
@@ -278,11 +287,20 @@ impl Uploader {
         Ok(())
     }
 
-    /// The hash of a committed entry, if it is in this node's log.
+    /// The hash of the last command up to a committed `index`, if it is in this node's log. Other entries, such as the
+    /// first one of a leader, can be the same in different histories.
     async fn entry_hash(&self, index: LogIndex) -> Option<u64> {
         self.node.status().await.ok().filter(|status| index <= status.persisted_index)?;
         let log = self.log.clone();
-        blocking(move || log.read(index, index, 0).ok()?.pop().map(hash)).await
+        let indexes = std::iter::successors(Some(index), |index| index.prev());
+        blocking(move || {
+            indexes
+                .take_while(|index| *index > LogIndex::ZERO)
+                .map_while(|index| log.read(index, index, 0).ok()?.pop())
+                .find(is_command)
+                .map(hash)
+        })
+        .await
     }
 
     /// Uploads the entries up to the state with `header`. Returns false if the log no longer has them.
@@ -354,6 +372,10 @@ fn is_housekeeping(entry: &Entry) -> bool {
             Command::decode(&entry.payload),
             Ok(Command::Checkpoint(_) | Command::CompactTombstones { .. })
         )
+}
+
+fn is_command(entry: &Entry) -> bool {
+    entry.kind == EntryKind::Normal
 }
 
 fn age(time_ms: u64) -> Duration {
