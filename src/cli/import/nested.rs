@@ -9,9 +9,11 @@ use serde_json::Value;
 
 use super::file::{Contents, Invalid};
 use super::{json, quote_key, yaml};
+use crate::cli::exit::print_stderr;
 use crate::cli::history::prefix_flag;
 
 pub(super) const MAX_DEPTH: usize = 64;
+const MAX_LISTED_LOSSES: usize = 20;
 
 /// A part of a document.
 #[derive(Clone, Debug)]
@@ -71,39 +73,56 @@ pub(super) fn flatten(document: Node, contents: &mut Contents) -> Result<(), Inv
     let Node::Map(members) = document else {
         return Err(Invalid::new("expected a mapping of names to values"));
     };
-    add_folder(&contents.prefix.clone(), members, contents)
+    let mut losses = Vec::new();
+    add_folder(&contents.prefix.clone(), members, contents, &mut losses)?;
+    for loss in losses.iter().take(MAX_LISTED_LOSSES) {
+        print_stderr(loss);
+    }
+    if losses.len() > MAX_LISTED_LOSSES {
+        print_stderr(&format!("and {} more", losses.len() - MAX_LISTED_LOSSES));
+    }
+    if losses.is_empty() || contents.is_lossy {
+        return Ok(());
+    }
+    Err(Invalid::new("an export would differ from this file, as listed above; to accept that, pass --lossy"))
 }
 
-fn add_folder(folder: &[u8], members: Vec<Member>, contents: &mut Contents) -> Result<(), Invalid> {
+fn add_folder(
+    folder: &[u8],
+    members: Vec<Member>,
+    contents: &mut Contents,
+    losses: &mut Vec<String>,
+) -> Result<(), Invalid> {
     let mut names = BTreeSet::new();
     for Member { name, line, value } in members {
         let key = [folder, name.as_bytes()].concat();
         let refuse = |why: &str| Err(Invalid::at(line, format!("{}: {why}", quote_key(&key))));
+        let mut lose = |what: &str| losses.push(format!("line {line}: {}: {what}", quote_key(&key)));
         if name.is_empty() {
             return refuse("a name is empty");
         }
-        if name.contains('/') && !contents.is_lossy {
-            return refuse("an export would split this name at its slash: nest it, or pass --lossy");
+        if name.contains('/') {
+            lose("an export would split this name at its slash");
         }
         if !names.insert(name) {
             return refuse("the name occurs twice");
         }
         let (text, is_text) = match value {
             Node::Map(members) if !members.is_empty() => {
-                add_folder(&[&key[..], b"/"].concat(), members, contents)?;
+                add_folder(&[&key[..], b"/"].concat(), members, contents, losses)?;
                 continue;
             }
-            Node::Null if contents.is_lossy => (String::new(), true),
             Node::Null => {
-                return refuse(r#"null cannot be stored: use "" for an empty value, or pass --lossy"#);
+                lose("null cannot be stored, so it becomes an empty value");
+                (String::new(), true)
             }
             Node::Text(text) => (text, true),
             Node::Literal(_) | Node::List(_) | Node::Map(_) => (value.to_json(), false),
         };
-        if is_text == is_typed(&text) && !contents.is_lossy {
-            return refuse(match is_text {
-                true => "an export would drop the quotes of this string: remove them, or pass --lossy",
-                false => "an export would quote this value: spell it as JSON does, quote it, or pass --lossy",
+        if is_text == is_typed(&text) {
+            lose(match is_text {
+                true => "the text is stored exactly, but an export would drop the quotes",
+                false => "the text is stored exactly, but an export would quote it",
             });
         }
         contents.add(line, key, text.into_bytes())?;
