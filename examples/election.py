@@ -9,6 +9,7 @@ Both share their queues with `lograft lock`, `lograft elect`, the Rust client an
 
 import base64
 import contextlib
+import os
 import socket
 import threading
 
@@ -65,7 +66,9 @@ def fenced_put(client, held, key, value):
 
 
 if __name__ == "__main__":
-    client = etcd3gw.client("127.0.0.1", 2379)
+    endpoint = os.environ.get("LOGRAFT_ENDPOINTS", "127.0.0.1:2379").split(",")[0]
+    host, port = endpoint.removeprefix("http://").rsplit(":", 1)
+    client = etcd3gw.client(host, int(port))
     with lock(client, "jobs/report") as held:
         print("with the lock:", fenced_put(client, held, "report", "done"))
     print("after losing it:", fenced_put(client, held, "report", "stale"))

@@ -9,6 +9,7 @@ use clap::Args;
 use super::args::{ClientArgs, Format};
 use super::confirm::{confirm, warn_irreversible};
 use super::exit::{Code, Failure, print_stderr};
+use super::hint;
 use super::history::prefix_flag;
 use super::keys::{Columns, Target, bytes, print_list_with};
 use super::output::{self, quoted_bytes};
@@ -88,6 +89,9 @@ async fn delete_key(client: &Client, args: &DelArgs, key: &OsStr) -> Result<(), 
         }
         v1::DeleteResponse { deleted: delete.await?.into(), ..Default::default() }
     };
+    if answer.deleted == 0 && !hint::wildcard(key.as_bytes()) && key.as_bytes().ends_with(b"/") {
+        hint::keys_below(client.raw(), key.as_bytes()).await;
+    }
     output::print_stored(format, &render::del(format, answer))
 }
 

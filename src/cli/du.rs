@@ -67,5 +67,5 @@ pub(super) fn du(args: &DuArgs) -> Result<(), Failure> {
     let total = row(usage.size_bytes, usage.keys, "(total)".to_owned());
     let keys = usage.largest_keys.iter().map(|key| [size(key.size_bytes), cell(key.raw_key())]);
     let folders = columns(format, ["SIZE", "SHARE", "KEYS", "PREFIX"], folders.chain([total]));
-    output::print(&format!("{folders}\n{}", columns(format, ["SIZE", "LARGEST KEYS"], keys)))
+    output::print(&format!("{folders}\n{}", columns(format, ["VALUE", "LARGEST KEYS"], keys)))
 }

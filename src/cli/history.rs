@@ -330,6 +330,9 @@ fn changes(args: &HistoryArgs) -> Result<(), Failure> {
             if whole.next_page_token.is_empty() || args.limit > 0 && left == 0 || output::is_closed() {
                 if is_empty {
                     args.selection.suggest_prefix(&client).await;
+                    if args.user.is_some() {
+                        print_stderr("no change by that user; users are recorded only while auth is enabled");
+                    }
                 }
                 return Ok(whole);
             }

@@ -81,6 +81,9 @@ pub fn copy(args: &CopyArgs, operation: Operation) -> Result<(), Failure> {
             print_stderr(&format!("ignoring {} with a lease", count_keys(contents.leased.len())));
         }
         if contents.records.is_empty() {
+            if !hint::wildcard(source) && !args.prefix {
+                hint::keys_below(client.raw(), source).await;
+            }
             return Err(Failure::new(
                 Code::InvalidInput,
                 format!("nothing was changed: {} selects no key", contents.name),
@@ -122,12 +125,19 @@ pub fn diff(names: [&[u8]; 2], is_prefix: bool, args: &ClientArgs) -> Result<(),
         let (revision, mut pairs) =
             (header.map_or(0, |header| header.revision), BTreeMap::<_, [_; 2]>::new());
         for (side, name) in names.into_iter().enumerate() {
-            for entry in read(&client, name, is_prefix, revision).await? {
+            let entries = read(&client, name, is_prefix, revision).await?;
+            if entries.is_empty() && !hint::wildcard(name) {
+                print_stderr(&format!("{} selects no key", quote_key(name)));
+            }
+            for entry in entries {
                 pairs.entry(entry.key()[name.len()..].to_vec()).or_default()[side] = Some(version(&entry));
             }
         }
         if pairs.is_empty() {
-            return Err(Failure::new(Code::InvalidInput, "neither argument selects a key"));
+            return Err(Failure::new(
+                Code::InvalidInput,
+                "nothing to compare; prefixes end with a slash: `lograft diff prod/ staging/`",
+            ));
         }
         pairs.retain(|_, [one, other]| {
             one.as_ref().map(v1::KeyVersion::raw_value) != other.as_ref().map(v1::KeyVersion::raw_value)
@@ -173,9 +183,6 @@ async fn read(client: &Client, name: &[u8], is_prefix: bool, revision: u64) -> R
         true => client.list(name).at_revision(revision).await?,
         false => Vec::from_iter(client.get(name).at_revision(revision).await?),
     };
-    if entries.is_empty() && !hint::wildcard(name) && !is_prefix {
-        hint::keys_below(client.raw(), name).await;
-    }
     Ok(entries)
 }
 

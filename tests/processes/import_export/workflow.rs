@@ -106,6 +106,9 @@ async fn common_mistakes_get_a_hint_and_denials_and_the_history_name_the_user() 
     let store = Store::start(&[]).await;
     for (line, hint) in [
         ("get app/", "--prefix app/"),
+        ("del app/", "--prefix app/"),
+        ("diff a b", "end with a slash"),
+        ("history k --user bob", "while auth is enabled"),
         ("ls 'app/*'", "use the prefix app/"),
         ("role set r --read 'shop/*'", "use the prefix shop/"),
         ("import - --prefix shop/prod --dry-run", "did you mean shop/prod/"),
