@@ -5,9 +5,9 @@
 //!     scripts/bench etcd /usr/bin/etcd --tails [--seconds 60] [--value-bytes 256,4096,100000,1048576]
 //!     scripts/bench state 2GiB
 //!
-//! Lograft and etcd are both driven through etcd's protocol, by the same client. That comparison has three more loads,
-//! which [`kubernetes`] describes. [`tails`] compares tail latencies, and [`state`] measures the memory and start time
-//! of this build alone.
+//! Lograft and etcd are both driven through etcd's protocol, by the same client, except for the load `pipelined`.
+//! That comparison has three more loads, which [`kubernetes`] describes. [`tails`] compares tail latencies,
+//! and [`state`] measures the memory and start time of this build alone.
 //!
 //! Each row is one load. Rates are medians over the rounds. The ratio is this build's rate divided by the other's:
 //! median, then minimum and maximum. Machine speed varies during a run, but the ratios barely do. If a ratio's range
@@ -94,7 +94,12 @@ struct Kind {
 
 #[derive(Clone, Copy)]
 enum Workload {
-    Keys { reads_percent: u8, serializable: bool },
+    Keys {
+        reads_percent: u8,
+        serializable: bool,
+    },
+    /// Sets from the Rust client, which pipelines them. etcd gets unary calls.
+    Pipelined,
     Txns,
     Lists,
     Watches,
@@ -106,15 +111,16 @@ impl Kind {
     }
 
     const fn needs_etcd_protocol(&self) -> bool {
-        !matches!(self.workload, Workload::Keys { .. })
+        !matches!(self.workload, Workload::Keys { .. } | Workload::Pipelined)
     }
 }
 
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 8] = [
     Kind::keys("sets", 0, false),
     Kind::keys("gets", 100, false),
     Kind::keys("serializable", 100, true),
     Kind::keys("mix", 50, false),
+    Kind { name: "pipelined", workload: Workload::Pipelined, max_clients: usize::MAX },
     Kind { name: "txns", workload: Workload::Txns, max_clients: usize::MAX },
     // A page has almost 3 MiB, so more clients would only measure the machine's memory.
     Kind { name: "lists", workload: Workload::Lists, max_clients: 16 },
@@ -217,6 +223,7 @@ async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, arguments:
     let (keys, duration) = (arguments.keys, Duration::from_secs(arguments.seconds));
     let (reads_percent, serializable) = match kind.workload {
         Workload::Keys { reads_percent, serializable } => (reads_percent, serializable),
+        Workload::Pipelined => (0, false),
         Workload::Txns => return kubernetes::txns(&leader, clients, duration).await.into_turn(at),
         Workload::Lists => return kubernetes::lists(&leader, clients, duration).await.into_turn(at),
         Workload::Watches => return kubernetes::watches(&leader, duration).await.into_turn(at),
@@ -275,7 +282,7 @@ async fn main() {
     let is_etcd = other.ends_with("etcd");
     let mut kinds = KINDS.to_vec();
     if arguments.kinds.is_empty() {
-        kinds.retain(|kind| is_etcd || !kind.needs_etcd_protocol());
+        kinds.retain(|kind| is_etcd || matches!(kind.workload, Workload::Keys { .. }));
     } else {
         kinds.retain(|kind| arguments.kinds.iter().any(|name| name == kind.name));
     }
@@ -328,7 +335,11 @@ async fn compare<N: Node>(arguments: &Arguments, other: &Path, kinds: &[Kind]) {
         for clients in counts {
             let (mut turns, before) = ([Vec::new(), Vec::new()], clusters.each_ref().map(Usage::sample));
             for _ in 0..arguments.rounds {
-                turns[0].push(turn::<N>(&clusters[0], kind, clients, arguments).await);
+                turns[0].push(if matches!(kind.workload, Workload::Pipelined) {
+                    turn::<RawClient>(&clusters[0], kind, clients, arguments).await
+                } else {
+                    turn::<N>(&clusters[0], kind, clients, arguments).await
+                });
                 turns[1].push(turn::<N>(&clusters[1], kind, clients, arguments).await);
             }
             let costs = [0, 1].map(|side| Costs::measure(&clusters[side], &before[side], &turns[side]));
