@@ -58,7 +58,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let code = match error {
             Error::NotFound(_) => Code::InvalidInput,
-            Error::Bucket(_) | Error::Damaged(_) | Error::Node(_) => Code::Error,
+            Error::Bucket(_) | Error::Corrupt(_) | Error::Node(_) => Code::Error,
         };
         Self::new(code, error.to_string())
     }
@@ -136,10 +136,10 @@ pub(super) fn verify(url: &str, series: Option<&str>, format: Format) -> Result<
     output::print(&render(format, &all))?;
     let first = all.iter().find_map(|(_, problems)| problems.as_ref()?.first());
     first
-        .map_or(Ok(()), |problem| Err(Failure::new(Code::Error, format!("the backup is damaged: {problem}"))))
+        .map_or(Ok(()), |problem| Err(Failure::new(Code::Error, format!("the backup is corrupt: {problem}"))))
 }
 
-/// A series, with its damage if it was verified.
+/// A series, with its corruption if it was verified.
 type Listed = (Catalog, Option<Vec<String>>);
 
 fn render(format: Format, all: &[Listed]) -> String {
@@ -169,7 +169,7 @@ fn lines((catalog, problems): &Listed) -> Vec<String> {
         lines.extend(span.gap.map(|gap| format!("gap: {}", cause(gap))));
     }
     lines.extend(lines.is_empty().then(|| "no complete snapshot".to_owned()));
-    lines.extend(problems.iter().flatten().map(|problem| format!("DAMAGED: {problem}")));
+    lines.extend(problems.iter().flatten().map(|problem| format!("CORRUPT: {problem}")));
     lines.extend(
         problems
             .as_ref()

@@ -124,12 +124,12 @@ impl Catalog {
         })
     }
 
-    /// The chunks that lead from `index` as far as possible, without those that are `damaged`. They may overlap.
-    pub(crate) fn chain(&self, mut index: LogIndex, damaged: &[Object]) -> Vec<Object> {
+    /// The chunks that lead from `index` as far as possible, without those that are `corrupt`. They may overlap.
+    pub(crate) fn chain(&self, mut index: LogIndex, corrupt: &[Object]) -> Vec<Object> {
         let later = &self.chunks[self.chunks.partition_point(|chunk| chunk.index() <= index)..];
         let continues = |chunk: &&Object| {
             let continues = matches!(chunk.label, Label::Chunk { end, after } if (after..end.index).contains(&index))
-                && !damaged.contains(chunk);
+                && !corrupt.contains(chunk);
             index = if continues { chunk.index() } else { index };
             continues
         };
@@ -148,7 +148,7 @@ impl Catalog {
                 .iter()
                 .find(|part| part.label == label)
                 .copied()
-                .ok_or_else(|| Error::Damaged(format!("{}/{label}-* is missing", self.series)))
+                .ok_or_else(|| Error::Corrupt(format!("{}/{label}-* is missing", self.series)))
         };
         (0..parts).map(part).collect()
     }

@@ -41,7 +41,7 @@ pub enum Error {
     Bucket(#[from] std::io::Error),
     /// An object is missing or corrupt.
     #[error("{0}")]
-    Damaged(String),
+    Corrupt(String),
     /// The backup does not have what was asked for.
     #[error("{0}")]
     NotFound(String),
@@ -56,9 +56,9 @@ impl Error {
     }
 }
 
-fn unless_damaged<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+fn unless_corrupt<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
-        Err(Error::Damaged(_)) => Ok(None),
+        Err(Error::Corrupt(_)) => Ok(None),
         read => read.map(Some),
     }
 }

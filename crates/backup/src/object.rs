@@ -226,7 +226,7 @@ impl Series {
         let (series, path) = (self.clone(), self.path(&object));
         let stored = match self.bucket.get(path.clone()).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(Error::Damaged(format!("{path} is missing")));
+                return Err(Error::Corrupt(format!("{path} is missing")));
             }
             stored => stored?,
         };
@@ -246,7 +246,7 @@ impl Series {
                 .ok_or("a newer version has written it")?;
             Ok((head, parse(object.label, body)?))
         };
-        blocking(decode).await.map_err(|why| Error::Damaged(format!("cannot use {path}: {why}")))
+        blocking(decode).await.map_err(|why| Error::Corrupt(format!("cannot use {path}: {why}")))
     }
 }
 

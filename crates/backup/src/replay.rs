@@ -6,7 +6,7 @@ use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, Term};
 
 use crate::catalog::{Catalog, Gap};
 use crate::object::{Object, Point, Series, decode_entries, format_time};
-use crate::{Error, unless_damaged};
+use crate::{Error, unless_corrupt};
 
 /// How many objects are read at a time.
 const READ_AHEAD: usize = 8;
@@ -45,7 +45,7 @@ pub struct State {
     /// The last entry that it includes.
     pub last: EntryId,
     time_ms: u64,
-    /// Damage that did not prevent the restore, and other things that an operator should know.
+    /// Corruption that did not prevent the restore, and other things that an operator should know.
     pub warnings: Vec<String>,
 }
 
@@ -76,7 +76,7 @@ impl State {
             .ok()
             .filter(|store| Some(store.state_hash()) == head.state_hash);
         let store = store.ok_or_else(|| {
-            Error::Damaged(format!("{} does not match its state hash", series.path(&manifest)))
+            Error::Corrupt(format!("{} does not match its state hash", series.path(&manifest)))
         })?;
         Ok(Self {
             series: series.clone(),
@@ -125,11 +125,11 @@ impl State {
         until: LogIndex,
         read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<bool, Error> {
-        let (mut damaged, mut is_reached) = (Vec::new(), false);
+        let (mut corrupt, mut is_reached) = (Vec::new(), false);
         // A leader whose memory was corrupt may have recorded a wrong hash. A later one that matches outweighs it.
         let (mut confirmed, mut differs) = (self.point(), false);
         'chain: loop {
-            let chain = stream::iter(catalog.chain(self.last.index, &damaged));
+            let chain = stream::iter(catalog.chain(self.last.index, &corrupt));
             let mut chunks = chain
                 .map(|chunk| async move { (chunk, catalog.series.read(chunk, decode_entries).await) })
                 .buffered(READ_AHEAD);
@@ -137,9 +137,9 @@ impl State {
                 && self.last.index < until
                 && let Some((chunk, contents)) = chunks.next().await
             {
-                if let Err(Error::Damaged(why)) = contents {
+                if let Err(Error::Corrupt(why)) = contents {
                     // Another uploader may have stored the same entries.
-                    damaged.push(chunk);
+                    corrupt.push(chunk);
                     self.warnings.push(why);
                     continue 'chain;
                 }
@@ -168,7 +168,7 @@ impl State {
 }
 
 fn stuck(why: impl std::fmt::Display, last: Point) -> Error {
-    Error::Damaged(format!(
+    Error::Corrupt(format!(
         "{why}. The last point that can be restored before that is {}: --revision {}",
         format_time(last.time_ms),
         last.revision
@@ -194,7 +194,7 @@ pub async fn restore(all: &[Catalog], goal: Goal, progress: Progress<'_>) -> Res
         let mut read = counted(total, progress);
         let mut state = match State::load(catalog, *manifest, &mut read).await {
             // An older snapshot may lead to the same point.
-            Err(Error::Damaged(why)) => {
+            Err(Error::Corrupt(why)) => {
                 warnings.push(why);
                 continue;
             }
@@ -218,7 +218,7 @@ pub async fn restore(all: &[Catalog], goal: Goal, progress: Progress<'_>) -> Res
         return Ok(state);
     }
     warnings.push("no intact snapshot precedes that point, so nothing up to it can be restored".to_owned());
-    Err(Error::Damaged(warnings.join("; ")))
+    Err(Error::Corrupt(warnings.join("; ")))
 }
 
 /// Returns the series that has `goal`. Several series must be those of one cluster and its restores.
@@ -234,7 +234,7 @@ async fn choose(all: &[Catalog], goal: Goal) -> Result<&Catalog, Error> {
         || !matches!(goal, Goal::Time(time_ms) if time_ms > all[position].end().time_ms);
     for (old, new) in all.iter().zip(&all[1..]) {
         let head = match new.manifests.first() {
-            Some(first) => unless_damaged(new.series.read(*first, |_, _| Ok(())).await)?,
+            Some(first) => unless_corrupt(new.series.read(*first, |_, _| Ok(())).await)?,
             None => None,
         };
         is_clear &= head.is_some_and(|(head, ())| head.replaces == Some(old.series.cluster))
@@ -250,7 +250,7 @@ async fn choose(all: &[Catalog], goal: Goal) -> Result<&Catalog, Error> {
     Err(Error::NotFound(format!("several clusters have backups here; choose one: {}", choices.join("; "))))
 }
 
-/// Loads every snapshot of a series, replays the entries after it, and compares the state hashes. Returns the damage.
+/// Loads every snapshot of a series, replays the entries after it, and compares the state hashes. Returns the corruption.
 ///
 /// # Errors
 /// Fails if the bucket does.
@@ -261,7 +261,7 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
     for (number, manifest) in catalog.manifests.iter().enumerate() {
         match State::load(catalog, *manifest, &mut read).await {
             // The previous state goes on, so that the chunks are still checked.
-            Err(Error::Damaged(why)) => problems.push(why),
+            Err(Error::Corrupt(why)) => problems.push(why),
             loaded => {
                 let loaded = loaded?;
                 if state.is_some_and(|replayed| {
@@ -283,7 +283,7 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
                 problems.push(current.interrupted(Gap::Missing).to_string())
             }
             Ok(_) => problems.append(&mut state.insert(current).warnings),
-            Err(Error::Damaged(why)) => problems.push(why),
+            Err(Error::Corrupt(why)) => problems.push(why),
             Err(error) => return Err(error),
         }
     }

@@ -126,7 +126,7 @@ async fn every_point_outside_a_gap_is_restored_from_overlapping_chunks() {
 }
 
 #[tokio::test]
-async fn damage_is_bypassed_or_reported_with_the_last_point() {
+async fn corruption_is_bypassed_or_reported_with_the_last_point() {
     let dir = tempfile::tempdir().unwrap();
     let series = series(dir.path(), 1);
     series.snapshot(1, None).await;

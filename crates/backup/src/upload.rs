@@ -29,7 +29,7 @@ use crate::bucket::Bucket;
 use crate::catalog::Catalog;
 use crate::expiry::expire;
 use crate::object::{Head, Label, MANIFESTS, OBJECT_BYTES, Point, Series, decode_entries, encode_entries};
-use crate::{Error, unless_damaged};
+use crate::{Error, unless_corrupt};
 
 /// The pause between two rounds. Of ten seconds, it leaves enough for an election and the next leader's first round.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -220,11 +220,11 @@ impl Uploader {
             return Ok(Cursor::default());
         };
         let catalog = Catalog::list(series.clone(), manifest.index()).await?;
-        // One snapshot may have been uploaded again, in place of a damaged copy.
+        // One snapshot may have been uploaded again, in place of a corrupt copy.
         let mut intact = None;
         for manifest in &catalog.manifests {
             if let Ok(parts) = catalog.parts_of(manifest)
-                && let Some((head, ())) = unless_damaged(series.read(*manifest, |_, _| Ok(())).await)?
+                && let Some((head, ())) = unless_corrupt(series.read(*manifest, |_, _| Ok(())).await)?
             {
                 intact = Some((
                     manifest.label.point(),
@@ -235,12 +235,12 @@ impl Uploader {
         }
         let Some((start, entry_hash, snapshot_bytes)) = intact else { return Ok(Cursor::default()) };
         // Only the last upload can have been interrupted.
-        let mut damaged = Vec::new();
+        let mut corrupt = Vec::new();
         let (chain, last) = 'find: loop {
-            let chain = catalog.chain(start.index, &damaged);
+            let chain = catalog.chain(start.index, &corrupt);
             for chunk in chain.iter().rev() {
-                let Some((_, entries)) = unless_damaged(series.read(*chunk, decode_entries).await)? else {
-                    damaged.push(*chunk);
+                let Some((_, entries)) = unless_corrupt(series.read(*chunk, decode_entries).await)? else {
+                    corrupt.push(*chunk);
                     continue 'find;
                 };
                 if let Some(entry) = entries.into_iter().rfind(is_command) {

@@ -2,7 +2,7 @@
 //!
 //! Each minute has a reservoir for each kind (Vitter's algorithm R), so memory is fixed, light traffic is counted
 //! exactly, and an access that is not sampled costs one atomic addition. A sample keeps key, user and client together,
-//! which separate sketches would not, and can be filtered by the permissions of whoever asks.
+//! which separate sketches would not, and can be filtered by the permissions of the caller.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};

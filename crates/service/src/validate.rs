@@ -9,7 +9,7 @@ use lograft_types::{LeaseId, MemberChange, Reason, check_name, check_peer_urls};
 
 use crate::{Error, MAX_QUOTED_BYTES, quote};
 
-/// A log entry has room for the default number of operations. Each further one counts as this many bytes of values.
+/// A log entry has space for the default number of operations. Each further one counts as this many bytes of values.
 const OPERATION_BYTES: usize = 384;
 
 /// How deeply transactions may be nested, including the outermost. Far below what the JSON parser of the log accepts.
