@@ -270,17 +270,14 @@ impl Form {
         if is_plain_ascii(bytes) {
             return Self::Plain;
         }
-        // The branchless fold is vectorized; the table lookup below is not.
-        let (has_escapes, all_bits) = bytes
-            .iter()
-            .fold((false, 0_u8), |(found, bits), byte| (found | needs_escape(*byte), bits | byte));
-        if !all_bits.is_ascii() && std::str::from_utf8(bytes).is_err() {
-            Self::Base64
-        } else if !has_escapes {
-            Self::Plain
-        } else {
-            let len = escaped_len(bytes);
-            if len > base64_len(bytes.len()) { Self::Base64 } else { Self::Escaped { len } }
+        // Binary data usually fails within its first bytes.
+        if std::str::from_utf8(bytes).is_err() {
+            return Self::Base64;
+        }
+        match escaped_len(bytes) {
+            len if len == bytes.len() => Self::Plain,
+            len if len > base64_len(bytes.len()) => Self::Base64,
+            len => Self::Escaped { len },
         }
     }
 }
@@ -297,6 +294,31 @@ fn is_plain_ascii(bytes: &[u8]) -> bool {
 impl<'a> Field<'a> {
     pub(super) fn new(name: &'static str, bytes: &'a [u8]) -> Self {
         Self { name, bytes, form: Form::detect(bytes) }
+    }
+
+    /// Consumes a field if it is exactly as [`Self::append_to`] writes it, and returns its bytes.
+    pub(super) fn take(rest: &mut &'a [u8], name: &'static str) -> Option<Cow<'a, [u8]>> {
+        let field = *rest;
+        skip(rest, b"\"")?;
+        skip(rest, name.as_bytes())?;
+        if skip(rest, b"64\":\"").is_some() {
+            let end = memchr::memchr(b'"', rest)?;
+            // The decoder accepts only canonical base64.
+            let bytes = BASE64.decode(&rest[..end]).ok()?;
+            *rest = &rest[end + 1..];
+            return matches!(Form::detect(&bytes), Form::Base64).then(|| bytes.into());
+        }
+        skip(rest, b"\":")?;
+        let string = *rest;
+        skip(rest, b"\"")?;
+        if let Some(text) = take_text(rest) {
+            return skip(rest, b"\"").map(|()| text.into());
+        }
+        let text: String = serde_json::Deserializer::from_slice(string).into_iter().next()?.ok()?;
+        let mut canonical = Vec::new();
+        Field::new(name, text.as_bytes()).append_to(&mut canonical);
+        *rest = field.strip_prefix(&canonical[..])?;
+        Some(text.into_bytes().into())
     }
 
     pub(super) fn encoded_len(&self) -> usize {
@@ -375,7 +397,7 @@ pub(super) fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
 
 /// Consumes text up to the next quote. `None` if there is no quote, or the text has or needs an escape, or is not
 /// UTF-8.
-pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (text, after) = rest.split_at(memchr::memchr(b'"', rest)?);
     *rest = after;
     matches!(Form::detect(text), Form::Plain).then_some(text)
@@ -390,13 +412,14 @@ const fn base64_len(len: usize) -> usize {
 }
 
 fn escaped_len(text: &[u8]) -> usize {
-    text.iter()
-        .map(|byte| match ESCAPES[usize::from(*byte)] {
-            0 => 1,
-            b'u' => 6,
-            _ => 2,
-        })
-        .sum()
+    // Unlike a lookup in `ESCAPES`, this is vectorized. The sum for a chunk fits into a byte.
+    let extra = |byte: &u8| {
+        let is_long = (*byte < 0x08) | (*byte == 0x0b) | (0x0e..0x20).contains(byte);
+        u8::from(needs_escape(*byte)) + 4 * u8::from(is_long)
+    };
+    let sum = |chunk: &[u8]| usize::from(chunk.iter().map(extra).fold(0, u8::wrapping_add));
+    let (chunks, rest) = text.as_chunks::<32>();
+    text.len() + chunks.iter().map(|chunk| sum(chunk)).sum::<usize>() + sum(rest)
 }
 
 fn append_escaped(json: &mut Vec<u8>, text: &[u8]) {

@@ -85,6 +85,24 @@ fn a_time_in_a_value_or_in_another_position_is_not_the_time_of_the_entry() {
 }
 
 #[test]
+fn the_length_of_escaped_text_is_exact() {
+    for byte in 0..=u8::MAX {
+        let mut escaped = Vec::new();
+        append_escaped(&mut escaped, &[byte; 70]);
+        assert_eq!(escaped_len(&[byte; 70]), escaped.len(), "{byte}");
+    }
+}
+
+#[test]
+fn a_field_is_taken_only_in_canonical_base64() {
+    let take = |base64: &str| Field::take(&mut format!(r#""v64":"{base64}""#).as_bytes(), "v").map(Vec::from);
+    assert_eq!(take("/w=="), Some(vec![0xff]));
+    for other in ["/w", "/x==", r"\/w==", "/w==\n", "/w==/w==", "YQ==", ""] {
+        assert_eq!(take(other), None, "{other}");
+    }
+}
+
+#[test]
 fn every_byte_of_text_survives() {
     // Long enough that the escaped text is shorter than base64.
     for byte in 0..128_u8 {

@@ -9,12 +9,12 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::Deserialize;
 
 use super::change::HistoryLine;
-use super::parse_change::{change_error, take_change};
+use super::parse_change::{change_error, take_change, take_field};
 use super::{Line, NEVER, OwnedLine};
 use crate::access::Access;
 use crate::base64_bytes::BASE64;
 use crate::effect::VersionedValue;
-use crate::json::{Text, skip, take_text};
+use crate::json::{Field, Text, skip};
 use crate::key::Key;
 use crate::lease::{Label, Lease};
 use crate::stored_value::StoredValue;
@@ -105,18 +105,16 @@ pub(crate) fn parse_line(lines: &[u8], number: u64) -> Result<ParsedLine, LineEr
     parse_plain(lines).or_else(parse_change).map_or_else(|| parse_any(lines, number), Ok)
 }
 
-/// Fast path: parses the first line if it holds a key and value in plain text, without escapes or base64. Accepts only
-/// the canonical encoding of [`Line::append_to`].
+/// Fast path: parses the first line if it holds a key and value. Accepts only the canonical encoding of
+/// [`Line::append_to`].
 fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
     let mut rest = lines;
-    skip(&mut rest, b"{\"key\":\"")?;
-    let key = take_text(&mut rest)?;
-    skip(&mut rest, b"\",\"value\":\"")?;
-    let value = take_text(&mut rest)?;
-    skip(&mut rest, b"\"")?;
+    skip(&mut rest, b"{")?;
+    let key = &*Field::take(&mut rest, "key")?;
+    let value = take_field(&mut rest, "value")?;
     let metadata = take_metadata(&mut rest).filter(|_| !key.is_empty())?;
     skip(&mut rest, b"}\n")?;
-    let versioned = VersionedValue { value: Bytes::copy_from_slice(value), ..metadata };
+    let versioned = VersionedValue { value: Box::<[u8]>::from(value).into(), ..metadata };
     let length = lines.len() - rest.len();
     Some((Line::Pair(Key::from(key), StoredValue::with_line(key, versioned, length as u64)), length))
 }

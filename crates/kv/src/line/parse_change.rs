@@ -3,17 +3,14 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use bytes::Bytes;
 use lograft_types::Revision;
 use serde::de::IgnoredAny;
 
 use super::change::{ChangeLine, DELETE};
 use super::parse::{take_metadata, take_number};
-use crate::base64_bytes::BASE64;
 use crate::effect::VersionedValue;
 use crate::history::changeset::{Author, Before, Metadata, Record};
-use crate::json::{Field, skip, take_text};
+use crate::json::{Field, skip};
 use crate::key::Key;
 use crate::state_hash::pair_hash;
 use crate::stored_value::StoredValue;
@@ -35,7 +32,7 @@ pub(super) fn take_change(rest: &mut &[u8]) -> Option<ChangeLine<'static>> {
         let size_bytes = u32::try_from(take_number(rest)?).ok()?;
         Before::Dropped(Metadata { size_bytes, ..Metadata::new(&take_metadata(rest)?) })
     } else {
-        let value = Bytes::copy_from_slice(&take_field(rest, "value")?);
+        let value = Box::<[u8]>::from(take_field(rest, "value")?).into();
         let versioned = VersionedValue { value, ..take_metadata(rest)? };
         let line_bytes = u32::try_from(state_start - rest.len() + "}\n".len()).ok()?;
         let stored = StoredValue::with_line(&key, versioned, line_bytes.into());
@@ -74,23 +71,8 @@ fn take_author(rest: &mut &[u8]) -> Option<Author> {
     Some(Author { time_ms, user: Some(str::from_utf8(&user).ok()?.into()) })
 }
 
-/// Consumes a comma and a field of bytes, exactly as [`Field`] writes it.
-fn take_field<'a>(rest: &mut &'a [u8], name: &'static str) -> Option<Cow<'a, [u8]>> {
+/// Consumes a comma and a field of bytes.
+pub(super) fn take_field<'a>(rest: &mut &'a [u8], name: &'static str) -> Option<Cow<'a, [u8]>> {
     skip(rest, b",")?;
-    let field = *rest;
-    skip(rest, b"\"")?;
-    skip(rest, name.as_bytes())?;
-    let is_base64 = skip(rest, b"64").is_some();
-    skip(rest, b"\":")?;
-    let string = *rest;
-    skip(rest, b"\"")?;
-    if !is_base64 && let Some(text) = take_text(rest) {
-        return skip(rest, b"\"").map(|()| text.into());
-    }
-    let text: String = serde_json::Deserializer::from_slice(string).into_iter().next()?.ok()?;
-    let bytes = if is_base64 { BASE64.decode(text).ok()? } else { text.into_bytes() };
-    let mut canonical = Vec::new();
-    Field::new(name, &bytes).append_to(&mut canonical);
-    *rest = field.strip_prefix(&canonical[..])?;
-    Some(bytes.into())
+    Field::take(rest, name)
 }
