@@ -1,7 +1,7 @@
 //! The tail latency of writes, in turns that are long enough to include snapshots.
 //!
 //! Each turn has a new cluster, and the other cluster does not run meanwhile. Clients overwrite random keys through
-//! etcd's protocol. Values are either text or random bytes, which Lograft stores as base64.
+//! etcd's protocol. Values are either text or random bytes.
 
 use std::path::Path;
 use std::time::Duration;

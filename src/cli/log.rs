@@ -168,12 +168,12 @@ fn print_records(
     Ok(None)
 }
 
-/// An entry with its command. The command's JSON is copied from the log as it is.
+/// An entry with its command. The command's JSON is copied from the log, with raw values as base64.
 fn entry_line(kind: EntryKind, record: &InspectedRecord) -> String {
     let (index, term) = (record.index, record.term);
     match kind {
         EntryKind::NoOp => format!(r#"{{"index":{index},"term":{term},"command":null,"kind":"no-op"}}"#),
-        EntryKind::Normal => match object_text(&record.payload) {
+        EntryKind::Normal => match object_text(&lograft_kv::entry_as_json(&record.payload)) {
             Some("") => format!(r#"{{"index":{index},"term":{term}}}"#),
             Some(inner) => format!(r#"{{"index":{index},"term":{term},{inner}}}"#),
             None => format!(r#"{{"index":{index},"term":{term},{}}}"#, payload64(&record.payload)),

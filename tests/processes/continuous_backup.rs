@@ -264,6 +264,27 @@ async fn older_disks_are_noticed_if_both_histories_end_with_the_same_election() 
 }
 
 #[tokio::test]
+async fn a_binary_value_is_forwarded_replayed_printed_and_backed_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = &url_of(dir.path());
+    let mut cluster = start(3, url, &[]).await;
+    until("the first snapshot is uploaded", async || series(url).is_array()).await;
+    let (value, follower) = ("\0\n\0".repeat(30_000), (cluster.leader().await + 1) % 3);
+    let node = &mut cluster.nodes[follower];
+    node.eventually_sets("k", &value).await;
+    node.eventually_gets("k", |found| found == Some(&value)).await;
+    node.terminate();
+    let printed = run(&["log", node.data_dir.to_str().unwrap()]).1;
+    assert!(printed.contains(&format!(r#""key":"k","value64":"{}""#, "AAoA".repeat(30_000))));
+    node.start();
+    node.eventually_gets("k", |found| found == Some(&value)).await;
+    until("the value is backed up", async || {
+        replayed(url, Goal::Latest).await.get(b"k").is_some_and(|stored| stored.value() == value.as_bytes())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn an_error_of_the_server_is_reported_without_the_credentials_that_it_quotes() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use lograft_types::{LogIndex, Revision};
 
-use super::json::time::split_time;
+use super::json::Parts;
 use super::store::lines::{BlockCheck, StoreCheck};
 use super::store::model::Model;
 use super::{
@@ -33,7 +33,7 @@ pub fn command(bytes: &[u8]) -> &'static str {
         match Command::decode(&payload) {
             Ok(command) => {
                 survives(&command);
-                let expected = model.run_at(&store, &command, split_time(&payload).1);
+                let expected = model.run_at(&store, &command, Parts::new(&payload).time_ms);
                 let outcome = store.apply(index, &payload).expect("a command that can be decoded is applied");
                 assert_eq!(outcome, expected);
                 let all = store.list(b"", b"", u32::MAX, usize::MAX, false);

@@ -31,6 +31,8 @@
 //! - A key or value is text under `key` or `value`. If it is not UTF-8, or if base64 (RFC 4648 §4, padded) is shorter
 //!   than the text with its escapes, it is base64 under `key64` or `value64`. So whatever bytes a client chooses, an
 //!   entry is at most 4/3 as long as its key and value, plus a constant; see [`Command::max_encoded_bytes`].
+//! - The value of a SET that would be base64 follows the JSON as raw bytes instead, unless it is short; see
+//!   `json/raw.rs`.
 //! - Escapes are the short ones of RFC 8259 §7 and `\u00xx` for other control characters; all other characters are
 //!   written unescaped.
 //!
@@ -48,7 +50,9 @@ use crate::access::AccessChange;
 use crate::base64_bytes::BASE64;
 use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::lease::{Checkpoint, Label};
+use raw::{RawValues, take_value};
 
+pub(crate) mod raw;
 pub(crate) mod time;
 mod txn;
 
@@ -61,6 +65,9 @@ const PLAIN: [&str; 9] =
 /// The longest command with an empty key and value.
 const LONGEST_FRAME: &str =
     r#"{"command":"DELETE","key64":"","value64":"","if_mod_revision":18446744073709551615}"#;
+
+/// Enough for the names and numbers in a typical transaction, so that its buffer need not grow.
+const TXN_SYNTAX_BYTES: usize = 384;
 
 /// How to write each byte in JSON text: 0 means unescaped, `u` means `\u00xx`, any other letter follows a backslash.
 const ESCAPES: [u8; 256] = {
@@ -86,52 +93,63 @@ impl Command {
         LONGEST_FRAME.len() + base64_len(key_len) + base64_len(value_len)
     }
 
-    /// Encodes the command as JSON, in a buffer of exactly the right size.
+    /// Encodes the command as the payload of a log entry.
     pub fn encode(&self) -> Bytes {
-        let (name, key, value, if_mod_revision) = match self {
-            Self::Set { key, value, if_mod_revision } => {
-                (SET, key, Some(Field::new("value", value)), if_mod_revision)
-            }
-            Self::Delete { key, if_mod_revision } => (DELETE, key, None, if_mod_revision),
-            Self::Txn(txn) => return txn::encode(txn),
-            Self::CompactTombstones { through } => {
-                return Plain::CompactTombstones { revision: *through }.encode();
-            }
-            &Self::Compact { revision } => return Plain::Compact { revision, user: None }.encode(),
-            &Self::LimitHistory { limit_bytes } => {
-                return Plain::History { limit_bytes, user: None }.encode();
-            }
-            &Self::EvictHistory { through } => return Plain::Evict { revision: through }.encode(),
-            Self::Bump { revision } => return Plain::Bump { revision: *revision }.encode(),
-            &Self::Grant { lease, ttl_ms, ref label } => {
-                return Plain::Grant { lease, ttl_ms, label: label.clone(), user: None }.encode();
-            }
-            &Self::Revoke { lease, granted } => return Plain::Revoke { lease, granted, user: None }.encode(),
-            Self::Access(change) => return Plain::Access { change: change.clone(), user: None }.encode(),
-            Self::Authenticated(user_ref, command) => return encode_with_user(user_ref, command),
-            Self::Idempotent(request_id, command) => return encode_with_request_id(request_id, command),
-            Self::Checkpoint(checkpoint) => return Plain::Checkpoint(checkpoint.clone()).encode(),
-        };
-        let key = Field::new("key", key);
-        let condition = if_mod_revision
-            .map_or_else(String::new, |revision| format!(",\"if_mod_revision\":{}", revision.get()));
+        self.encode_with(RawValues(Some(Vec::new())))
+    }
 
-        let fields_len = key.encoded_len() + value.as_ref().map_or(0, Field::encoded_len);
-        let commas = 1 + usize::from(value.is_some());
-        let len = r#"{"command":""}"#.len() + name.len() + commas + fields_len + condition.len();
-        let mut json = Vec::with_capacity(len);
-        json.extend_from_slice(b"{\"command\":\"");
-        json.extend_from_slice(name.as_bytes());
-        json.extend_from_slice(b"\",");
-        key.append_to(&mut json);
-        if let Some(value) = value {
-            json.push(b',');
-            value.append_to(&mut json);
-        }
-        json.extend_from_slice(condition.as_bytes());
+    fn encode_with<'a>(&'a self, mut raw: RawValues<'a>) -> Bytes {
+        let syntax_bytes =
+            if matches!(self.inner(), Self::Txn(_)) { TXN_SYNTAX_BYTES } else { LONGEST_FRAME.len() };
+        let size_bytes = self.size_bytes();
+        let spare_bytes = syntax_bytes + size_bytes / raw::MAX_RUN_BYTES;
+        let mut json = Vec::with_capacity(size_bytes + spare_bytes);
+        self.append_fields(&mut json, &mut raw);
         json.push(b'}');
-        assert_eq!(json.len(), len, "the JSON should have the computed length");
-        Bytes::from(json)
+        raw.append_to(&mut json);
+        // Memory limits count only the length of an entry.
+        json.shrink_to(json.len() + spare_bytes);
+        json.into()
+    }
+
+    /// Appends the JSON without its closing brace.
+    fn append_fields<'a>(&'a self, json: &mut Vec<u8>, raw: &mut RawValues<'a>) {
+        let plain = match self {
+            Self::Set { key, value, if_mod_revision } => {
+                json.extend_from_slice(SET_START);
+                Field::new("key", key).append_to(json);
+                raw.append_field(value, json);
+                return append_optional("if_mod_revision", *if_mod_revision, json);
+            }
+            Self::Delete { key, if_mod_revision } => {
+                json.extend_from_slice(br#"{"command":"DELETE","#);
+                Field::new("key", key).append_to(json);
+                return append_optional("if_mod_revision", *if_mod_revision, json);
+            }
+            Self::Txn(txn) => return txn::append_fields(txn, json, raw),
+            Self::Authenticated(user_ref, command) => {
+                command.append_fields(json, raw);
+                return append_optional("user", Some(user_ref), json);
+            }
+            Self::Idempotent(request_id, command) => {
+                command.append_fields(json, raw);
+                append_optional("request_id", Some(&request_id.id), json);
+                return append_optional("issued_revision", request_id.issued, json);
+            }
+            &Self::CompactTombstones { through } => Plain::CompactTombstones { revision: through },
+            &Self::Compact { revision } => Plain::Compact { revision, user: None },
+            &Self::LimitHistory { limit_bytes } => Plain::History { limit_bytes, user: None },
+            &Self::EvictHistory { through } => Plain::Evict { revision: through },
+            &Self::Bump { revision } => Plain::Bump { revision },
+            &Self::Grant { lease, ttl_ms, ref label } => {
+                Plain::Grant { lease, ttl_ms, label: label.clone(), user: None }
+            }
+            &Self::Revoke { lease, granted } => Plain::Revoke { lease, granted, user: None },
+            Self::Access(change) => Plain::Access { change: change.clone(), user: None },
+            Self::Checkpoint(checkpoint) => Plain::Checkpoint(checkpoint.clone()),
+        };
+        serde_json::to_writer(&mut *json, &plain).expect("all map keys in a command should be strings");
+        json.pop();
     }
 
     /// Decodes a command from JSON, whether written by [`Self::encode`], by hand or by another program.
@@ -139,19 +157,11 @@ impl Command {
     /// # Errors
     /// Fails if the bytes are not a known command. [`CommandError::Unknown`] takes precedence over errors in other
     /// fields, which only a version that supports the command can validate.
-    pub fn decode(json: &[u8]) -> Result<Self, CommandError> {
-        let (json, _) = time::split_time(json);
-        Self::decode_without_time(&json)
+    pub fn decode(entry: &[u8]) -> Result<Self, CommandError> {
+        Parts::new(entry).decode()
     }
 
-    pub(crate) fn decode_without_time(json: &[u8]) -> Result<Self, CommandError> {
-        if json.starts_with(TXN_START) {
-            return txn::decode(json);
-        }
-        decode_plain_set(json).map_or_else(|| Self::decode_any(json), Ok)
-    }
-
-    fn decode_any(json: &[u8]) -> Result<Self, CommandError> {
+    fn decode_any(json: &[u8], rest: &mut &[u8]) -> Result<Self, CommandError> {
         // Without this check, the derived parser would also accept a JSON array of the fields' values.
         if json.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
             return Err(CommandError::Malformed { reason: "not a JSON object".to_owned() });
@@ -160,18 +170,19 @@ impl Command {
             Ok(raw) => raw,
             Err(error) => {
                 return match command_name(json) {
-                    Some(Text(name)) if known(&name).is_none() => decode_other(&name, json),
+                    Some(Text(name)) if known(&name).is_none() => decode_other(&name, json, rest),
                     Some(_) | None => Err(malformed(&error)),
                 };
             }
         };
-        let Some(command) = known(&raw.command.0) else { return decode_other(&raw.command.0, json) };
+        let Some(command) = known(&raw.command.0) else { return decode_other(&raw.command.0, json, rest) };
         let key = decode_bytes(command, "key", raw.key, raw.key64)?
             .ok_or(CommandError::Missing { command, field: "key" })?;
         if key.is_empty() {
             return Err(CommandError::EmptyKey);
         }
         let value = decode_bytes(command, "value", raw.value, raw.value64)?;
+        let value = take_value(command, value, raw.value_bytes, rest)?;
         let if_mod_revision = raw.if_mod_revision.map(Revision::new);
         let command = match (command, value) {
             (SET, Some(value)) => Self::Set { key, value, if_mod_revision },
@@ -184,14 +195,41 @@ impl Command {
     }
 }
 
-/// Encodes a command with the `user` field appended.
-fn encode_with_user(user_ref: &UserRef, command: &Command) -> Bytes {
-    let mut json = Vec::from(command.encode());
-    json.pop();
-    json.extend_from_slice(b",\"user\":");
-    serde_json::to_writer(&mut json, user_ref).expect("writing to a Vec cannot fail");
-    json.push(b'}');
-    json.into()
+/// The parts of an entry's payload.
+#[derive(Clone, Debug)]
+pub(crate) struct Parts<'a> {
+    /// The JSON, without the time.
+    pub(crate) json: Cow<'a, [u8]>,
+    /// 0 if the entry has no time.
+    pub(crate) time_ms: u64,
+    /// The raw values, with the NUL before them.
+    pub(crate) raw: &'a [u8],
+}
+
+impl<'a> Parts<'a> {
+    pub(crate) fn new(entry: &'a [u8]) -> Self {
+        let (json, raw) = raw::split(entry);
+        let (json, time_ms) = time::split_time(json);
+        Self { json, time_ms, raw }
+    }
+
+    pub(crate) fn decode(&self) -> Result<Command, CommandError> {
+        let (json, mut rest) = (&*self.json, self.raw.get(1..).unwrap_or_default());
+        let command = match decode_plain_set(json) {
+            Some(set) => set,
+            None if json.starts_with(TXN_START) => txn::decode(json, &mut rest)?,
+            None => Command::decode_any(json, &mut rest)?,
+        };
+        if rest.is_empty() && self.raw.len() != 1 { Ok(command) } else { Err(raw::wrong_length()) }
+    }
+}
+
+/// Appends a comma and a field, if it has a value.
+fn append_optional(name: &str, value: Option<impl Serialize>, json: &mut Vec<u8>) {
+    if let Some(value) = value {
+        [",\"", name, "\":"].iter().for_each(|part| json.extend_from_slice(part.as_bytes()));
+        serde_json::to_writer(json, &value).expect("writing to a Vec cannot fail");
+    }
 }
 
 /// Wraps the command in `Command::Authenticated` if there is a user.
@@ -203,16 +241,6 @@ fn with_user(command: Command, user_ref: Option<UserRef>) -> Result<Command, Com
         Some(user_ref) => Ok(Command::Authenticated(user_ref, Box::new(command))),
         None => Ok(command),
     }
-}
-
-/// Encodes a command with the `request_id` field appended.
-fn encode_with_request_id(request_id: &RequestId, command: &Command) -> Bytes {
-    let mut json = Vec::from(command.encode());
-    json.pop();
-    json.extend_from_slice(b",\"request_id\":");
-    serde_json::to_writer(&mut json, &request_id.id).expect("writing to a Vec cannot fail");
-    json.extend_from_slice(request_id_suffix(request_id.issued, None).as_bytes());
-    json.into()
 }
 
 /// Returns the JSON that follows `request_id`: the fields that may differ between retries, and the closing brace.
@@ -455,6 +483,7 @@ struct RawCommand<'a> {
     key64: Option<Text<'a>>,
     value: Option<Text<'a>>,
     value64: Option<Text<'a>>,
+    value_bytes: Option<usize>,
     if_mod_revision: Option<u64>,
     user: Option<UserRef>,
     request_id: Option<Text<'a>>,
@@ -522,10 +551,6 @@ enum Plain {
 }
 
 impl Plain {
-    fn encode(&self) -> Bytes {
-        serde_json::to_vec(self).expect("all map keys in a command should be strings").into()
-    }
-
     /// Converts the parsed JSON into the command and its user.
     fn command(self) -> (Command, Option<UserRef>) {
         match self {
@@ -543,9 +568,9 @@ impl Plain {
 }
 
 /// Decodes any command but SET and DELETE.
-fn decode_other(name: &str, json: &[u8]) -> Result<Command, CommandError> {
+fn decode_other(name: &str, json: &[u8], rest: &mut &[u8]) -> Result<Command, CommandError> {
     if name == txn::TXN {
-        return txn::decode(json);
+        return txn::decode(json, rest);
     }
     if !PLAIN.contains(&name) {
         return Err(unknown(name));

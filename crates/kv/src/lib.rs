@@ -46,6 +46,7 @@ pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, 
 pub use history::changeset::{Author, Metadata, Version};
 pub use history::retention::{MIN_OLD_HISTORY_BYTES, MIN_RECENT_HISTORY_BYTES, RECENT_HISTORY_MS};
 pub use history::{Compacted, HistoryStatus};
+pub use json::raw::entry_as_json;
 pub use json::time::{MAX_TIME_BYTES, time_of, with_time};
 pub use key::Key;
 pub use lease::{Attachment, Checkpoint, Label, Lease, RemainingTtl};

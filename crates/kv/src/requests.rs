@@ -23,7 +23,7 @@ use twox_hash::{XxHash3_64, XxHash3_128};
 
 use crate::command::{Command, RequestId, UserRef};
 use crate::effect::{Effect, KeyValue, Outcome, Refusal};
-use crate::json::request_id_suffix;
+use crate::json::{Parts, request_id_suffix};
 use crate::line::{ANY_USER, BorrowedLine, Line, NEVER, RequestRecord};
 use crate::ordered_map::{MapValue, OrderedMap};
 
@@ -50,9 +50,10 @@ impl RequestId {
 
     /// Returns the XXH3-64 of the request. The issued revision and the user are excluded, because they may differ
     /// between retries; a retry needs the same permissions anyway.
-    pub(crate) fn digest(&self, user_ref: Option<&UserRef>, payload: &[u8]) -> u64 {
+    pub(crate) fn digest(&self, user_ref: Option<&UserRef>, Parts { json, raw, .. }: &Parts<'_>) -> u64 {
         let end = request_id_suffix(self.issued, user_ref);
-        XxHash3_64::oneshot(payload.strip_suffix(end.as_bytes()).unwrap_or(payload))
+        let digest = XxHash3_64::oneshot(json.strip_suffix(end.as_bytes()).unwrap_or(json));
+        if raw.is_empty() { digest } else { XxHash3_64::oneshot_with_seed(digest, raw) }
     }
 }
 

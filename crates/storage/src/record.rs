@@ -5,6 +5,9 @@
 //! a chain. It also records how far its segment was durable when it was written, which proves that a broken
 //! record before that offset is corruption and not a torn write.
 //!
+//! After a broken record, recovery searches for valid ones, also within its payload. Every header has two NUL bytes in
+//! a row, so a payload that a client controls must not.
+//!
 //! Caveat: the CRC does not cover the bytes that pad a record to a multiple of 8; nothing reads them.
 
 use lograft_types::{EntryId, EntryKind, HardState, LogIndex, NodeId, Term};

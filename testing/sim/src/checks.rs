@@ -404,6 +404,6 @@ impl Checks {
 
 /// Returns the leader's time in an entry, if it has one.
 fn time_in(payload: &[u8]) -> Option<u64> {
-    let (_, last_field) = str::from_utf8(payload).ok()?.rsplit_once(',')?;
+    let (_, last_field) = str::from_utf8(payload.split(|byte| *byte == 0).next()?).ok()?.rsplit_once(',')?;
     last_field.strip_prefix(r#""time_ms":"#)?.strip_suffix('}')?.parse().ok()
 }

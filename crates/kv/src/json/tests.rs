@@ -103,6 +103,71 @@ fn a_field_is_taken_only_in_canonical_base64() {
 }
 
 #[test]
+fn binary_values_follow_the_json_in_the_order_of_their_operations() {
+    let value = |byte| [&[byte; raw::MIN_RAW_BYTES][..], br#","time_ms":7}"#].concat();
+    let put = |key| format!(r#"{{"command":"SET","key":"{key}","value_bytes":77}}"#);
+    let txn = |success, failure| {
+        format!(r#"{{"command":"TXN","compare":[],"success":[{success}],"failure":[{failure}]}}"#)
+    };
+    for (json, values) in [(put("a"), &[0][..]), (txn(txn(put("a"), put("b")), put("c")), &[0xff, 0, 0xfe])] {
+        let mut entry: Vec<u8> = json.bytes().chain([0]).collect();
+        values.iter().for_each(|byte| raw::stuff(&value(*byte), &mut entry));
+        let inline = values.iter().fold(json, |json, byte| {
+            json.replacen(r#"_bytes":77"#, &format!(r#"64":"{}""#, BASE64.encode(value(*byte))), 1)
+        });
+        let command = Command::decode(inline.as_bytes()).unwrap();
+        assert_eq!(command.encode(), entry);
+        let timed = with_time(&entry, 9);
+        assert_eq!((time::time_of(&entry), time::time_of(&timed)), (None, Some(9)));
+        assert_eq!(Command::decode(&timed), Ok(command));
+        assert_eq!(*raw::entry_as_json(&timed), with_time(inline.as_bytes(), 9));
+    }
+}
+
+#[test]
+fn no_value_puts_a_nul_into_the_log_where_it_could_pass_for_a_record() {
+    for (run, end) in (0..520).flat_map(|run| [(run, 0), (run, 1), (run, 2)]) {
+        let value = [vec![0; 64], vec![0xff; run], vec![0; end]].concat();
+        let (command, limit) = (set(b"k", &value, None), Command::max_encoded_bytes(1, value.len()));
+        let entry = command.encode();
+        assert!(!raw::split(&entry).1[1..].contains(&0) && entry.len() <= limit);
+        assert_eq!(Command::decode(&entry), Ok(command));
+    }
+}
+
+#[test]
+fn raw_bytes_must_match_the_fields_that_announce_them() {
+    let decode =
+        |fields, raw| Command::decode(format!(r#"{{"key":"k","command":{fields}}}{raw}"#).as_bytes());
+    assert_eq!(decode(r#""SET","value_bytes":5"#, "\0\x03ab\x01\x02c"), Ok(set(b"k", b"ab\0\0c", None)));
+    for (fields, raw) in [
+        (r#""SET","value_bytes":2"#, ""),
+        (r#""SET","value_bytes":2"#, "\0\x03a"),
+        (r#""SET","value_bytes":2"#, "\0\x03abc"),
+        (r#""SET","value_bytes":2"#, "\0\x04abc"),
+        (r#""SET","value_bytes":1"#, "\0\0"),
+        (r#""SET","value_bytes":18446744073709551615"#, "\0\x02a"),
+        (r#""SET","value":"v","value_bytes":1"#, "\0\x02a"),
+        (r#""SET","value":"v""#, "\0"),
+        (r#""DELETE","value_bytes":1"#, "\0\x02a"),
+    ] {
+        assert!(decode(fields, raw).is_err(), "{fields} {raw:?}");
+    }
+}
+
+#[test]
+fn a_request_id_tells_raw_values_apart() {
+    let mut store = crate::Store::new();
+    let mut send = |byte, issued: Option<u64>| {
+        let id = RequestId { id: "r".to_owned(), issued: issued.map(Revision::new) };
+        let command = Command::Idempotent(id, Box::new(set(b"k", &[byte; 100], None)));
+        store.apply_command(store.applied().next(), &command)
+    };
+    assert_eq!(send(0xff, None), send(0xff, Some(1)));
+    assert_eq!(send(0xfe, None).effect, crate::Effect::Refused(crate::Refusal::OtherRequest));
+}
+
+#[test]
 fn every_byte_of_text_survives() {
     // Long enough that the escaped text is shorter than base64.
     for byte in 0..128_u8 {
@@ -295,7 +360,7 @@ fn common_sets_take_the_fast_path() {
 proptest! {
     #[test]
     fn the_fast_path_agrees_with_the_full_decoder(json in almost_plain_sets()) {
-        prop_assert_eq!(Command::decode(&json), Command::decode_any(&json));
+        prop_assert_eq!(Command::decode(&json).ok(), Command::decode_any(&json, &mut &[][..]).ok());
     }
 
     /// A command round-trips through its encoding, which is never longer than promised.
@@ -317,7 +382,7 @@ proptest! {
             }
             _ => {}
         }
-        let parsed: Result<serde_json::Map<String, serde_json::Value>, _> = serde_json::from_slice(&json);
+        let parsed: Result<serde_json::Map<String, serde_json::Value>, _> = serde_json::from_slice(raw::split(&json).0);
         prop_assert!(parsed.is_ok(), "other parsers read it as JSON too");
     }
 

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 use serde::Deserialize;
 
+use super::raw::{RawValues, take_value};
 use super::{
     Command, CommandError, DELETE, Field, SET, Text, decode_bytes, malformed, unknown, with_request_id,
     with_user,
@@ -46,28 +47,21 @@ const SORTS: [(Sort, &str); 5] = [
     (Sort::Value, "VALUE"),
 ];
 
-/// Encodes a transaction.
-pub(super) fn encode(txn: &Txn) -> Bytes {
-    let mut json = Vec::with_capacity(2 * txn.size_bytes());
-    append_txn(txn, &mut json);
-    json.into()
-}
-
-fn append_txn(txn: &Txn, json: &mut Vec<u8>) {
+/// Appends a transaction without its closing brace.
+pub(super) fn append_fields<'a>(txn: &'a Txn, json: &mut Vec<u8>, raw: &mut RawValues<'a>) {
     let Txn { if_lease, compare, success, failure } = txn;
     json.extend_from_slice(br#"{"command":"TXN","compare":"#);
     append_list(compare, append_compare, json);
     json.extend_from_slice(br#","success":"#);
-    append_list(success, append_op, json);
+    append_list(success, |op, json| append_op(op, json, raw), json);
     json.extend_from_slice(br#","failure":"#);
-    append_list(failure, append_op, json);
+    append_list(failure, |op, json| append_op(op, json, raw), json);
     if let Some(lease) = if_lease {
         append_more(json, format_args!(r#""if_lease":{lease}"#));
     }
-    json.push(b'}');
 }
 
-fn append_list<T>(items: &[T], append: fn(&T, &mut Vec<u8>), json: &mut Vec<u8>) {
+fn append_list<'a, T>(items: &'a [T], mut append: impl FnMut(&'a T, &mut Vec<u8>), json: &mut Vec<u8>) {
     json.push(b'[');
     for (index, item) in items.iter().enumerate() {
         if index > 0 {
@@ -102,14 +96,14 @@ fn append_compare(compare: &Compare, json: &mut Vec<u8>) {
     json.push(b'}');
 }
 
-fn append_op(op: &Op, json: &mut Vec<u8>) {
+fn append_op<'a>(op: &'a Op, json: &mut Vec<u8>, raw: &mut RawValues<'a>) {
     let begin = |json: &mut Vec<u8>, name| append(json, format_args!(r#"{{"command":"{name}""#));
     match op {
         Op::Set { key, value, lease, prev_kv } => {
             begin(json, SET);
             append_field(json, "key", key);
             match value {
-                Some(value) => append_field(json, "value", value),
+                Some(value) => raw.append_field(value, json),
                 None => append_flag(json, "keep_value", true),
             }
             match lease {
@@ -137,7 +131,7 @@ fn append_op(op: &Op, json: &mut Vec<u8>) {
             begin(json, LIST);
             append_selection(json, selection);
         }
-        Op::Txn(txn) => return append_txn(txn, json),
+        Op::Txn(txn) => append_fields(txn, json, raw),
     }
     json.push(b'}');
 }
@@ -220,6 +214,7 @@ struct RawOp<'a> {
     key64: Option<Text<'a>>,
     value: Option<Text<'a>>,
     value64: Option<Text<'a>>,
+    value_bytes: Option<usize>,
     start: Option<Text<'a>>,
     start64: Option<Text<'a>>,
     end: Option<Text<'a>>,
@@ -268,14 +263,14 @@ struct RawCompare<'a> {
     lease: Option<LeaseId>,
 }
 
-/// Decodes a transaction.
+/// Decodes a transaction, and consumes its raw values from `rest`.
 ///
 /// # Errors
 /// Fails if the JSON is not a valid transaction.
-pub(super) fn decode(json: &[u8]) -> Result<Command, CommandError> {
+pub(super) fn decode(json: &[u8], rest: &mut &[u8]) -> Result<Command, CommandError> {
     let mut raw: RawOp<'_> = serde_json::from_slice(json).map_err(|error| malformed(&error))?;
     let (user, id, issued) = (raw.user.take(), raw.request_id.take(), raw.issued_revision.take());
-    match decode_op(raw)? {
+    match decode_op(raw, rest)? {
         Op::Txn(txn) => with_user(with_request_id(Command::Txn(txn), id, issued)?, user),
         _ => unreachable!("the caller should have checked that the command is TXN"),
     }
@@ -283,7 +278,7 @@ pub(super) fn decode(json: &[u8]) -> Result<Command, CommandError> {
 
 /// Decodes one operation. A field that does not belong to the operation is an error: ignoring it would change the
 /// operation's meaning.
-fn decode_op(raw: RawOp<'_>) -> Result<Op, CommandError> {
+fn decode_op(raw: RawOp<'_>, rest: &mut &[u8]) -> Result<Op, CommandError> {
     let command =
         [SET, DELETE, DELETE_RANGE, GET, LIST, TXN].into_iter().find(|known| *known == raw.command.0);
     let command = command.ok_or_else(|| unknown(&raw.command.0))?;
@@ -291,6 +286,7 @@ fn decode_op(raw: RawOp<'_>) -> Result<Op, CommandError> {
     let stray = stray_field(&raw, command);
     let key = decode_bytes(command, "key", raw.key, raw.key64)?;
     let value = decode_bytes(command, "value", raw.value, raw.value64)?;
+    let value = take_value(command, value, raw.value_bytes, rest)?;
     let start = decode_bytes(command, "start", raw.start, raw.start64)?;
     let end = decode_bytes(command, "end", raw.end, raw.end64)?;
     if let Some(field) = stray {
@@ -341,8 +337,8 @@ fn decode_op(raw: RawOp<'_>) -> Result<Op, CommandError> {
             Op::Txn(Txn {
                 if_lease: raw.if_lease,
                 compare: compare.into_iter().map(decode_compare).collect::<Result<_, _>>()?,
-                success: success.into_iter().map(decode_op).collect::<Result<_, _>>()?,
-                failure: failure.into_iter().map(decode_op).collect::<Result<_, _>>()?,
+                success: success.into_iter().map(|op| decode_op(op, rest)).collect::<Result<_, _>>()?,
+                failure: failure.into_iter().map(|op| decode_op(op, rest)).collect::<Result<_, _>>()?,
             })
         }
     })
@@ -352,7 +348,7 @@ fn decode_op(raw: RawOp<'_>) -> Result<Op, CommandError> {
 fn stray_field(raw: &RawOp<'_>, command: &'static str) -> Option<&'static str> {
     let given = [
         ("key", raw.key.is_some() || raw.key64.is_some(), [SET, DELETE, GET].as_slice()),
-        ("value", raw.value.is_some() || raw.value64.is_some(), &[SET]),
+        ("value", raw.value.is_some() || raw.value64.is_some() || raw.value_bytes.is_some(), &[SET]),
         ("start", raw.start.is_some() || raw.start64.is_some(), &[DELETE_RANGE, LIST]),
         ("end", raw.end.is_some() || raw.end64.is_some(), &[DELETE_RANGE, LIST]),
         ("limit", raw.limit.is_some(), &[LIST]),

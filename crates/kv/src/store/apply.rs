@@ -5,7 +5,6 @@
 //!
 //! Caveat: a command that cannot be decoded changes nothing, not even [`Store::applied`]: the caller must stop.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,8 +19,7 @@ use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::history::changeset::{Before, Changeset, Metadata, Record};
 use crate::history::retention::DataSize;
-use crate::json::plain_key_of_set;
-use crate::json::time::split_time;
+use crate::json::{Parts, plain_key_of_set};
 use crate::lease::{Attachment, Lease};
 use crate::line::change::HistoryLine;
 use crate::requests::OtherRequest;
@@ -55,9 +53,7 @@ pub struct ApplyError {
 #[derive(Clone, Debug)]
 pub struct DecodedEntry<'a> {
     index: LogIndex,
-    /// The encoded command, without the time.
-    payload: Cow<'a, [u8]>,
-    time_ms: u64,
+    payload: Parts<'a>,
     command: Command,
 }
 
@@ -67,10 +63,9 @@ impl<'a> DecodedEntry<'a> {
     /// # Errors
     /// Fails if the payload is not a known command. The node must then stop.
     pub fn new(index: LogIndex, payload: &'a [u8]) -> Result<Self, ApplyError> {
-        let (payload, time_ms) = split_time(payload);
-        let command =
-            Command::decode_without_time(&payload).map_err(|source| ApplyError { index, source })?;
-        Ok(Self { index, payload, time_ms, command })
+        let payload = Parts::new(payload);
+        let command = payload.decode().map_err(|source| ApplyError { index, source })?;
+        Ok(Self { index, payload, command })
     }
 
     /// The entry's command.
@@ -118,10 +113,10 @@ impl Store {
     /// # Panics
     /// If the entry's index is not the one after [`Self::applied`].
     pub fn apply_decoded(&mut self, entry: DecodedEntry<'_>) -> Outcome {
-        let DecodedEntry { index, payload, time_ms, command } = entry;
+        let DecodedEntry { index, payload, command } = entry;
         self.advance(index);
-        if time_ms > 0 {
-            self.history.set_time(time_ms);
+        if payload.time_ms > 0 {
+            self.history.set_time(payload.time_ms);
         }
         self.touched_keys = 0;
         let (user_ref, command) = match command {
