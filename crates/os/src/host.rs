@@ -146,6 +146,10 @@ impl Segment for Box<dyn Segment> {
         (**self).write(offset, bytes)
     }
 
+    fn prefault(&mut self, offset: u64, len: u64) {
+        (**self).prefault(offset, len);
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         (**self).flush()
     }

@@ -228,6 +228,9 @@ pub trait Segment: Debug + Send + 'static {
     /// errors.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// Announces writes to the `len` bytes at `offset`, to make them cheaper. May set these bytes to zero.
+    fn prefault(&mut self, _offset: u64, _len: u64) {}
+
     /// Makes all earlier writes durable.
     ///
     /// # Errors

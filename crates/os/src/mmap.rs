@@ -17,7 +17,7 @@ use std::fs::File;
 use std::hint::black_box;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 use memmap2::{Advice, MmapMut};
 
@@ -32,6 +32,11 @@ const SMALL_FLUSH_BYTES: usize = 2 * PAGE_BYTES;
 
 /// How many bytes a small flush writes ahead.
 const WRITE_AHEAD_BYTES: usize = 16 * PAGE_BYTES;
+
+/// Fewer pages are not worth two system calls.
+const MIN_PREFAULT_BYTES: usize = 4 * PAGE_BYTES;
+
+static ZEROS: [u8; 64 * PAGE_BYTES] = [0; _];
 
 /// A file that is written through its mapping and flushed by its descriptor.
 #[derive(Debug)]
@@ -75,6 +80,25 @@ impl MappedFile {
         Ok(())
     }
 
+    /// Zeroes and maps the whole pages of a range that is about to be written.
+    ///
+    /// A fault adds one small page to the cache, which the file system then tracks and writes by itself. A `pwrite` adds
+    /// large folios. They lie within the range, so no later flush writes them again.
+    pub(crate) fn prefault(&mut self, offset: u64, len: u64) {
+        let [start, end] = [offset, offset.saturating_add(len)].map(|at| at.min(self.size_bytes()) as usize);
+        let pages = start.next_multiple_of(PAGE_BYTES)..end / PAGE_BYTES * PAGE_BYTES;
+        if pages.len() < MIN_PREFAULT_BYTES {
+            return;
+        }
+        let zero = |at: usize| self.file.write_all_at(&ZEROS[..ZEROS.len().min(pages.end - at)], at as u64);
+        // After a failure, as before Linux 5.14, the copy faults the pages in.
+        let _ = pages
+            .clone()
+            .step_by(ZEROS.len())
+            .try_for_each(zero)
+            .and_then(|()| self.map.advise_range(Advice::PopulateWrite, pages.start, pages.len()));
+    }
+
     /// Makes the copied bytes durable: `fdatasync` of a mapped file covers the pages of its mapping.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         let is_small = std::mem::take(&mut self.unflushed_bytes) <= SMALL_FLUSH_BYTES;
@@ -108,4 +132,28 @@ pub(crate) fn may_be_open_elsewhere(file: &File) -> bool {
         call(libc::F_SETLEASE, libc::F_UNLCK);
     }
     !is_alone
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefault_touches_only_whole_pages_of_its_range_and_never_grows_the_file() {
+        let page = PAGE_BYTES as u64;
+        for (offset, len, zeroed) in [(1, 70 * page, 1..70), (90 * page, u64::MAX, 90..100), (1, 1, 0..0)] {
+            let file = tempfile::tempfile().unwrap();
+            file.write_all_at(&vec![1; 100 * PAGE_BYTES], 0).unwrap();
+            let mut mapped = MappedFile::new(file).unwrap();
+            mapped.prefault(offset, len);
+            assert!(
+                mapped
+                    .map
+                    .iter()
+                    .enumerate()
+                    .all(|(at, byte)| (*byte == 0) == zeroed.contains(&(at / PAGE_BYTES)))
+            );
+            assert_eq!(mapped.file.metadata().unwrap().len(), 100 * page);
+        }
+    }
 }

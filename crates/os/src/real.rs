@@ -349,6 +349,10 @@ impl Segment for RealSegment {
         self.file.write(offset, bytes)
     }
 
+    fn prefault(&mut self, offset: u64, len: u64) {
+        self.file.prefault(offset, len);
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()?;
         self.check_name()

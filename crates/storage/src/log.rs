@@ -553,6 +553,7 @@ impl<O: Os> Log<O> {
     }
 
     fn put_entries(&mut self, entries: &[Entry]) -> Result<(), LogError> {
+        self.active.segment.prefault(self.active.tail, entries.iter().map(entry_bytes).sum());
         for entry in entries {
             let kind = RecordKind::Entry(entry.kind);
             let (segment, offset) = self.put(kind, entry.id.index, entry.id.term, &entry.payload)?;
