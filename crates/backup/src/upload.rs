@@ -179,8 +179,9 @@ impl Uploader {
         self.publish(cursor.end);
         if cursor.end.index == LogIndex::ZERO || !self.send_entries(&series, &mut cursor, &header).await? {
             if leads {
-                let restart_after = Some(cursor.end.index).filter(|index| *index > LogIndex::ZERO);
-                if restart_after.is_some() {
+                // A first snapshot records a gap too, because an interrupted one may precede it.
+                let restart_after = Some(cursor.end.index.max(LogIndex::new(1)));
+                if cursor.end.index > LogIndex::ZERO {
                     warn!(after = %cursor.end, "the backup has a gap, because the log was compacted; uploading a snapshot");
                 }
                 self.publish(snapshot::upload(self, &series, header, store, restart_after).await?);
@@ -214,12 +215,19 @@ impl Uploader {
             .send_modify(|status| (status.newest_write_ms, status.revision) = (end.time_ms, end.revision));
     }
 
-    /// Finds the last point that can be restored from the newest snapshot.
+    /// Finds the last point that can be restored from the newest intact snapshot.
     async fn find_end(&self, series: &Series, leads: bool) -> Result<Cursor, Error> {
-        let Some(manifest) = series.list(MANIFESTS, LogIndex::ZERO).await?.pop() else {
-            return Ok(Cursor::default());
-        };
-        let catalog = Catalog::list(series.clone(), manifest.index()).await?;
+        for manifest in series.list(MANIFESTS, LogIndex::ZERO).await?.into_iter().rev() {
+            let cursor = self.find_end_from(series, manifest.index(), leads).await?;
+            if cursor.end.index > LogIndex::ZERO {
+                return Ok(cursor);
+            }
+        }
+        Ok(Cursor::default())
+    }
+
+    async fn find_end_from(&self, series: &Series, first: LogIndex, leads: bool) -> Result<Cursor, Error> {
+        let catalog = Catalog::list(series.clone(), first).await?;
         // One snapshot may have been uploaded again, in place of a corrupt copy.
         let mut intact = None;
         for manifest in &catalog.manifests {

@@ -139,7 +139,15 @@ async fn check(
     let all = Catalog::all(&bucket, "").await.map_err(|error| Violation(error.to_string()))?;
     let (spans, mut goals, mut verified) = (all[0].spans(), vec![Goal::Latest], 0);
     require!(spans.iter().all(|span| span.gap != Some(Gap::Missing)), "objects are missing: {spans:?}");
-    require!(!is_gapless || spans.len() == 1, "the logs were kept, but there are gaps: {spans:?}");
+    let mut begun = &spans[..];
+    // An interrupted first snapshot is listed, but the backup begins after it.
+    while let [first, later @ ..] = begun
+        && first.from == first.to
+        && restore(&all, Goal::Revision(first.to.revision), &mut |_, _| {}).await.is_err()
+    {
+        begun = later;
+    }
+    require!(!is_gapless || begun.len() == 1, "the logs were kept, but there are gaps: {spans:?}");
     let newest = written.values().map(|kv| kv.mod_revision).max().unwrap_or(1);
     goals.extend((0..10).map(|_| Goal::Revision(Revision::new(1 + chance.below(newest)))));
     // By their names, partial objects look whole. So only a point that is known to be good vouches for later ones.
