@@ -164,7 +164,11 @@ impl Sample {
         writer.write_bytes(kib << 10);
         writer.prove();
         os.record();
-        let write = writer.next_write();
+        // A new term would flush the summary, which proves the write.
+        let mut write = writer.next_write();
+        while write.hard_state.is_some() {
+            write = writer.next_write();
+        }
         writer.ledger.append(&write);
         writer.log.append_write(&write).expect("the log has credit");
         writer.log.flush().expect("no disk fault is injected");
