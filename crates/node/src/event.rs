@@ -213,7 +213,7 @@ pub enum Event {
 /// A request that a node forwards to the leader on behalf of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardRequest {
-    /// A command, as JSON.
+    /// An encoded command.
     Write(Bytes),
     /// Requests a read index for linearizable reads.
     ReadIndex,

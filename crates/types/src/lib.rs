@@ -231,7 +231,7 @@ impl fmt::Debug for EntryId {
 /// What an entry's payload contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EntryKind {
-    /// A command of the state machine, as JSON.
+    /// A command of the state machine: JSON, followed by any raw values.
     Normal,
     /// A new leader's first entry. Its payload is empty and it changes nothing.
     NoOp,
@@ -247,7 +247,7 @@ pub struct Entry {
     pub id: EntryId,
     /// What the payload contains.
     pub kind: EntryKind,
-    /// The command as JSON, exactly as stored in the log; empty in a no-op.
+    /// The encoded command, exactly as stored in the log; empty in a no-op.
     pub payload: Bytes,
 }
 
