@@ -216,6 +216,30 @@ async fn old_points_expire_and_a_wiped_target_is_filled_again() {
 }
 
 #[tokio::test]
+async fn an_interrupted_snapshot_leaves_no_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = &url_of(dir.path());
+    let mut cluster = start(1, url, &[]).await;
+    let node = &mut cluster.nodes[0];
+    backed_up(node, "k", "first").await;
+    backed_up(node, "k", "second").await;
+    node.terminate();
+    let newest = |dir: &Path| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
+    let objects = newest(dir.path());
+    let [chunk, manifest] = ["log", "snapshots"].map(|kind| newest(&objects.join(kind)));
+    let [point, upload] =
+        [&chunk, &manifest].map(|path| path.file_name().unwrap().to_str().unwrap().split('-'));
+    let name = point.take(3).chain(upload.skip(3)).collect::<Vec<_>>().join("-");
+    fs::write(manifest.with_file_name(name), "").unwrap();
+    node.start();
+    node.eventually_sets("k", "third").await;
+    backed_up(node, "k", "fourth").await;
+    assert!(!node.logged("incomplete or corrupt").is_empty());
+    assert_eq!(series(url)[0]["spans"].as_array().unwrap().len(), 1);
+    assert_eq!(replayed(url, Goal::Latest).await.get(b"k").unwrap().value(), b"fourth");
+}
+
+#[tokio::test]
 async fn a_cluster_on_older_disks_leaves_the_backup_alone() {
     let dir = tempfile::tempdir().unwrap();
     let url = &url_of(&dir.path().join("backup"));

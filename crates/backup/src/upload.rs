@@ -222,6 +222,7 @@ impl Uploader {
             if cursor.end.index > LogIndex::ZERO {
                 return Ok(cursor);
             }
+            warn!(index = %manifest.index(), "a snapshot in the backup is incomplete or corrupt; skipping it");
         }
         Ok(Cursor::default())
     }
