@@ -112,7 +112,7 @@ def stop(process):
 
 
 class Cluster:
-    def __init__(self, sandbox, lograft, subcommand="serve"):
+    def __init__(self, sandbox, lograft, server=None):
         self.lograft = lograft
         peers = {name: f"http://127.0.0.1:{sandbox.port()}" for name in ("n1", "n2", "n3")}
         members = ",".join(f"{name}={url}" for name, url in peers.items())
@@ -120,8 +120,9 @@ class Cluster:
         for name, peer_url in peers.items():
             endpoint = f"127.0.0.1:{sandbox.port()}"
             self.nodes[endpoint] = sandbox.start(
-                name, lograft, subcommand, f"--name={name}", f"--initial-cluster={members}",
+                name, *(server or [lograft, "serve"]), f"--name={name}", f"--initial-cluster={members}",
                 f"--listen-client-urls=http://{endpoint}", f"--listen-peer-urls={peer_url}",
+                f"--advertise-client-urls=http://{endpoint}", f"--initial-advertise-peer-urls={peer_url}",
             )
         self.endpoints = list(self.nodes)
         wait_for("three ready nodes", lambda: all(request(f"http://{e}/readyz").status == 200 for e in self.nodes))
@@ -582,22 +583,26 @@ def interrupt(number, _frame):
     sys.exit(f"timed out after {PROGRAM_LIMIT_S} s" if number == signal.SIGALRM else "interrupted")
 
 
+def isolate():
+    """Keeps the programs away from real clusters, and makes a signal stop them."""
+    for name in list(os.environ):
+        if name.startswith(("LOGRAFT_", "ETCD_", "ETCDCTL_", "PATRONI", "PG", "DCS_URL")):
+            del os.environ[name]
+    for number in (signal.SIGALRM, signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, interrupt)
+
+
 def main(lograft, tools, *programs):
     lograft, tools = os.path.abspath(shutil.which(lograft) or lograft), Path(tools).resolve()
     checks = {
         "etcdctl": lambda sandbox: check_etcdctl(sandbox, Cluster(sandbox, lograft).endpoints, tools),
         "kubernetes": lambda sandbox: check_kubernetes(sandbox, Cluster(sandbox, lograft), tools),
         "patroni": lambda sandbox: check_patroni(sandbox, Cluster(sandbox, lograft).endpoints, tools),
-        "alerts": lambda sandbox: check_alerts(sandbox, Cluster(sandbox, lograft, "etcd"), tools),
+        "alerts": lambda sandbox: check_alerts(sandbox, Cluster(sandbox, lograft, [lograft, "etcd"]), tools),
         "kubeadm": lambda sandbox: check_kubeadm(sandbox, lograft, tools),
         "migration": lambda sandbox: check_migration(sandbox, lograft, tools),
     }
-    # These variables could direct the programs to a real cluster.
-    for name in list(os.environ):
-        if name.startswith(("LOGRAFT_", "ETCD_", "ETCDCTL_", "PATRONI", "PG", "DCS_URL")):
-            del os.environ[name]
-    for number in (signal.SIGALRM, signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, interrupt)
+    isolate()
     work = Path(tempfile.mkdtemp(prefix="etcd-programs-"))
     work.chmod(0o755)
     try:
