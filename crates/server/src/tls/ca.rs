@@ -38,7 +38,10 @@ const CLIENTS_FILE: &str = "clients.crt";
 pub const ADMIN: &str = "admin";
 
 /// The hosts at which clients on the same machine reach a node.
-const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+pub(super) const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// The start of the common name of a node certificate.
+pub(super) const NODE_PREFIX: &str = "Lograft node ";
 
 /// Default validity in days of (a CA, a node or client certificate).
 pub const VALID_DAYS: (u32, u32) = (3650, 365);
@@ -258,7 +261,7 @@ impl CertificateAuthority {
     /// Fails if the name belongs to a client or CA, a host is invalid, or a file cannot be written.
     pub fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
         Pair::at(&self.dir, name).check_replaceable(Kind::Node)?;
-        let mut params = params(&format!("Lograft node {name}"), valid);
+        let mut params = params(&format!("{NODE_PREFIX}{name}"), valid);
         params.subject_alt_names = vec![dns_name(name)?];
         for host in LOOPBACK.into_iter().chain(hosts.iter().map(String::as_str)) {
             let address = host.parse().map(SanType::IpAddress);

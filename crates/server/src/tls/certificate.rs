@@ -9,6 +9,7 @@ use lograft_types::{ClusterId, HttpUrl};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate};
 
+use super::ca::{LOOPBACK, NODE_PREFIX};
 use lograft_actor::sanitize::sanitize;
 
 /// How much of a certificate's names is shown in messages.
@@ -137,16 +138,19 @@ impl Certificate {
     /// Whether the certificate has the name that [`Self::identifies`] requires, regardless of its key usage.
     pub(super) fn names(&self, member: &str, peer_urls: &[String], cluster: Option<ClusterId>) -> bool {
         // The placeholder of a member that has not started yet is no name that a CA could vouch for.
-        let is_named = |name: &str| name == member && !member.starts_with(lograft_types::UNNAMED_PREFIX);
+        let has_name = !member.starts_with(lograft_types::UNNAMED_PREFIX);
+        let is_named = |name: &str| name == member && has_name;
         if self.bound_to().next().is_some() {
             let is_here =
                 |bound_cluster: &str| cluster.is_none_or(|cluster| bound_cluster == cluster.to_string());
             self.bound_to().any(|(bound_cluster, name)| is_named(name) && is_here(bound_cluster))
         } else {
+            // `lograft cert` adds loopback to every node certificate, so that host does not tell whose it is.
+            let ignores_loopback =
+                has_name && self.common_name().is_some_and(|name| name.starts_with(NODE_PREFIX));
+            let is_at = |host: &str| self.is_valid_for(host) && !(ignores_loopback && is_default_host(host));
             self.names.iter().any(|name| is_named(name))
-                || peer_urls
-                    .iter()
-                    .any(|url| HttpUrl::parse(url).is_ok_and(|url| self.is_valid_for(&url.host())))
+                || peer_urls.iter().any(|url| HttpUrl::parse(url).is_ok_and(|url| is_at(&url.host())))
         }
     }
 
@@ -193,6 +197,15 @@ impl fmt::Display for Certificate {
         };
         f.write_str(&sanitize(&owner, MAX_SHOWN_BYTES))
     }
+}
+
+/// Whether `host` is one of [`LOOPBACK`], in any spelling.
+fn is_default_host(host: &str) -> bool {
+    let host = match host.parse::<IpAddr>() {
+        Ok(address) => address.to_canonical().to_string(),
+        Err(_) => host.trim_end_matches('.').to_ascii_lowercase(),
+    };
+    LOOPBACK.contains(&host.as_str())
 }
 
 /// Formats a certificate's validity timestamp in RFC 3339 format.

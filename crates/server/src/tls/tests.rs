@@ -431,6 +431,19 @@ fn the_ca_hash_depends_only_on_the_set_of_trusted_cas() {
 }
 
 #[test]
+fn the_default_hosts_of_an_issued_certificate_identify_no_other_member() {
+    let ca = Ca::new();
+    let pair = ca.issuer.issue_node("web1", &["10.0.0.1".to_owned()], YEAR).unwrap();
+    let shown = Certificate::read(&tls::certificates(&pair.cert).unwrap()[0]).unwrap();
+    let identifies = |member, host| shown.identifies(member, &[format!("https://{host}:2380")], None);
+    for host in ["localhost", "LocalHost.", "127.0.0.1", "[::1]", "[::ffff:127.0.0.1]"] {
+        assert!(identifies("web1", host) && !identifies("n1", host), "{host}");
+    }
+    assert!(identifies("n1", "10.0.0.1"), "the operator chose this host");
+    assert!(identifies(lograft_types::UNNAMED_PREFIX, "127.0.0.1"), "this member has only a host");
+}
+
+#[test]
 fn a_certificate_identifies_the_members_at_its_hosts() {
     let names = ["*.etcd.svc", "Host.example", "10.0.0.1", "fd00::1"].map(str::to_owned);
     let mut params = CertificateParams::new(names).unwrap();
