@@ -29,7 +29,7 @@ const MAX_PASSWORD_BYTES: usize = 72;
 /// How many logins from one client address may wait for their turn.
 const MAX_WAITING_LOGINS: usize = 256;
 
-/// The same for an unknown user, so that it does not reveal which users exist.
+/// An unknown user gets this error too, so that it does not reveal which users exist.
 const WRONG_PASSWORD: Denial = Denial::Unknown("wrong user name or password");
 
 /// A node's own part of the logins.

@@ -201,7 +201,7 @@ pub(super) fn examine<O: Os>(
         && found.summaries.newest().is_none()
     {
         let reason =
-            "the last record is broken, and without the log's summary it cannot be told from a torn write";
+            "the last record is broken, and without the log's summary it may or may not be a torn write";
         return Err(corrupt(segment_path(dir, header.id), offset, found.state.last().index, reason));
     }
     found.recorded_committed = found.state.committed;
