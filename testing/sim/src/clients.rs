@@ -158,8 +158,11 @@ impl Clients {
         }
     }
 
-    /// Stops retrying: idempotent requests without a response are recorded as having an unknown outcome.
+    /// Stops waiting and retrying: writes without a response are recorded as having an unknown outcome.
     pub(super) fn give_up(&mut self) {
+        while let Some(asked) = self.waiting.values().next() {
+            self.forget(asked.node);
+        }
         for marked in self.marked.values().filter(|marked| marked.outcome.is_none()) {
             record_unknown(&mut self.history, self.keys, marked.first_asked.0, &marked.command);
         }
@@ -640,5 +643,22 @@ fn is_linearizable(request: &ClientRequest) -> bool {
         ClientRequest::Get { consistency, .. }
         | ClientRequest::List { consistency, .. }
         | ClientRequest::View { consistency } => *consistency == Consistency::Linearizable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_is_unanswered_at_the_end_may_have_been_read() {
+        let mut clients = Clients::new(&Scenario::from_seed(0));
+        let set = Command::Set { key: key_of(0), value: "v".into(), if_mod_revision: None };
+        clients.ask(ClientToken(1), 0, ClientRequest::Write(set));
+        let asked = clients.history.now();
+        clients.history.record(&key_of(0), asked, Action::Read(Some("v".into())));
+        clients.history.check().expect_err("no recorded write explains the read");
+        clients.give_up();
+        assert_eq!(clients.history.check().unwrap(), 0);
     }
 }
