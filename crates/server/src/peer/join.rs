@@ -281,7 +281,7 @@ impl JoiningNode {
                     .saturating_add(1);
                 warn!(
                     missing = missing.join(", "),
-                    "new data directory: waiting for the other members to report whether the cluster exists"
+                    "first start: waiting for the other members to report whether the cluster exists"
                 );
             }
             tokio::time::sleep(PAUSE).await;
