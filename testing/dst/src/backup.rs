@@ -140,11 +140,10 @@ async fn check(
     let (spans, mut goals, mut verified) = (all[0].spans(), vec![Goal::Latest], 0);
     require!(spans.iter().all(|span| span.gap != Some(Gap::Missing)), "objects are missing: {spans:?}");
     let mut begun = &spans[..];
-    // A leader that finds no complete snapshot begins the backup anew. An earlier first snapshot, whose upload was
-    // interrupted or still in progress, then stands alone.
+    // An interrupted first snapshot is listed, but the backup begins after it.
     while let [first, later @ ..] = begun
         && first.from == first.to
-        && first.gap.is_some()
+        && restore(&all, Goal::Revision(first.to.revision), &mut |_, _| {}).await.is_err()
     {
         begun = later;
     }
@@ -153,7 +152,6 @@ async fn check(
     goals.extend((0..10).map(|_| Goal::Revision(Revision::new(1 + chance.below(newest)))));
     // By their names, partial objects look whole. So only a point that is known to be good vouches for later ones.
     goals.sort_by_key(|goal| if let Goal::Revision(revision) = goal { revision.get() } else { u64::MAX });
-    let mut has_begun = false;
     for goal in goals {
         let last = if let Goal::Revision(revision) = goal { revision.get() } else { newest };
         match restore(&all, goal, &mut |_, _| {}).await {
@@ -166,10 +164,9 @@ async fn check(
                     .filter(|(_, stored)| stored.mod_revision.get() <= newest);
                 require!(found.map(|(key, _)| key).eq(expected), "{goal:?} has the wrong keys");
                 verified += state.store.len() as u64;
-                has_begun |= begun.first().is_some_and(|span| last >= span.from.revision.get());
             }
             Err(error) => require!(
-                goal != Goal::Latest && !(is_gapless && has_begun),
+                goal != Goal::Latest && (!is_gapless || verified == 0),
                 "{goal:?} cannot be restored: {error}"
             ),
         }
