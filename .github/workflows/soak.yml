@@ -14,7 +14,7 @@ permissions:
 jobs:
   soak:
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ github.event_name == 'schedule' && 90 || 360 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 60 || 360 }}
     container:
       image: rust:1.95-bookworm
       volumes:
