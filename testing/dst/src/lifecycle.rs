@@ -232,6 +232,10 @@ impl Lifecycle<'_> {
         known.iter().for_each(|at| self.cluster.start(*at));
         let (uses_etcd, is_learner) = (self.chance.percent(50), no_auto_promote || self.chance.percent(50));
         if uses_etcd {
+            // As in etcd, the strict reconfiguration check refuses additions until the failed member is dealt with.
+            if self.without_disk.is_some() {
+                self.recover()?;
+            }
             let mistyped = "http://nowhere:2380";
             self.pursue(&known, mistyped, Goal::Added { is_learner })?;
             self.pursue(&known, mistyped, Goal::MovedTo(url.clone()))?;
