@@ -26,6 +26,9 @@ struct Objects {
     stored: BTreeMap<String, Bytes>,
     chance: Chance,
     failure_percent: u64,
+    has_whole_snapshot: bool,
+    /// The indexes of the snapshots whose uploads began before any had finished. They had no backup to continue.
+    first_snapshots: Vec<u64>,
 }
 
 impl Objects {
@@ -55,9 +58,18 @@ impl FaultyBucket {
 
 impl Bucket for FaultyBucket {
     fn put(&self, path: String, data: Bytes) -> Pending<()> {
+        if let Some((_, name)) = path.split_once("/parts/")
+            && !locked(&self.0).has_whole_snapshot
+        {
+            let index = name.split_once('-').and_then(|(index, _)| index.parse().ok());
+            locked(&self.0).first_snapshots.push(index.expect("a name should begin with an index"));
+        }
         self.run(move |objects| {
             objects.stored.entry(path.clone()).or_insert_with(|| data.slice(..data.len() / 2));
-            objects.attempt().map(|()| drop(objects.stored.insert(path, data)))
+            objects.attempt()?;
+            objects.has_whole_snapshot |= path.contains("/snapshots/");
+            objects.stored.insert(path, data);
+            Ok(())
         })
     }
 
@@ -100,6 +112,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         stored: BTreeMap::new(),
         chance: Chance::new(chance.seed(), 0),
         failure_percent: 0,
+        has_whole_snapshot: false,
+        first_snapshots: Vec::new(),
     }));
     let bucket: Arc<dyn Bucket> = Arc::new(FaultyBucket(Arc::clone(&objects)));
     bucket::simulate(Arc::clone(&bucket));
@@ -125,8 +139,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     cluster.run_for(Duration::from_secs(10))?;
     cluster.all().into_iter().for_each(|node| cluster.kill(node, false));
     let is_gapless = cluster.limits.min_log_bytes > 0;
-    cluster
-        .wait("the backup is restored", check(bucket, written, is_gapless, Chance::new(chance.seed(), 0)))?
+    let first_snapshots = locked(&objects).first_snapshots.clone();
+    let checked = check(bucket, written, is_gapless, first_snapshots, Chance::new(chance.seed(), 0));
+    cluster.wait("the backup is restored", checked)?
 }
 
 /// Each key in `written` was set once, so its revision says which states have it.
@@ -134,19 +149,15 @@ async fn check(
     bucket: Arc<dyn Bucket>,
     written: Map,
     is_gapless: bool,
+    first_snapshots: Vec<u64>,
     mut chance: Chance,
 ) -> Result<u64, Violation> {
     let all = Catalog::all(&bucket, "").await.map_err(|error| Violation(error.to_string()))?;
     let (spans, mut goals, mut verified) = (all[0].spans(), vec![Goal::Latest], 0);
     require!(spans.iter().all(|span| span.gap != Some(Gap::Missing)), "objects are missing: {spans:?}");
-    let mut begun = &spans[..];
-    // An interrupted first snapshot is listed, but the backup begins after it.
-    while let [first, later @ ..] = begun
-        && first.from == first.to
-        && restore(&all, Goal::Revision(first.to.revision), &mut |_, _| {}).await.is_err()
-    {
-        begun = later;
-    }
+    // If first snapshots were interrupted or overlapped, the backup begins with the last of them.
+    let first = spans.iter().rposition(|span| first_snapshots.contains(&span.from.index.get()));
+    let begun = &spans[first.unwrap_or(0)..];
     require!(!is_gapless || begun.len() == 1, "the logs were kept, but there are gaps: {spans:?}");
     let newest = written.values().map(|kv| kv.mod_revision).max().unwrap_or(1);
     goals.extend((0..10).map(|_| Goal::Revision(Revision::new(1 + chance.below(newest)))));
@@ -166,7 +177,7 @@ async fn check(
                 verified += state.store.len() as u64;
             }
             Err(error) => require!(
-                goal != Goal::Latest && (!is_gapless || verified == 0),
+                goal != Goal::Latest && (!is_gapless || verified == 0 || last < begun[0].from.revision.get()),
                 "{goal:?} cannot be restored: {error}"
             ),
         }
