@@ -272,7 +272,7 @@ fn time_to_serve(cluster: &mut Cluster) -> f64 {
 fn start(cluster: &mut Cluster, arguments: &Arguments) {
     let tail = arguments.keys / 10;
     let rounds = arguments.rounds.min(5);
-    let mut alone = Cluster(process::Cluster::new(1));
+    let mut alone = Cluster(process::Cluster::new(1).with_default_threads());
     alone.start_all();
     alone.fill(arguments.keys);
     lograft(&["snapshot", "--endpoints", &alone.client(0)]).expect("the snapshot is written");
@@ -456,7 +456,7 @@ fn main() {
     let arguments = Arguments::parse();
     let wanted = |part: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == part);
     let data = tempfile::tempdir().expect("a directory for the data");
-    let mut cluster = Cluster(process::Cluster::new(NODES));
+    let mut cluster = Cluster(process::Cluster::new(NODES).with_default_threads());
     cluster.start_all();
     let begun = Instant::now();
     cluster.fill(arguments.keys);

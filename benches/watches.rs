@@ -87,7 +87,7 @@ async fn write(client: &RawClient, keys: impl Iterator<Item = u64>, letter: &str
 async fn memory() {
     const CONNECTIONS: u64 = 20;
     const EACH: u64 = 500;
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::new(1).with_default_threads().started().await;
     let (received, before) = (Arc::new(AtomicU64::new(0)), cluster.nodes[0].anonymous_bytes());
     let (mut watches, writer) = (JoinSet::new(), client(&cluster.nodes[0].endpoint()));
     for connection in 0..CONNECTIONS {
@@ -175,7 +175,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
     const RATE: u64 = 1000;
     /// Delays are recorded for one in this many watches.
     const NOTED: usize = 20;
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::new(3).with_default_threads().started().await;
     let received = Arc::new(AtomicU64::new(0));
     let noted: Arc<Mutex<Vec<(u64, Instant)>>> = Arc::default();
     let mut watches = JoinSet::new();
@@ -246,7 +246,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
 }
 
 async fn diff(keys: u64) {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::new(1).with_default_threads().started().await;
     let client = client(&cluster.nodes[0].endpoint());
     let known = write(&client, 0..keys, "a").await;
     // Write more changes than a node's recent history retains.
@@ -299,7 +299,7 @@ async fn quiet(seconds: u64) {
     let kinds: [(_, usize, &dyn Fn(usize) -> v1::WatchRequest); 3] =
         [("no watch", 0, &prefix), ("prefixes", WATCHES, &prefix), ("ranges", WATCHES, &range)];
     for (kind, count, request) in kinds {
-        let cluster = Cluster::start(1).await;
+        let cluster = Cluster::new(1).with_default_threads().started().await;
         let mut watches = Vec::new();
         for number in 0..count {
             // Spread the watches over connections, because each allows a limited number of streams.

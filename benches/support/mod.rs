@@ -25,7 +25,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts `count` nodes with additional flags.
     pub(crate) fn start(count: usize, program: &Path, flags: &[String]) -> Self {
-        let processes = process::Cluster::new(count);
+        let processes = process::Cluster::new(count).with_default_threads();
         let endpoints = processes.nodes.iter().map(|node| format!("http://{}", node.endpoint())).collect();
         let mut cluster = Self { processes, endpoints, program: program.to_owned() };
         for node in 0..count {

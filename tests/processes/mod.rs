@@ -38,5 +38,6 @@ mod strace;
 mod supervisor;
 mod systemd;
 mod takeover;
+mod threads;
 mod tls;
 mod top;

@@ -81,12 +81,16 @@ fn auto_compaction(layers: &Layers) -> Result<Option<AutoCompaction>, ConfigErro
     Ok((kept > 0).then(|| mode(kept)))
 }
 
-/// Parses `--max-connections`. Returns `None` for `auto`.
-pub(super) fn max_connections(layers: &Layers) -> Result<Option<usize>, ConfigError> {
-    const NAME: &str = "max-connections";
-    match layers.text(NAME) {
+/// Parses a setting as a count from `min` to `max`. Returns `None` for `auto`.
+pub(super) fn count_or_auto(
+    layers: &Layers,
+    name: &'static str,
+    min: u64,
+    max: u64,
+) -> Result<Option<usize>, ConfigError> {
+    match layers.text(name) {
         "auto" => Ok(None),
-        _ => layers.number(NAME, 1, 1 << 20).map(Some),
+        _ => layers.number(name, min, max).map(Some),
     }
 }
 

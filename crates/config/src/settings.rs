@@ -113,6 +113,14 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: NODE,
+        name: "client-threads",
+        value_name: "COUNT",
+        kind: Kind::Number,
+        default: Some("auto"),
+        help: "Threads that serve client connections, up to 256. With 0, they share the thread that runs Raft. auto is 0 below four cores, and otherwise half the cores, at most 4",
+    },
+    Setting {
+        group: NODE,
         name: "auth-token-ttl",
         value_name: "SECONDS",
         kind: Kind::Number,

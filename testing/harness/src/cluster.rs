@@ -67,6 +67,9 @@ pub struct Node<R> {
     pub flags: Vec<String>,
     /// Whether the node's command line includes `--initial-cluster`.
     pub has_initial_cluster: bool,
+    /// The value of `--client-threads`. Odd-numbered nodes have such threads and the others do not, so that tests cover
+    /// both modes on every machine.
+    pub(crate) client_threads: &'static str,
     pub(crate) log_path: PathBuf,
     /// The value of `--initial-cluster`.
     pub members: String,
@@ -106,11 +109,21 @@ impl<R: Runner> Cluster<R> {
             peer_port: layout.peer_port,
             flags: Vec::new(),
             has_initial_cluster: true,
+            client_threads: if at % 2 == 0 { "2" } else { "0" },
             log_path: layout.log_path,
             members: members.join(","),
             runner: R::default(),
         });
         Self { nodes: nodes.collect(), root_token: token::new(), _data: None }
+    }
+
+    /// Lets every node choose its number of client threads, as in production. For benchmarks.
+    #[must_use]
+    pub fn with_default_threads(mut self) -> Self {
+        for node in &mut self.nodes {
+            node.client_threads = "auto";
+        }
+        self
     }
 
     /// Assigns new peer ports to the stopped nodes, and updates every node's `--initial-cluster`.

@@ -52,12 +52,16 @@ impl Drop for Process {
 impl Cluster {
     /// Starts this many nodes, and returns when they serve linearizable reads.
     pub async fn start(count: usize) -> Self {
-        let mut cluster = Self::new(count);
-        for node in &mut cluster.nodes {
+        Self::new(count).started().await
+    }
+
+    /// Starts all nodes, and returns when they serve linearizable reads.
+    pub async fn started(mut self) -> Self {
+        for node in &mut self.nodes {
             node.start();
         }
-        cluster.ready().await;
-        cluster
+        self.ready().await;
+        self
     }
 }
 
@@ -75,6 +79,7 @@ impl Node {
             peer_port: ports[1],
             flags: self.flags.clone(),
             has_initial_cluster: self.has_initial_cluster,
+            client_threads: self.client_threads,
             members: self.members.clone(),
             runner: Process::default(),
         }
@@ -113,6 +118,8 @@ impl Node {
         let log =
             std::fs::OpenOptions::new().create(true).append(true).open(self.log_path()).expect("a log file");
         let stdout = log.try_clone().expect("a log file");
+        // Unlike a flag, the variable also works with `lograft etcd`, and older releases ignore it.
+        command.env("LOGRAFT_CLIENT_THREADS", self.client_threads);
         self.runner.start_count.fetch_add(1, Ordering::SeqCst);
         let process =
             command.stdin(Stdio::null()).stdout(stdout).stderr(log).spawn().expect("the node starts");
