@@ -146,8 +146,6 @@ differences! {
         MEMBER_UPDATE: "MemberUpdate leaves a learner a learner, and does not move a running member to or from TLS.",
             "The member would be unreachable. Restart it with its new URL, which it then registers itself.";
         LEARNERS: "A learner serves every call.", "It forwards them, as a follower does.";
-        MEMBER_URLS: "MemberList has no client URLs for a member that has been down since the responding node started.",
-            "Members announce their client URLs when they connect.";
         ALARMS: "NOSPACE is reported while the responding node's disk is full or the data has reached the quota, \
             and CORRUPT while no majority confirms its state. Both clear themselves.",
             "Writes resume as soon as there is space, without an operator.";

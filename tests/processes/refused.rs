@@ -63,9 +63,10 @@ async fn a_data_directory_of_a_newer_format_prevents_startup() {
     let text = fs::read_to_string(&meta).expect("text");
     let mut stamped: serde_json::Value = serde_json::from_str(&text).expect("JSON");
     stamped["format_version"] = 99.into();
+    stamped["release"] = "7.1".into();
     fs::write(&meta, stamped.to_string()).expect("writable");
     let reported = refused(&node.arguments());
-    assert!(reported.contains("99") && reported.contains("newer lograft"), "{reported}");
+    assert!(reported.contains("99") && reported.contains("use lograft 7.1"), "{reported}");
     fs::write(&meta, text).expect("writable");
     node.start();
     node.eventually_gets("ready", |_| true).await;

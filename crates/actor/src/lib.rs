@@ -172,6 +172,7 @@ pub struct Actor {
     had_leader_at: Option<Instant>,
     election_timeout: Duration,
     incidents: watch::Sender<Incidents>,
+    feature_level: watch::Sender<u32>,
 }
 
 /// The input for one turn, that is, one iteration of the actor's event loop.
@@ -216,6 +217,7 @@ impl Actor {
         let actor = Self {
             identity,
             incidents: watch::Sender::new(node.incidents().clone()),
+            feature_level: watch::Sender::new(node.committed_members().feature_level),
             node,
             tick,
             log: LogOutbox::new(log),
@@ -252,6 +254,11 @@ impl Actor {
     /// The corruption that the node has detected. The caller saves it, and passes it to the next start.
     pub fn incidents(&self) -> watch::Receiver<Incidents> {
         self.incidents.subscribe()
+    }
+
+    /// The feature level of the committed configuration. The caller records it in the data directory.
+    pub fn feature_level(&self) -> watch::Receiver<u32> {
+        self.feature_level.subscribe()
     }
 
     /// Spawns [`Self::run`], which stops when the returned sender is used or dropped.
@@ -619,6 +626,9 @@ impl Actor {
         }
         if effects.seal_log {
             self.log.release().seal();
+        }
+        if let Some(level) = effects.feature_level {
+            self.feature_level.send_replace(level);
         }
         if effects.has_new_incidents {
             self.incidents.send_replace(self.node.incidents().clone());

@@ -137,6 +137,8 @@ fn command_name(command: &Command) -> &'static str {
         Command::CompactTombstones { .. }
         | Command::EvictHistory { .. }
         | Command::Bump { .. }
+        | Command::Upgrade { .. }
+        | Command::Publish(_)
         | Command::Checkpoint(_) => "Internal",
     }
 }

@@ -255,6 +255,7 @@ impl State {
             write_blockers: self.write_blockers.clone(),
             all_pinned: true,
             feature_level: level::CURRENT,
+            auto_finalize_in_ms: None,
             configuration_index: LogIndex::new(2),
             members: Vec::new(),
         }

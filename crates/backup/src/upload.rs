@@ -379,7 +379,7 @@ fn is_housekeeping(entry: &Entry) -> bool {
     entry.kind != EntryKind::Normal
         || matches!(
             Command::decode(&entry.payload),
-            Ok(Command::Checkpoint(_) | Command::CompactTombstones { .. })
+            Ok(Command::Checkpoint(_) | Command::Publish(_) | Command::CompactTombstones { .. })
         )
 }
 

@@ -81,8 +81,11 @@ pub struct ServerConfig {
     pub max_connections: Option<usize>,
     /// How many threads serve clients; 0: the node's own thread serves them. `None`: depends on the number of cores.
     pub client_threads: Option<usize>,
-    /// The feature level that the node announces. No flag sets it: simulations raise it to test rolling upgrades.
+    /// The feature level that the node announces. No flag sets it: simulations lower it to test rolling upgrades.
     pub feature_level: u32,
+    /// For how many milliseconds all members must have run this release before the upgrade is finalized automatically.
+    /// `None` leaves that to the operator.
+    pub auto_finalize_ms: Option<u64>,
     /// The initial members. `None` means a single-node cluster.
     pub(super) initial_cluster: Option<InitialCluster>,
     pub(super) token: String,
@@ -249,11 +252,27 @@ impl ServerConfig {
             max_connections: limits::count_or_auto(layers, "max-connections", 1, 1 << 20)?,
             client_threads: limits::count_or_auto(layers, "client-threads", 0, 256)?,
             feature_level: lograft_types::level::CURRENT,
+            auto_finalize_ms: auto_finalize_ms(layers)?,
             initial_cluster,
             token: layers.text("initial-cluster-token").to_owned(),
             join_existing: one_of(layers, "initial-cluster-state", &[("new", false), ("existing", true)])?,
             initial_given,
         })
+    }
+}
+
+/// Parses `--auto-finalize-after`. It rejects 0, which could mean "never" as well as "at once".
+fn auto_finalize_ms(layers: &Layers) -> Result<Option<u64>, ConfigError> {
+    const NAME: &str = "auto-finalize-after";
+    let text = layers.text(NAME);
+    // YAML, as in the values of a Helm chart, turns an unquoted `off` into `false`.
+    if ["off", "false"].contains(&text) {
+        return Ok(None);
+    }
+    match layers.milliseconds(NAME, Duration::from_secs(1)..=Duration::from_hours(8766)) {
+        Ok(delay_ms) => Ok(Some(delay_ms)),
+        Err(_) => Err(layers
+            .invalid(NAME, format!("{text:?} is neither off nor a duration from 1s to 1year, such as 24h"))),
     }
 }
 

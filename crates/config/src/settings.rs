@@ -121,6 +121,14 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: NODE,
+        name: "auto-finalize-after",
+        value_name: "DURATION",
+        kind: Kind::Duration,
+        default: Some("24h"),
+        help: "Finalize an upgrade once all members have run the new release for this long (1s to 1year), or off. A finalized upgrade cannot be rolled back. The longest setting of any member applies",
+    },
+    Setting {
+        group: NODE,
         name: "auth-token-ttl",
         value_name: "SECONDS",
         kind: Kind::Number,

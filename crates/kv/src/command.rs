@@ -3,11 +3,13 @@
 //! The JSON encoding is in `json.rs`.
 
 use bytes::Bytes;
+use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::CompareTarget;
 use crate::access::AccessChange;
+use crate::cluster_state::PublishedMember;
 use crate::lease::{Checkpoint, Label};
 use crate::txn::Txn;
 
@@ -82,6 +84,14 @@ pub enum Command {
     Checkpoint(Checkpoint),
     /// Changes roles, users or whether auth is enabled.
     Access(AccessChange),
+    /// Raises the feature level for all later entries. The leader proposes it after the configuration that requires
+    /// this level of every member.
+    Upgrade {
+        /// The new level. The store's level never falls.
+        feature_level: u32,
+    },
+    /// Replaces the client URLs of all members. Proposed by the leader.
+    Publish(Vec<PublishedMember>),
     /// A single-key command or a transaction that is applied at most once.
     Idempotent(RequestId, Box<Command>),
     /// Any other command, proposed on behalf of an authenticated user.
@@ -142,6 +152,27 @@ impl Command {
         }
     }
 
+    /// The feature that the cluster needs for this command; `None` if every level has it.
+    pub fn feature(&self) -> Option<Feature> {
+        match self {
+            Self::Idempotent(_, command) | Self::Authenticated(_, command) => command.feature(),
+            Self::Publish(_) => Some(Feature::ClientUrls),
+            Self::Set { .. }
+            | Self::Delete { .. }
+            | Self::Txn(_)
+            | Self::CompactTombstones { .. }
+            | Self::Compact { .. }
+            | Self::EvictHistory { .. }
+            | Self::LimitHistory { .. }
+            | Self::Bump { .. }
+            | Self::Upgrade { .. }
+            | Self::Grant { .. }
+            | Self::Revoke { .. }
+            | Self::Checkpoint(_)
+            | Self::Access(_) => None,
+        }
+    }
+
     /// The key of a Set or Delete, or [`Txn::first_keys`].
     pub fn first_keys(&self) -> Option<CompareTarget> {
         if let Self::Txn(txn) = self.inner() {
@@ -169,6 +200,8 @@ impl Command {
             | Self::LimitHistory { .. }
             | Self::EvictHistory { .. }
             | Self::Bump { .. }
+            | Self::Upgrade { .. }
+            | Self::Publish(_)
             | Self::Grant { .. }
             | Self::Revoke { .. }
             | Self::Checkpoint(_)
@@ -184,6 +217,8 @@ impl Command {
             Self::CompactTombstones { .. }
             | Self::EvictHistory { .. }
             | Self::Bump { .. }
+            | Self::Upgrade { .. }
+            | Self::Publish(_)
             | Self::Checkpoint(_) => true,
             // Only the leader sets `granted`.
             Self::Revoke { granted, .. } => granted.is_some(),
@@ -219,6 +254,8 @@ impl Command {
             ) => true,
             Self::Set { .. }
             | Self::Bump { .. }
+            | Self::Upgrade { .. }
+            | Self::Publish(_)
             | Self::Grant { .. }
             | Self::Checkpoint(_)
             | Self::Access(_) => false,
@@ -237,6 +274,8 @@ impl Command {
             | Self::LimitHistory { .. }
             | Self::EvictHistory { .. }
             | Self::Bump { .. }
+            | Self::Upgrade { .. }
+            | Self::Publish(_)
             | Self::Revoke { .. }
             | Self::Checkpoint(_)
             | Self::Access(_) => 0,
@@ -256,6 +295,9 @@ pub enum CommandError {
         /// The value of `command`.
         name: String,
     },
+    /// The command raises the feature level beyond this version's. The text names the release to use.
+    #[error("{0}")]
+    NewerLevel(String),
     /// Not JSON, not an object, or an object with fields that no command has.
     #[error("malformed command: {reason}")]
     Malformed {

@@ -131,6 +131,8 @@ pub enum Refusal {
     },
     /// All roles and users together are too large. See [`MAX_ACCESS_BYTES`](crate::MAX_ACCESS_BYTES).
     AccessFull,
+    /// The command needs a higher feature level than the store's.
+    UpgradeRequired,
 }
 
 impl Effect {

@@ -5,7 +5,7 @@
 //! {"command":"DELETE","key64":"/wA="}
 //! ```
 //!
-//! A transaction (`"command":"TXN"`) is in `json/txn.rs`. The others have only numbers:
+//! A transaction (`"command":"TXN"`) is in `json/txn.rs`. The others have no keys:
 //!
 //! ```text
 //! {"command":"GRANT","lease":7,"ttl_ms":10000}
@@ -16,6 +16,8 @@
 //! {"command":"EVICT","revision":7}
 //! {"command":"HISTORY","limit_bytes":1073741824}
 //! {"command":"BUMP","revision":1099511627776}
+//! {"command":"UPGRADE","feature_level":2,"release":"0.3"}
+//! {"command":"PUBLISH","members":[{"id":7,"client_urls":["http://n1:2379"]}]}
 //! ```
 //!
 //! A GRANT may carry a label: `"label":{"name":"cleanup, web1:4711","since_s":1798761600}`.
@@ -48,6 +50,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::AccessChange;
 use crate::base64_bytes::BASE64;
+use crate::cluster_state::{PublishedMember, StoredLevel};
 use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::lease::{Checkpoint, Label};
 use raw::{RawValues, take_value};
@@ -59,8 +62,19 @@ mod txn;
 const SET: &str = "SET";
 const DELETE: &str = "DELETE";
 /// The commands without keys and values.
-const PLAIN: [&str; 9] =
-    ["FORGET", "EVICT", "COMPACT", "HISTORY", "BUMP", "GRANT", "REVOKE", "CHECKPOINT", "ACCESS"];
+const PLAIN: [&str; 11] = [
+    "FORGET",
+    "EVICT",
+    "COMPACT",
+    "HISTORY",
+    "BUMP",
+    "GRANT",
+    "REVOKE",
+    "CHECKPOINT",
+    "ACCESS",
+    "UPGRADE",
+    "PUBLISH",
+];
 
 /// The longest command with an empty key and value.
 const LONGEST_FRAME: &str =
@@ -147,6 +161,8 @@ impl Command {
             &Self::Revoke { lease, granted } => Plain::Revoke { lease, granted, user: None },
             Self::Access(change) => Plain::Access { change: change.clone(), user: None },
             Self::Checkpoint(checkpoint) => Plain::Checkpoint(checkpoint.clone()),
+            &Self::Upgrade { feature_level } => Plain::Upgrade(StoredLevel::new(feature_level)),
+            Self::Publish(members) => Plain::Publish { members: members.clone() },
         };
         serde_json::to_writer(&mut *json, &plain).expect("all map keys in a command should be strings");
         json.pop();
@@ -543,6 +559,10 @@ enum Plain {
         user: Option<UserRef>,
     },
     Checkpoint(Checkpoint),
+    Upgrade(StoredLevel),
+    Publish {
+        members: Vec<PublishedMember>,
+    },
     Access {
         change: AccessChange,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -552,8 +572,8 @@ enum Plain {
 
 impl Plain {
     /// Converts the parsed JSON into the command and its user.
-    fn command(self) -> (Command, Option<UserRef>) {
-        match self {
+    fn command(self) -> Result<(Command, Option<UserRef>), CommandError> {
+        Ok(match self {
             Self::CompactTombstones { revision } => (Command::CompactTombstones { through: revision }, None),
             Self::Compact { revision, user } => (Command::Compact { revision }, user),
             Self::History { limit_bytes, user } => (Command::LimitHistory { limit_bytes }, user),
@@ -563,7 +583,12 @@ impl Plain {
             Self::Revoke { lease, granted, user } => (Command::Revoke { lease, granted }, user),
             Self::Checkpoint(checkpoint) => (Command::Checkpoint(checkpoint), None),
             Self::Access { change, user } => (Command::Access(change), user),
-        }
+            Self::Upgrade(level) => {
+                let feature_level = level.supported().map_err(CommandError::NewerLevel)?;
+                (Command::Upgrade { feature_level }, None)
+            }
+            Self::Publish { members } => (Command::Publish(members), None),
+        })
     }
 }
 
@@ -580,7 +605,7 @@ fn decode_other(name: &str, json: &[u8], rest: &mut &[u8]) -> Result<Command, Co
             Err(CommandError::Malformed { reason: "lease id must not be 0".to_owned() })
         }
         plain => {
-            let (command, user_ref) = plain.command();
+            let (command, user_ref) = plain.command()?;
             with_user(command, user_ref)
         }
     }

@@ -14,6 +14,7 @@
 mod access;
 mod auth_state;
 mod base64_bytes;
+mod cluster_state;
 mod command;
 mod effect;
 #[cfg(any(test, fuzzing))]
@@ -41,6 +42,7 @@ pub use access::{
     Access, AccessChange, KeyPermission, Login, MAX_ACCESS_BYTES, Privilege, ROOT, Resources, Role, Token,
     User, owner_id,
 };
+pub use cluster_state::PublishedMember;
 pub use command::{Command, CommandError, RequestId, UserRef};
 pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 pub use history::changeset::{Author, Metadata, Version};

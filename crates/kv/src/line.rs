@@ -8,6 +8,7 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
+use crate::cluster_state::{ClusterState, StoredLevel};
 use crate::effect::Effect;
 use crate::history::changeset::Metadata;
 use crate::json::Field;
@@ -19,6 +20,8 @@ use change::{ChangeLine, HistoryLine};
 /// A snapshot line, either borrowed from a store for writing or owned after parsing.
 #[derive(Clone, Debug)]
 pub(crate) enum Line<'a, K, V, R, A> {
+    /// The feature level and the members' client URLs.
+    Cluster(ClusterState),
     /// The roles and users.
     Access(A),
     /// Tombstones up to this revision are compacted.
@@ -73,6 +76,8 @@ pub(crate) struct RequestRecord {
 /// The sort key of a snapshot line. The lines of a snapshot are strictly ascending.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SortKey<K> {
+    /// The feature level comes first, because it determines which other lines there can be.
+    Cluster,
     /// The roles and users.
     Access,
     /// The tombstone compaction revision.
@@ -98,6 +103,7 @@ pub(crate) enum SortKey<K> {
 impl SortKey<&[u8]> {
     pub(crate) fn owned(&self) -> SortKey<Key> {
         match *self {
+            Self::Cluster => SortKey::Cluster,
             Self::Access => SortKey::Access,
             Self::CompactedThrough => SortKey::CompactedThrough,
             Self::Tombstone(key) => SortKey::Tombstone(key.into()),
@@ -123,6 +129,7 @@ impl OwnedLine {
 
     pub(crate) fn borrowed(&self) -> BorrowedLine<'_> {
         match self {
+            Self::Cluster(cluster) => Line::Cluster(cluster.clone()),
             Self::Access(access) => Line::Access(access),
             Self::CompactedThrough(revision) => Line::CompactedThrough(*revision),
             Self::Tombstone(key, revision) => Line::Tombstone(key, *revision),
@@ -140,6 +147,7 @@ impl OwnedLine {
 impl<'a> BorrowedLine<'a> {
     pub(crate) fn sort_key(&self) -> SortKey<&'a [u8]> {
         match self {
+            Self::Cluster(_) => SortKey::Cluster,
             Self::Access(_) => SortKey::Access,
             Self::CompactedThrough(_) => SortKey::CompactedThrough,
             Self::Tombstone(key, _) => SortKey::Tombstone(key),
@@ -153,7 +161,7 @@ impl<'a> BorrowedLine<'a> {
         }
     }
 
-    /// Returns the revision that the line refers to; 0 for lease clock and access lines.
+    /// Returns the revision that the line refers to; 0 if it has none.
     pub(crate) fn revision(&self) -> Revision {
         match self {
             Self::CompactedThrough(revision)
@@ -167,13 +175,20 @@ impl<'a> BorrowedLine<'a> {
                 .max(settings.retention.last_revision()),
             Self::Change(change) => change.revision,
             Self::Lease(_, lease) => lease.granted_revision,
-            Self::LeaseClock(_) | Self::Access(_) => Revision::new(0),
+            Self::Cluster(_) | Self::LeaseClock(_) | Self::Access(_) => Revision::new(0),
             Self::Pair(_, stored) => stored.mod_revision,
         }
     }
 
     pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
         match self {
+            Self::Cluster(cluster) => {
+                let level = StoredLevel::new(cluster.feature_level());
+                serde_json::to_writer(&mut *out, &level).expect("writing to a Vec cannot fail");
+                out.pop();
+                out.extend_from_slice(b",\"members\":");
+                serde_json::to_writer(&mut *out, cluster.members()).expect("writing to a Vec cannot fail");
+            }
             Self::Access(access) => {
                 out.extend_from_slice(b"{\"access\":");
                 serde_json::to_writer(&mut *out, access).expect("writing to a Vec cannot fail");

@@ -18,10 +18,12 @@ mod quota;
 mod reads;
 mod work;
 
+use lograft_types::level::Feature;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 use crate::access::owner_id;
 use crate::auth_state::AuthState;
+use crate::cluster_state::{ClusterState, PublishedMember};
 use crate::history::History;
 use crate::history::changeset::Record;
 use crate::history::retention::DataSize;
@@ -55,6 +57,7 @@ pub struct Store {
     leases: Leases,
     requests: Requests,
     auth: AuthState,
+    cluster: ClusterState,
     /// The changes of the command that is being applied. Empty between commands.
     changes: Vec<Record>,
     /// The number of keys that the last command changed or scanned.
@@ -93,6 +96,7 @@ impl Store {
             leases: Leases::default(),
             requests: Requests::default(),
             auth: AuthState::default(),
+            cluster: ClusterState::default(),
             changes: Vec::new(),
             touched_keys: 0,
             applied: LogIndex::ZERO,
@@ -100,6 +104,21 @@ impl Store {
             hash_sum: 0,
             size_bytes: 0,
         }
+    }
+
+    /// The feature level, whose rules apply to the next entry.
+    pub const fn feature_level(&self) -> u32 {
+        self.cluster.feature_level()
+    }
+
+    /// Whether the feature level enables `feature`. This is the only way in which a rule may depend on a version.
+    pub const fn is_enabled(&self, feature: Feature) -> bool {
+        feature.is_enabled_at(self.feature_level())
+    }
+
+    /// The members' client URLs, as last published by a leader.
+    pub fn published_members(&self) -> &[PublishedMember] {
+        self.cluster.members()
     }
 
     pub(crate) const fn history(&self) -> &History {
@@ -244,13 +263,14 @@ impl Store {
 
     /// Returns the total length in bytes of the snapshot lines from [`Self::lines`]. O(1).
     pub fn size_bytes(&self) -> u64 {
-        let Self { history, tombstones, leases, requests, auth, .. } = self;
+        let Self { history, tombstones, leases, requests, auth, cluster, .. } = self;
         self.size_bytes
             + history.line_bytes()
             + tombstones.size_bytes()
             + leases.size_bytes()
             + requests.size_bytes()
             + auth.size_bytes()
+            + cluster.size_bytes()
     }
 
     /// Returns the part of [`Self::size_bytes`] that is history. O(1).
@@ -259,11 +279,17 @@ impl Store {
     }
 
     /// Returns a hash of the whole state: keys with their values and metadata, history, tombstones, leases, request
-    /// records, auth state and the revision. O(1).
+    /// records, auth state, feature level, client URLs and the revision. O(1).
     pub fn state_hash(&self) -> u128 {
-        let Self { history, tombstones, leases, requests, auth, .. } = self;
-        let sums =
-            [history.hash_sum(), tombstones.hash_sum(), leases.hash_sum(), requests.hash_sum(), auth.hash()];
+        let Self { history, tombstones, leases, requests, auth, cluster, .. } = self;
+        let sums = [
+            history.hash_sum(),
+            tombstones.hash_sum(),
+            leases.hash_sum(),
+            requests.hash_sum(),
+            auth.hash(),
+            cluster.hash(),
+        ];
         state_hash(sums.into_iter().fold(self.hash_sum, u128::wrapping_add), self.revision)
     }
 }

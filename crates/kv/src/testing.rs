@@ -1,7 +1,7 @@
 //! Commands and selections for property tests.
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision};
+use lograft_types::{LeaseId, LogIndex, NodeId, Revision, level};
 use proptest::prelude::*;
 
 use crate::{
@@ -130,6 +130,17 @@ pub(crate) fn plain_commands() -> impl Strategy<Value = Command> {
             .prop_map(|(lease, granted)| Command::Revoke { lease, granted }),
         1 => (time_ms(), prop::collection::vec(remaining, 0..3))
             .prop_map(|(clock_ms, leases)| Command::Checkpoint(Checkpoint { clock_ms, leases })),
+        1 => cluster_commands(),
+    ]
+}
+
+/// Generates upgrades, and the client URLs of up to two members.
+fn cluster_commands() -> impl Strategy<Value = Command> {
+    let member =
+        |id| crate::PublishedMember { id: NodeId::new(id), client_urls: vec![format!("http://n{id}:2379")] };
+    prop_oneof![
+        (level::BASE..=level::CURRENT).prop_map(|feature_level| Command::Upgrade { feature_level }),
+        (0..3_u64).prop_map(move |count| Command::Publish((1..=count).map(member).collect())),
     ]
 }
 
@@ -226,7 +237,13 @@ pub(crate) fn history() -> impl Strategy<Value = Vec<Command>> {
     let command =
         (command, prop::option::weighted(0.7, user_ref)).prop_map(|(command, user_ref)| match user_ref {
             Some(user_ref)
-                if !matches!(command, Command::CompactTombstones { .. } | Command::Checkpoint(_)) =>
+                if !matches!(
+                    command,
+                    Command::CompactTombstones { .. }
+                        | Command::Checkpoint(_)
+                        | Command::Upgrade { .. }
+                        | Command::Publish(_)
+                ) =>
             {
                 Command::Authenticated(user_ref, Box::new(command))
             }
@@ -291,7 +308,11 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
             };
             let has_user = !matches!(
                 command,
-                Command::CompactTombstones { .. } | Command::Checkpoint(_) | Command::Bump { .. }
+                Command::CompactTombstones { .. }
+                    | Command::Checkpoint(_)
+                    | Command::Bump { .. }
+                    | Command::Upgrade { .. }
+                    | Command::Publish(_)
             );
             let command = match user.filter(|_| has_user) {
                 Some(user) => Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command)),

@@ -44,6 +44,12 @@ impl<'a> ClusterView<'a> {
         }
     }
 
+    /// Whether this node has a connection to a peer, or has received a message from it within an election timeout.
+    pub(crate) fn is_connected(self, id: NodeId) -> bool {
+        let since_ms = self.now_ms.saturating_sub(self.config.election_timeout_ms());
+        self.peers.live_processes(id, since_ms).next().is_some()
+    }
+
     /// The feature level that a member supports, from its latest handshake or else from the configuration.
     pub(crate) fn level_of(self, member: &ConfiguredMember) -> u32 {
         if member.id == self.id() {

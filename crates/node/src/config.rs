@@ -40,6 +40,9 @@ pub struct NodeConfig {
     pub has_peer_tls: bool,
     /// The highest feature level that this node supports, which it announces to its peers.
     pub feature_level: u32,
+    /// For how many milliseconds all members must have run this release before the upgrade is finalized automatically.
+    /// `None` leaves that to the operator.
+    pub auto_finalize_ms: Option<u64>,
     /// The size, count and time limits.
     pub limits: Limits,
     /// The Raft core's settings, with timeouts in ticks.
@@ -64,6 +67,7 @@ impl NodeConfig {
             peers_are_authenticated: true,
             has_peer_tls: true,
             feature_level: level::CURRENT,
+            auto_finalize_ms: None,
             limits: Limits::default(),
             raft: raft::Config::new(identity.node),
             tick_ms: 10,

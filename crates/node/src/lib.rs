@@ -25,10 +25,11 @@
 //! | `comparison` | the recent state hashes of this node and of the voters |
 //! | `handover` | whether this node is eligible to lead |
 //! | `leases`, `tombstone_expiry` | the timers that expire leases and tombstones (the state machine has no clock) |
+//! | `upgrade` | how long all members have run this release |
 //! | `operator_log` | the state last reported in log messages for the operator |
 //!
 //! Components read the cluster state through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`,
-//! `feature_level`, `failure` and `status` contain checks and decision logic. `event`, `request`, `peer` and `halt`
+//! `client_urls`, `failure` and `status` contain checks and decision logic. `event`, `request`, `peer` and `halt`
 //! define the node's inputs and outputs.
 //!
 //! [`Repair`] runs instead of a node whose data directory is corrupt, until the directory is whole again.
@@ -43,6 +44,7 @@
 
 mod applier;
 mod cache;
+mod client_urls;
 pub mod cluster_events;
 mod cluster_view;
 mod commit_monitor;
@@ -53,7 +55,6 @@ mod disk_probe;
 mod event;
 mod failure;
 mod failure_detector;
-mod feature_level;
 mod forwarding;
 mod halt;
 mod handover;
@@ -78,6 +79,7 @@ mod snapshots;
 mod stale_directory;
 mod status;
 mod tombstone_expiry;
+mod upgrade;
 mod write_blocker;
 
 pub use applier::{AppliedEntry, Load, LongEntry};

@@ -33,7 +33,7 @@ use lograft_kv::{KeyRange, Store};
 use lograft_raft::{Input, LogView, Raft};
 use lograft_storage::incidents::{IncidentKind, Incidents};
 use lograft_storage::{LogReport, RecoveredLog};
-use lograft_types::{HardState, LogIndex, Membership, NodeId, mark};
+use lograft_types::{EntryId, HardState, LogIndex, Membership, NodeId, mark};
 use step::StepPayloads;
 
 use crate::applier::Applier;
@@ -63,6 +63,7 @@ use crate::snapshots::Snapshots;
 use crate::stale_directory::DiskWatermark;
 use crate::status::{is_pinned, member_status};
 use crate::tombstone_expiry::TombstoneExpiry;
+use crate::upgrade::FinalizeTimer;
 use crate::{failure, identity};
 
 /// One cluster member's Raft core, store and pending requests, without any I/O. See the [crate].
@@ -78,6 +79,9 @@ pub struct Node {
     forwarding: Forwarding,
     memberships: Memberships,
     reconfiguration: Reconfiguration,
+    finalize_timer: FinalizeTimer,
+    /// The last entry that [`Self::propose_cluster_state`] has appended.
+    cluster_state_entry: EntryId,
     peers: Peers,
     detector: FailureDetector,
     commit_monitor: CommitMonitor,
@@ -129,6 +133,8 @@ impl Node {
             forwarding: Forwarding::default(),
             memberships,
             reconfiguration: Reconfiguration::new(config.seed),
+            finalize_timer: FinalizeTimer::default(),
+            cluster_state_entry: EntryId::ORIGIN,
             peers: Peers::new(config.identity.node),
             detector: FailureDetector::default(),
             commit_monitor: CommitMonitor::default(),
@@ -304,7 +310,8 @@ impl Node {
         self.time_out_requests(effects);
         self.release_answered_writes(effects);
         self.promote_learners(effects);
-        self.raise_feature_level(effects);
+        self.finalize_if_due(effects);
+        self.update_cluster_state(effects);
         self.snapshots.tick(self.pending.now_ms(), self.config.tick_ms);
         effects.committed = self.applier.record_commit().or(effects.committed);
         self.expire_tombstones(effects);
@@ -434,8 +441,11 @@ impl Node {
     pub fn status(&self) -> Status {
         let committed = self.committed_members();
         let latest = self.memberships.latest();
-        let mut members: Vec<_> =
-            latest.members.iter().map(|member| member_status(view!(self), member, latest)).collect();
+        let mut members: Vec<_> = latest
+            .members
+            .iter()
+            .map(|member| member_status(view!(self), self.store(), member, latest))
+            .collect();
         // Sort by name. A member that is being removed precedes its replacement of the same name.
         members.sort_by(|one, other| (&one.name, one.added_index).cmp(&(&other.name, other.added_index)));
         Status {
@@ -465,6 +475,7 @@ impl Node {
             write_blockers: self.write_blockers(),
             all_pinned: committed.members.iter().all(is_pinned),
             feature_level: committed.feature_level,
+            auto_finalize_in_ms: self.finalize_timer.left_ms(view!(self)),
             configuration_index: committed.index,
             members,
         }

@@ -5,6 +5,7 @@
 
 use lograft_raft as raft;
 use lograft_raft::{AppendResult, ReplyTo};
+use lograft_types::level::{program_name, release};
 use lograft_types::{
     ClusterId, Entry, EntryId, EntryKind, EntryMeta, Identity, LogIndex, MAX_COUNTER, MAX_MEMBERSHIP_BYTES,
     Membership, NodeId, Term,
@@ -174,8 +175,8 @@ pub enum Refusal {
     },
     /// The sender's feature level is below the cluster's.
     #[error(
-        "refused: {name} supports feature level {level}, but the cluster requires {needed}: upgrade it to a newer \
-         version"
+        "refused: {name} supports feature level {level}, but the cluster requires {needed}: upgrade it to {}",
+        program_name(release(*needed))
     )]
     TooOld {
         /// The member's name.

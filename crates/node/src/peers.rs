@@ -53,6 +53,8 @@ pub struct HandshakeInfo {
     pub peer_urls: Vec<String>,
     /// The highest feature level that the sender supports.
     pub feature_level: u32,
+    /// See [`NodeConfig::auto_finalize_ms`].
+    pub auto_finalize_ms: Option<u64>,
     /// The random ID of the sender's data directory.
     pub incarnation: u64,
     /// The index of the configuration entry that added the sender; 0 for an initial member.
@@ -249,14 +251,19 @@ impl Peers {
         self.links.insert(id, process);
     }
 
-    /// Whether `process` duplicates a live process of node `id`, that is, another process with the same data directory
-    /// ID. The other process counts as live if it has sent a message after `since_ms`, or if this node is connected to
-    /// it. Connections count because followers send no messages to each other.
+    /// Whether `process` duplicates a [live process](Self::live_processes) of node `id`, that is, another process with
+    /// the same data directory ID.
     pub(crate) fn is_duplicate_process(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
+        self.live_processes(id, since_ms).any(|other| process.is_copy_of(other))
+    }
+
+    /// The processes of node `id` that have sent a message after `since_ms`, or to which this node is connected.
+    /// Connections count because followers send no messages to each other.
+    pub(crate) fn live_processes(&self, id: NodeId, since_ms: u64) -> impl Iterator<Item = Process> {
         let linked = self.links.get(&id).copied();
         let known = self.records.get(&id).filter(|known| known.last_contact_ms > Some(since_ms));
         let recently_active = known.map(|known| known.handshake_info.process());
-        linked.into_iter().chain(recently_active).any(|other| process.is_copy_of(other))
+        linked.into_iter().chain(recently_active)
     }
 
     /// Records a process that was rejected for running with a copy of member `id`'s data directory.

@@ -20,6 +20,7 @@ use crate::cluster_view::ClusterView;
 use crate::disk_probe::{self, ChangeCause, DiskProbe, DiskProbes, ProbeResult};
 use crate::memberships::configuration;
 use crate::peer::Refusal;
+use crate::upgrade;
 
 /// The minimum amount by which a cluster restored from a backup raises its revision if the wall clock is implausible.
 ///
@@ -291,6 +292,17 @@ impl Reconfiguration {
                 let before = std::mem::replace(&mut member.peer_urls, peer_urls.clone());
                 Ok(before != *peer_urls)
             }
+            MemberChange::FinalizeUpgrade => {
+                if next.feature_level >= view.config.feature_level {
+                    return Ok(false);
+                }
+                upgrade::check_members(view)?;
+                next.feature_level = view.config.feature_level;
+                for member in &mut next.members {
+                    member.feature_level = view.level_of(member);
+                }
+                Ok(true)
+            }
         }
     }
 
@@ -424,22 +436,6 @@ fn joint_membership(view: ClusterView<'_>) -> Membership {
 
 fn lineage(view: ClusterView<'_>) -> u64 {
     Some(view.latest().lineage).filter(|lineage| *lineage != 0).unwrap_or(view.config.incarnation)
-}
-
-/// Returns the configuration that raises the feature level, if every member supports a higher level and the Raft core
-/// allows a membership change now. Called at every tick.
-pub(crate) fn higher_level(view: ClusterView<'_>) -> Option<Membership> {
-    let latest = view.latest();
-    let lowest = latest.members.iter().map(|member| view.level_of(member)).min().unwrap_or_default();
-    if !view.raft.takes_changes() || latest.index == LogIndex::ZERO || lowest <= latest.feature_level {
-        return None;
-    }
-    let mut next = joint_membership(view);
-    next.feature_level = lowest;
-    for member in &mut next.members {
-        member.feature_level = view.level_of(member);
-    }
-    view.raft.may_configure(&configuration(&next)).is_ok().then_some(next)
 }
 
 /// Validates the `peer_urls` of member `name`: the list must not be empty, the URL schemes must match the cluster's TLS

@@ -239,11 +239,11 @@ pub enum RequestError {
     },
     /// The command needs a feature level that the cluster has not reached.
     #[error(
-        "not applied: this request needs a newer version on {members}; upgrade lograft there, or try again in a moment"
+        "not applied: this request needs feature level {needed}: finish the upgrade, see `lograft upgrade`"
     )]
     NotUnderstood {
-        /// The names of the members that must be upgraded.
-        members: String,
+        /// The level that enables the command.
+        needed: u32,
     },
     /// The request's entry was overwritten by a new leader's entry.
     #[error("not applied: the entry was overwritten by a new leader; the request can be retried")]
@@ -349,9 +349,10 @@ pub struct Status {
     pub write_blockers: Vec<WriteBlocker>,
     /// Whether the committed configuration records the data directory ID of every member.
     pub all_pinned: bool,
-    /// The cluster's feature level. It rises to the highest level that all members support, soon after they have
-    /// announced their levels.
+    /// The feature level that the committed configuration requires of every member; 0 before the first one.
     pub feature_level: u32,
+    /// In how many milliseconds this node would finalize the upgrade as the leader; `None` if it would not.
+    pub auto_finalize_in_ms: Option<u64>,
     /// The index of the latest configuration known to be committed; 0 for the initial members.
     pub configuration_index: LogIndex,
     /// The members of the latest configuration, sorted by name.

@@ -1,7 +1,9 @@
 //! Builds the per-member part of a node's status.
 
+use lograft_kv::Store;
 use lograft_types::{ConfiguredMember, Membership};
 
+use crate::client_urls::client_urls;
 use crate::cluster_view::ClusterView;
 use crate::reconfiguration::vote_waits_for;
 use crate::request::MemberStatus;
@@ -9,24 +11,19 @@ use crate::request::MemberStatus;
 /// The status of `member` within `membership`, as seen by this node.
 pub(crate) fn member_status(
     view: ClusterView<'_>,
+    store: &Store,
     member: &ConfiguredMember,
     membership: &Membership,
 ) -> MemberStatus {
     let id = member.id;
     let progress = view.raft.progress(id);
-    let announced = view.peers.handshake_info(id);
-    let client_urls = if id == view.id() {
-        view.config.client_urls.clone()
-    } else {
-        announced.map(|announced| announced.client_urls.clone()).unwrap_or_default()
-    };
     let committed = view.committed().member(id);
     let learner = membership.learners.contains(&id);
     MemberStatus {
         id,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
-        client_urls,
+        client_urls: client_urls(view, store, id).to_vec(),
         match_index: progress.map(|(match_index, _)| match_index),
         progress: progress.map(|(_, name)| name),
         learner,

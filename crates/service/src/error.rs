@@ -284,6 +284,9 @@ impl From<&Refusal> for Error {
             Refusal::OverQuota { role, resource, limit } => {
                 Self::over_quota(Reason::QuotaExceeded, role, resource, *limit)
             }
+            Refusal::UpgradeRequired => {
+                Self::new(Reason::UpgradeRequired, "the upgrade is not finalized: see `lograft upgrade`")
+            }
             Refusal::AccessFull => Self::new(
                 Reason::AuthStateFull,
                 format!("all roles and users together would take more than {MAX_ACCESS_BYTES} bytes"),

@@ -18,17 +18,20 @@
 //! Caveats: the lock holds on this machine only; a directory on a network file system can be opened twice. A
 //! complete copy of a directory is indistinguishable from the original.
 
+pub(crate) mod format;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::incidents::INCIDENTS_FILE;
-use super::segment::{FORMAT_VERSION, segment_id};
+use super::segment::segment_id;
 use super::snapshot::{SnapshotId, is_temporary, snapshot_index, snapshot_path};
 use super::summary::SUMMARY_FILE;
+use format::{check_format, format_at};
 use lograft_os::{HostOs, Lock, Os, ReadFile, is_unreadable};
-use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
+use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId, level};
 
 /// The file that a process locks while it uses the directory.
 pub const LOCK_FILE: &str = "LOCK";
@@ -54,8 +57,11 @@ const MAX_META_BYTES: usize = 1 << 20;
 /// The contents of `meta.json`: the node's identity and bootstrap state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// The version of the directory's format: [`FORMAT_VERSION`].
+    /// The version of the directory's format, which [rises with the feature level](Directory::require_level).
     pub format_version: u32,
+    /// The release that introduced this format, for the error message of an older one. `None` until the format rises.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
     /// The cluster's id; 0 while the node is joining.
     pub cluster_id: ClusterId,
     /// The node's id; 0 while the node is joining.
@@ -222,7 +228,8 @@ pub enum DirectoryError {
     },
     /// A newer version of Lograft created the directory.
     #[error(
-        "data directory {path} has format {found}, but this version supports formats up to {known}: use a newer lograft"
+        "data directory {path} has format {found}, but this version supports formats up to {known}; it was not \
+         changed. A finalized upgrade cannot be rolled back: use {program}"
     )]
     NewerFormat {
         /// The data directory's path.
@@ -231,18 +238,20 @@ pub enum DirectoryError {
         found: u64,
         /// The newest format version that this build supports.
         known: u32,
+        /// Names the release to use.
+        program: String,
     },
     /// The directory has a format that this version no longer reads.
     #[error(
-        "data directory {path} has format {found}, and this version reads only format {FORMAT_VERSION}; it was not \
-         changed. To move the data, start the cluster with the version that wrote it, run `lograft backup`, and \
-         restore that file into an empty directory on every member with this version's `lograft restore`"
+        "data directory {path} has format {found}, which this version no longer reads; it was not changed. {remedy}"
     )]
     OlderFormat {
         /// The data directory's path.
         path: PathBuf,
         /// The format version found on disk.
         found: u64,
+        /// Names the release to use, and the way from there to this one.
+        remedy: String,
     },
     /// `meta.json` is corrupt.
     #[error("{path} is corrupt ({reason}): {RESTORE_META}")]
@@ -540,6 +549,20 @@ impl Directory {
         self.write_meta(meta)
     }
 
+    /// Raises the directory's format to that of a feature level, so that older releases refuse it. It never falls.
+    ///
+    /// # Errors
+    /// Fails on any I/O error.
+    pub fn require_level(&mut self, feature_level: u32) -> Result<(), DirectoryError> {
+        let format_version = format_at(feature_level);
+        match (&self.meta, level::release(feature_level)) {
+            (Some(meta), Some(release)) if meta.format_version < format_version => {
+                self.write_meta(Meta { format_version, release: Some(release.to_owned()), ..meta.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Removes the directory if its node never joined a cluster, so that the previous directory can be put back. It
     /// holds no votes or entries. Errors are ignored: a mount point, for example, stays.
     pub fn abandon(self) {
@@ -652,15 +675,8 @@ pub(super) fn parse_meta(dir: &Path, bytes: &[u8]) -> Result<Meta, DirectoryErro
     let version = json.get("format_version").and_then(serde_json::Value::as_u64);
     match version {
         None => return Err(broken("format_version is missing".to_owned())),
-        Some(found) if found > u64::from(FORMAT_VERSION) => {
-            let path = dir.to_owned();
-            return Err(DirectoryError::NewerFormat { path, found, known: FORMAT_VERSION });
-        }
         Some(0) => return Err(broken("format_version is 0".to_owned())),
-        Some(found) if found < u64::from(FORMAT_VERSION) => {
-            return Err(DirectoryError::OlderFormat { path: dir.to_owned(), found });
-        }
-        Some(_) => {}
+        Some(found) => check_format(dir, found, json["release"].as_str())?,
     }
     if !is_whole(bytes) {
         return Err(broken("checksum mismatch".to_owned()));

@@ -38,6 +38,7 @@ mod summary;
 mod testing;
 mod writer;
 
+pub use directory::format::FORMAT_VERSION;
 pub use directory::{Directory, DirectoryError, ETCD_SNAP_DIR, LOCK_FILE, MEMBER_DIR, MemberState, Meta};
 pub use error::{LogError, ReadError};
 pub use evidence::Evidence;
@@ -47,6 +48,6 @@ pub use reader::LogReader;
 pub use record::{RecordKind, record_size_bytes};
 pub use recovery::Repair;
 pub use salvage::Salvage;
-pub use segment::{FORMAT_VERSION, Preparation, PreparedSegment};
+pub use segment::{Preparation, PreparedSegment};
 pub use summary::Summary;
 pub use writer::{LogFailure, LogReport, LogThread};

@@ -27,7 +27,7 @@ use super::record::{
     ALIGNMENT, Record, RecordKind, RecordRead, START_PAYLOAD_BYTES, SegmentStart, record_size_bytes,
 };
 use super::segment::{
-    FIRST_RECORD, FORMAT_VERSION, HeaderDefect, MAX_SEGMENT_BYTES, SegmentHeader, segment_id, segment_path,
+    FIRST_RECORD, HeaderDefect, MAX_SEGMENT_BYTES, SEGMENT_FORMAT, SegmentHeader, segment_id, segment_path,
 };
 use super::state::{LogChange, State};
 use super::summary::{Copies, Position, summary_path};
@@ -263,7 +263,7 @@ fn load_up_to<O: Os>(
         Ok(header) => header,
         Err(HeaderDefect::Broken) => return Err(refuse("the header of the segment is corrupt")),
         Err(HeaderDefect::Newer(found)) => {
-            return Err(LogError::Newer { file: path, found, known: FORMAT_VERSION });
+            return Err(LogError::Newer { file: path, found, known: SEGMENT_FORMAT });
         }
     };
     if let Some(expected) = identity.filter(|identity| *identity != header.identity) {

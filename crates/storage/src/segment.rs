@@ -13,8 +13,8 @@ use super::record::{u32_at, u64_at};
 
 /// The offset of a segment's first record.
 pub(super) const FIRST_RECORD: u64 = PAGE_BYTES as u64;
-/// The version of the data directory's format. This program reads and writes no other.
-pub const FORMAT_VERSION: u32 = 6;
+/// The version of a segment's format. This program reads and writes no other.
+pub(crate) const SEGMENT_FORMAT: u32 = 6;
 /// The largest segment: offsets have 32 bits in memory, and a reader may have to hold a whole segment.
 pub(super) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
@@ -52,7 +52,7 @@ impl SegmentHeader {
     pub(super) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[0..8].copy_from_slice(MAGIC);
-        bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        bytes[8..12].copy_from_slice(&SEGMENT_FORMAT.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.seed.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.identity.cluster.get().to_le_bytes());
         bytes[24..32].copy_from_slice(&self.identity.node.get().to_le_bytes());
@@ -70,9 +70,9 @@ impl SegmentHeader {
             return Err(HeaderDefect::Broken);
         }
         match u32_at(bytes, 8) {
-            FORMAT_VERSION => {}
+            SEGMENT_FORMAT => {}
             // A directory of an older format is refused before its segments are read.
-            ..FORMAT_VERSION => return Err(HeaderDefect::Broken),
+            ..SEGMENT_FORMAT => return Err(HeaderDefect::Broken),
             newer => return Err(HeaderDefect::Newer(newer)),
         }
         Ok(Self {

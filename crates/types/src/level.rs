@@ -1,12 +1,76 @@
-//! Feature levels, which make rolling upgrades safe.
+//! Feature levels, which let a cluster upgrade one member at a time, and roll back.
 //!
-//! Each member announces the highest level that it supports. The cluster's level is part of the replicated configuration,
-//! and rises to the lowest level that the members have announced. A command that needs a higher level is refused.
+//! A level names one version of the state machine, the files and the peer protocol. Each minor release adds one level,
+//! and also supports that of the release before it. A cluster stays at its level until the upgrade is finalized, so that
+//! it writes nothing that the previous release cannot read.
 //!
-//! To add a level, define a constant here and set [`CURRENT`] to it.
+//! Code never compares a level with a number. It names a [`Feature`], so a search for `Feature::` finds every check.
+//! CONTRIBUTING.md explains how to add one, and when to delete it.
 
-/// The level that every version supports.
+/// The level of a state that records none.
 pub const BASE: u32 = 1;
 
+/// The lowest level at which this version runs a cluster. Backups of all levels can be restored.
+pub const PREVIOUS: u32 = CURRENT - 1;
+
 /// The highest level that this version supports.
-pub const CURRENT: u32 = BASE;
+pub const CURRENT: u32 = RELEASES.len() as u32;
+
+/// The release that introduced each level, from [`BASE`] on. The names are part of the state hash, and never change.
+const RELEASES: [&str; 2] = ["0.2", "0.3"];
+
+/// Returns the minor release that introduced `level`; `None` if this version does not know the level.
+pub fn release(level: u32) -> Option<&'static str> {
+    let position = level.checked_sub(BASE)?;
+    RELEASES.get(position as usize).copied()
+}
+
+/// Names the program to use in an error message. `release` may be untrusted text from a file.
+pub fn program_name(release: Option<&str>) -> String {
+    let is_version = |text: &str| text.len() <= 16 && text.split('.').all(|part| part.parse::<u16>().is_ok());
+    match release {
+        Some(release) if is_version(release) => format!("lograft {release}"),
+        Some(_) | None => "a newer lograft".to_owned(),
+    }
+}
+
+/// A change that the release before it does not understand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// The members' client URLs are part of the replicated state.
+    ClientUrls,
+}
+
+impl Feature {
+    /// The level that enables the feature.
+    pub const fn level(self) -> u32 {
+        match self {
+            Self::ClientUrls => 2,
+        }
+    }
+
+    /// Whether a cluster at `level` may use the feature.
+    pub const fn is_enabled_at(self, level: u32) -> bool {
+        level >= self.level()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_minor_release_has_its_own_level() {
+        let minor_release = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
+        assert_eq!(release(CURRENT), Some(minor_release));
+        assert_eq!((release(0), release(CURRENT + 1)), (None, None));
+    }
+
+    #[test]
+    fn only_a_version_number_is_quoted_from_a_file() {
+        assert_eq!(program_name(Some("1.12")), "lograft 1.12");
+        for text in ["", "0.4\n", "\x1b[2J", &"1.".repeat(100)] {
+            assert_eq!(program_name(Some(text)), "a newer lograft");
+        }
+    }
+}

@@ -36,7 +36,7 @@ pub const UNNAMED_PREFIX: &str = "unnamed-";
 pub struct Membership {
     /// The index of the configuration entry; 0 for the bootstrap membership, which has no entry.
     pub index: LogIndex,
-    /// The feature level that every member is known to have. Newer kinds of entries and messages need a higher level.
+    /// The feature level that every member must support. The state machine follows it with an entry of its own.
     pub feature_level: u32,
     /// The voters; in a joint configuration, the incoming voters.
     pub voters: Vec<NodeId>,
@@ -62,7 +62,7 @@ pub struct ConfiguredMember {
     pub name: String,
     /// The URLs at which peers reach the member.
     pub peer_urls: Vec<String>,
-    /// The URLs at which clients reach the member.
+    /// Always empty, but part of the encoding. The state machine has the client URLs.
     pub client_urls: Vec<String>,
     /// The random ID of the member's data directory, chosen when the directory is created; 0 while unknown.
     pub incarnation: u64,
@@ -132,6 +132,8 @@ pub enum MemberChange {
         /// The member's new peer URLs.
         peer_urls: Vec<String>,
     },
+    /// Require the leader's feature level of every member, which ends the possibility of a rollback.
+    FinalizeUpgrade,
 }
 
 /// Why a membership or its encoding is invalid.

@@ -324,6 +324,7 @@ mod tests {
         };
         let meta = Meta {
             format_version: FORMAT_VERSION,
+            release: None,
             cluster_id: ClusterId::new(1),
             node_id: NodeId::new(22_379),
             name: "n2".to_owned(),

@@ -43,6 +43,11 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let initial_members = chance.pick(&[1, 3, 3, 3, 5]);
     let is_upgraded = chance.percent(30);
     let nodes: Vec<usize> = (0..initial_members).map(|_| cluster.add_node()).collect();
+    if is_upgraded {
+        for node in &mut cluster.nodes {
+            node.feature_level = lograft_types::level::PREVIOUS;
+        }
+    }
     if initial_members > 1 {
         cluster.list_members(&nodes);
     }

@@ -593,6 +593,8 @@ fn writes(command: &Command, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
         | Command::LimitHistory { .. }
         | Command::EvictHistory { .. }
         | Command::Bump { .. }
+        | Command::Upgrade { .. }
+        | Command::Publish(_)
         | Command::Grant { .. }
         | Command::Revoke { .. }
         | Command::Checkpoint(_)

@@ -165,6 +165,8 @@ impl Model {
             Command::CompactTombstones { .. }
                 | Command::EvictHistory { .. }
                 | Command::Bump { .. }
+                | Command::Upgrade { .. }
+                | Command::Publish(_)
                 | Command::Checkpoint(_)
                 | Command::Revoke { granted: Some(_), .. }
         );
@@ -204,6 +206,8 @@ impl Model {
             Command::CompactTombstones { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
+            | Command::Upgrade { .. }
+            | Command::Publish(_)
             | Command::Checkpoint(_)
             | Command::Authenticated(..)
             | Command::Idempotent(..) => false,
@@ -412,6 +416,8 @@ impl<'m> Trial<'m> {
             | Command::EvictHistory { .. }
             | Command::LimitHistory { .. }
             | Command::Checkpoint(_)
+            | Command::Upgrade { .. }
+            | Command::Publish(_)
             | Command::Access(_) => Effect::Noted,
             Command::Bump { .. } => unreachable!("the simulator never restores a cluster"),
             Command::Grant { lease, .. } if self.model.leases.contains_key(lease) => {

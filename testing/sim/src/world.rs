@@ -592,7 +592,7 @@ impl<'t> World<'t> {
             incarnation: self.machines[at].incarnation,
             added_index: self.machines[at].added_index,
             name: self.machines[at].name.clone(),
-            client_urls: Vec::new(),
+            client_urls: self.machines[at].handshake_info().client_urls,
             is_restored: false,
             // The operator configures each node with the current addresses of all machines.
             listed_peers: self
@@ -603,6 +603,7 @@ impl<'t> World<'t> {
             peers_are_authenticated: self.peers_are_authenticated(),
             has_peer_tls: true,
             feature_level: lograft_types::level::CURRENT,
+            auto_finalize_ms: None,
             limits: Limits {
                 entry_cache_bytes: scenario.entry_cache_bytes,
                 max_turn_bytes: scenario.max_append_bytes,

@@ -186,8 +186,7 @@ fn check_unused(survey: &Survey, urls: &[String], except: Option<NodeId>) -> Res
     require(others.flat_map(|member| &member.peer_urls).all(|url| !urls.contains(url)), URLS_EXIST)
 }
 
-/// Lists the members in the order of their ids. Members announce their client URLs when they connect, so those of a
-/// member that has been down since this node started are missing. Clients then leave it out of their endpoints.
+/// Lists the members in the order of their ids.
 fn convert(
     Reply { header: at, value: Members { membership, status } }: Reply<Members>,
 ) -> pb::MemberListResponse {

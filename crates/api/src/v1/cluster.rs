@@ -147,7 +147,11 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
             incarnation: configured.incarnation,
             pinned: configured.incarnation != 0,
             added_index: configured.added_index.get(),
-            feature_level: u64::from(configured.feature_level).max(known.feature_level),
+            feature_level: if known.feature_level > 0 {
+                known.feature_level
+            } else {
+                configured.feature_level.into()
+            },
             no_auto_promote: configured.no_auto_promote,
             ..known
         }

@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision};
+use lograft_types::{LeaseId, LogIndex, Revision, level};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::change::HistoryLine;
 use super::parse_change::{change_error, take_change, take_field};
 use super::{Line, NEVER, OwnedLine};
 use crate::access::Access;
 use crate::base64_bytes::BASE64;
+use crate::cluster_state::{ClusterState, PublishedMember, StoredLevel};
 use crate::effect::VersionedValue;
 use crate::json::{Field, Text, skip};
 use crate::key::Key;
@@ -30,7 +32,7 @@ pub enum LineError {
         /// The name of the line's first field.
         name: String,
     },
-    /// The line type is known, but a field or variant is not: a newer version wrote it.
+    /// The line type is known, but a field, variant or feature level is not: a newer version wrote it.
     #[error("line {line}: {reason}")]
     UnknownField {
         /// The line's number in its block, counted from 1.
@@ -155,6 +157,12 @@ fn parse_any(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     let parsed = match first_field(line) {
         Some("key" | "key64") | None => parse_pair(line),
         Some("deleted" | "deleted64") => parse_tombstone(line),
+        Some("feature_level") => {
+            if let Ok(level) = parse_json::<StoredLevel>(line) {
+                level.supported().map_err(|reason| LineError::UnknownField { line: number, reason })?;
+            }
+            parse_cluster(line)
+        }
         Some("access") => parse_access(line),
         Some("forgotten") => parse_compacted_through(line),
         Some("lease_clock_ms") => parse_lease_clock(line),
@@ -253,6 +261,15 @@ struct RawExpiredRequests {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+struct RawCluster {
+    feature_level: u32,
+    #[serde(rename = "release")]
+    _release: IgnoredAny,
+    members: Arc<[PublishedMember]>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawAccess {
     access: Access,
 }
@@ -277,6 +294,14 @@ fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
 fn decode_key(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Key, String> {
     let key = decode_bytes(field, text, base64)?;
     if key.is_empty() { Err("the key is empty".to_owned()) } else { Ok(Key::from(&key[..])) }
+}
+
+fn parse_cluster(line: &[u8]) -> Result<OwnedLine, String> {
+    let raw: RawCluster = parse_json(line)?;
+    if raw.feature_level <= level::BASE {
+        return Err(format!("feature_level must exceed {}", level::BASE));
+    }
+    Ok(Line::Cluster(ClusterState::new(raw.feature_level, raw.members)))
 }
 
 fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {

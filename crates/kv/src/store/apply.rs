@@ -128,6 +128,9 @@ impl Store {
             Command::Idempotent(request_id, command) => (Some(request_id), *command),
             command => (None, command),
         };
+        if command.feature().is_some_and(|feature| !self.is_enabled(feature)) {
+            return Outcome { revision: self.revision, effect: Effect::Refused(Refusal::UpgradeRequired) };
+        }
         // Authorize before deduplicating: a user who has lost permission must not see a recorded response.
         if let Some(refusal) = self.auth_refusal(user_ref, &command) {
             return Outcome { revision: self.revision, effect: Effect::Refused(refusal) };
@@ -227,6 +230,14 @@ impl Store {
             Command::Revoke { lease, granted } => self.revoke(lease, granted, next),
             Command::Checkpoint(checkpoint) => {
                 self.leases.checkpoint(&checkpoint);
+                Effect::Noted
+            }
+            Command::Upgrade { feature_level } => {
+                self.cluster.upgrade(feature_level);
+                Effect::Noted
+            }
+            Command::Publish(members) => {
+                self.cluster.publish(members);
                 Effect::Noted
             }
             Command::Access(change) => match self.auth.changed(&change) {

@@ -147,6 +147,8 @@ impl Access {
             Command::CompactTombstones { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
+            | Command::Upgrade { .. }
+            | Command::Publish(_)
             | Command::Checkpoint(_)
             | Command::Authenticated(..) => Some(Privilege::Operate),
         }

@@ -1,6 +1,7 @@
 //! The snapshot encoding of the store: one JSON object per line.
 //!
 //! ```text
+//! {"feature_level":2,"release":"0.3","members":[{"id":7,"client_urls":["http://n1:2379"]}]}
 //! {"forgotten":3}
 //! {"deleted":"farewell","revision":5}
 //! {"lease_clock_ms":2000}
@@ -13,7 +14,8 @@
 //! {"key64":"/wA=","value":"","create_revision":4,"mod_revision":4,"version":1,"lease":7}
 //! ```
 //!
-//! - Tombstones come first, then the lease clock unless it is 0, then leases, request records, the history
+//! - The feature level comes first unless it is 1, then the auth state, tombstones, the lease clock unless it is 0,
+//!   then leases, request records, the history
 //!   (`line/change.rs`) and keys, each strictly ascending. The `forgotten` line holds the tombstone compaction
 //!   revision, unless that is 0. `forgotten_requests` holds the revision up to which request records have expired. A
 //!   key's `lease` and a lease's `owner` are omitted if there is none.
@@ -93,11 +95,11 @@ impl StoreLines {
 
     /// Returns the lines not yet produced.
     fn rest(&self) -> impl Iterator<Item = BorrowedLine<'_>> {
-        let Store { map, history, tombstones, leases, requests, auth, .. } = &self.store;
+        let Store { map, history, tombstones, leases, requests, auth, cluster, .. } = &self.store;
         let last = self.last.as_ref();
         // The resume point for each line type; `None`: that type is finished.
         let (tombstone, lease, request, pair) = match last {
-            None | Some(SortKey::Access | SortKey::CompactedThrough) => {
+            None | Some(SortKey::Cluster | SortKey::Access | SortKey::CompactedThrough) => {
                 (Some(Bound::Unbounded), Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded)
             }
             Some(SortKey::Tombstone(key)) => {
@@ -110,7 +112,9 @@ impl StoreLines {
             Some(SortKey::History | SortKey::Change(..)) => (None, None, None, Bound::Unbounded),
             Some(SortKey::Pair(key)) => (None, None, None, Bound::Excluded(&**key)),
         };
-        let access = auth.line().filter(|_| last.is_none()).map(Line::Access);
+        let cluster = if last.is_none() { cluster.line() } else { None };
+        let is_before_access = last.is_none_or(|last| *last < SortKey::Access);
+        let access = if is_before_access { auth.line().map(Line::Access) } else { None };
         let is_before_tombstones = last.is_none_or(|last| *last < SortKey::CompactedThrough);
         let compacted_through = Some(tombstones.compacted_through());
         let compacted_through = compacted_through
@@ -128,8 +132,9 @@ impl StoreLines {
         let requests = request.into_iter().flat_map(|after| requests.after(after));
         let requests = requests.map(Line::Request);
         let pairs = map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored));
-        access
+        cluster
             .into_iter()
+            .chain(access)
             .chain(compacted_through)
             .chain(deleted)
             .chain(clock)
@@ -347,6 +352,7 @@ impl StoreCheck {
     fn add_line(&mut self, line: OwnedLine) -> Result<(), LineError> {
         let store = &mut self.store;
         match line {
+            Line::Cluster(cluster) => store.cluster = cluster,
             Line::Access(access) => store.auth = AuthState::new(access),
             Line::CompactedThrough(compacted_through) => {
                 store.tombstones.set_compacted_through(compacted_through)

@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision};
+use lograft_types::{LeaseId, LogIndex, Revision, level};
 use twox_hash::XxHash3_128;
 
 use super::Store;
@@ -38,7 +38,13 @@ impl Store {
         });
         let clock = Some(self.lease_clock_ms()).filter(|ms| *ms > 0);
         let clock = clock.map(|ms| XxHash3_128::oneshot(format!("{{\"lease_clock_ms\":{ms}}}\n").as_bytes()));
-        let hashes = pairs.chain(auth).chain(tombstones).chain(clock).chain(leases).chain(requests);
+        let hashes = pairs
+            .chain([self.cluster.hash()])
+            .chain(auth)
+            .chain(tombstones)
+            .chain(clock)
+            .chain(leases)
+            .chain(requests);
         let compacted_through = Some(self.compacted_through()).filter(|through| through.get() > 0);
         let changesets = self.history.all_after(lograft_types::Revision::new(0));
         let changes = changesets.flat_map(|(revision, changeset)| ChangeLine::all(revision, changeset));
@@ -76,6 +82,8 @@ pub(crate) struct Model {
     /// The applied requests, keyed by user and request id.
     requests: BTreeMap<(Option<String>, String), (Command, Outcome)>,
     auth: AuthState,
+    /// 0 until the first upgrade.
+    feature_level: u32,
     commands: u64,
     changes: u64,
     /// The keys that the current command has changed, in order.
@@ -99,6 +107,9 @@ impl Model {
             Command::Idempotent(request_id, command) => (Some(request_id), &**command),
             command => (None, command),
         };
+        if matches!(plain, Command::Publish(_)) && self.feature_level <= level::BASE {
+            return Outcome { revision: self.revision(), effect: Effect::Refused(Refusal::UpgradeRequired) };
+        }
         if let Some(refusal) = self.auth_refusal(user_ref, plain) {
             return Outcome { revision: self.revision(), effect: Effect::Refused(refusal) };
         }
@@ -223,6 +234,11 @@ impl Model {
                 self.past.was_limited = true;
                 Effect::Noted
             }
+            &Command::Upgrade { feature_level } => {
+                self.feature_level = self.feature_level.max(feature_level);
+                Effect::Noted
+            }
+            Command::Publish(_) => Effect::Noted,
             Command::Bump { revision } => {
                 self.changes = self.changes.max(revision.get().saturating_sub(1));
                 self.past.restored = self.revision();
@@ -298,6 +314,8 @@ impl Model {
             Command::CompactTombstones { .. }
                 | Command::EvictHistory { .. }
                 | Command::Bump { .. }
+                | Command::Upgrade { .. }
+                | Command::Publish(_)
                 | Command::Checkpoint(_)
                 | Command::Revoke { granted: Some(_), .. }
         );
@@ -350,6 +368,8 @@ impl Model {
             Command::CompactTombstones { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
+            | Command::Upgrade { .. }
+            | Command::Publish(_)
             | Command::Checkpoint(_)
             | Command::Idempotent(..)
             | Command::Authenticated(..) => false,

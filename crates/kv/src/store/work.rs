@@ -91,6 +91,8 @@ impl Store {
             Command::Set { .. }
             | Command::Delete { .. }
             | Command::Bump { .. }
+            | Command::Upgrade { .. }
+            | Command::Publish(_)
             | Command::Grant { .. }
             | Command::Checkpoint(_)
             | Command::Access(_) => 0,

@@ -9,18 +9,18 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use lograft_kv::{Command, with_time};
 use lograft_raft::Input;
-use lograft_types::{EntryId, EntryKind, Membership, mark};
+use lograft_types::{EntryId, EntryKind, MemberChange, Membership, mark};
 
 use super::Node;
 use super::step::StepPayloads;
 use crate::credit;
 use crate::credit::Admission;
 use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
-use crate::feature_level::check_level;
 use crate::memberships::names;
 use crate::pending::{Kind, Operation, Origin, Read};
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
 use crate::retention::{exceeds_quota, is_quota_reached};
+use crate::upgrade;
 use crate::write_blocker::WriteBlocker;
 
 /// The maximum number of ReadIndex rounds (leadership confirmations) in flight. No round completes until the leader has
@@ -40,7 +40,11 @@ impl Node {
         let origin = Origin::Client(token);
         let (read, consistency) = match request {
             ClientRequest::Write(command) => {
-                if let Err(error) = check_level(view!(self), &command) {
+                // A member with the previous release would halt at such an entry.
+                if let Some(feature) = command.feature()
+                    && !self.store().is_enabled(feature)
+                {
+                    let error = RequestError::NotUnderstood { needed: feature.level() };
                     effects.client_responses.push((token, Err(error)));
                     return;
                 }
@@ -59,6 +63,13 @@ impl Node {
                 return;
             }
             ClientRequest::ChangeMembers(changes) => {
+                // Only the leader decides, but one with an older release would not know that there is an upgrade.
+                if changes.contains(&MemberChange::FinalizeUpgrade)
+                    && let Err(why) = upgrade::check_versions(view!(self))
+                {
+                    effects.client_responses.push((token, Err(RequestError::NotChanged(why))));
+                    return;
+                }
                 self.pending.park(Operation::Change { changes, origin }, timeout_ms);
                 return;
             }
@@ -304,13 +315,13 @@ impl Node {
             let cost = credit::cost(EntryKind::Normal, &payload);
             // Three kinds of commands are allowed on a full disk:
             // - Deletes and lease revocations, which free space.
-            // - The command that raises the revision after a restore, without which the cluster cannot start.
+            // - The commands that complete a restore or an upgrade, which occur only once.
             // - Lease renewals, which clear a lease's logged deadline. Without the renewal, the lease would expire and
             //   need a revocation entry instead. Each lease needs at most one renewal, because no new deadlines are
             //   logged while the disk is full.
             let is_free = takes_commands
                 || command.only_deletes()
-                || matches!(command, Command::Bump { .. })
+                || matches!(command, Command::Bump { .. } | Command::Upgrade { .. })
                 || matches!(&command, Command::Checkpoint(checkpoint) if checkpoint.is_renewal());
             // A state that is in dispute must not decide which leases expire.
             let is_held = self.has_alarm() && matches!(command, Command::Revoke { .. });

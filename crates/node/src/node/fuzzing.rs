@@ -309,6 +309,7 @@ impl Harness {
             client_urls: vec![url.clone()],
             peer_urls: vec![url; usize::from(shape / 3 % 3)],
             feature_level: u32::from(shape % 3),
+            auto_finalize_ms: None,
             incarnation: u64::from(shape),
             added_index: LogIndex::ZERO,
             run_id: u64::from(shape % 5),

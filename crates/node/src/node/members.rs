@@ -1,10 +1,11 @@
-//! Carries out membership changes and leadership handovers, and stops a node that was removed.
+//! Carries out membership changes, upgrades and leadership handovers, and stops a node that was removed.
 
 use std::collections::BTreeSet;
 
 use lograft_kv::Command;
 use lograft_raft::{HandoverRefusal, Input};
-use lograft_types::{EntryId, LogIndex, Membership, mark};
+use lograft_types::level::Feature;
+use lograft_types::{EntryId, LogIndex, MemberChange, Membership, mark};
 
 use super::Node;
 use super::step::StepPayloads;
@@ -16,7 +17,7 @@ use crate::memberships::configuration;
 use crate::pending::{Kind, Operation, Stage, WaiterId};
 use crate::reconfiguration::Plan;
 use crate::request::RequestError;
-use crate::{handover, identity, operator_log, reconfiguration};
+use crate::{client_urls, handover, identity, operator_log, reconfiguration};
 
 impl Node {
     /// On a leader: appends the cluster's first configuration, or the final one after a joint configuration, if due.
@@ -51,17 +52,56 @@ impl Node {
         }
     }
 
-    /// Called every tick: raises the cluster's feature level once every member supports a higher one.
-    pub(super) fn raise_feature_level(&mut self, effects: &mut Effects) {
-        if let Some(next) = reconfiguration::higher_level(view!(self))
+    /// Called every tick: finalizes an upgrade once all members have run this release for long enough.
+    pub(super) fn finalize_if_due(&mut self, effects: &mut Effects) {
+        self.finalize_timer.tick(view!(self));
+        let is_due = self.finalize_timer.left_ms(view!(self)) == Some(0);
+        // If the members' states differ, the new release may be the cause.
+        if !is_due || !self.raft.takes_changes() || self.has_alarm() {
+            return;
+        }
+        if let Ok(Plan::Change(next)) =
+            self.reconfiguration.plan(view!(self), &[MemberChange::FinalizeUpgrade])
             && self.credit.admit_configuration(&next) == Admission::Now
         {
-            operator_log::level_raised(view!(self), next.feature_level);
             self.configure(next, effects);
         }
     }
 
+    /// Called every tick: runs [`Self::propose_cluster_state`] on a leader that has applied all earlier such proposals.
+    pub(super) fn update_cluster_state(&mut self, effects: &mut Effects) {
+        let term = self.raft.term();
+        let has_applied_earlier_terms = self.raft.term_at(self.applied()) == Ok(term);
+        let is_in_flight =
+            self.cluster_state_entry.term == term && self.cluster_state_entry.index > self.applied();
+        if self.raft.is_leader() && has_applied_earlier_terms && !is_in_flight {
+            self.propose_cluster_state(effects);
+        }
+    }
+
+    /// Proposes what the store lacks of the configuration's feature level and of the members' client URLs. That
+    /// configuration need not be committed, because later entries cannot commit without it.
+    fn propose_cluster_state(&mut self, effects: &mut Effects) {
+        let feature_level = self.memberships.latest().feature_level;
+        let mut commands = Vec::new();
+        if self.store().feature_level() < feature_level {
+            commands.push(Command::Upgrade { feature_level });
+        }
+        if Feature::ClientUrls.is_enabled_at(feature_level) {
+            commands.extend(client_urls::publication(view!(self), self.store()));
+        }
+
+        // A leader that was rolled back during a finalization must not write a level that it does not support.
+        if commands.is_empty() || feature_level > self.config.feature_level {
+            return;
+        }
+        if self.propose_own(commands, effects) > 0 {
+            self.cluster_state_entry = self.raft.last();
+        }
+    }
+
     fn configure(&mut self, membership: Membership, effects: &mut Effects) {
+        let raises_level = membership.feature_level > self.memberships.latest().feature_level;
         let payload = membership.encode().expect("a validated membership, or a subset of one, must encode");
         let size_bytes =
             u32::try_from(payload.len()).expect("an encoded membership's size must fit in a u32");
@@ -69,6 +109,10 @@ impl Node {
         let configuration = configuration(&membership);
         let carried = StepPayloads::Configuration(payload.into());
         self.step(Input::Configure { configuration, size_bytes }, carried, effects);
+        if raises_level {
+            operator_log::level_raised(view!(self), membership.feature_level);
+            self.propose_cluster_state(effects);
+        }
         if !membership.voters.contains(&self.config.identity.node) {
             // The new configuration removes this leader from the voters, so it will step down. First write the lease
             // deadlines to the log, so that the next leader does not extend any lease.
@@ -170,7 +214,7 @@ impl Node {
             return;
         }
         let now = self.memberships.at(self.applied());
-        if now.is_joint() {
+        if now.is_joint() || self.store().feature_level() < now.feature_level {
             return;
         }
         let response = ForwardResponse::Changed(now.clone());

@@ -391,6 +391,8 @@ pub(super) fn alone() -> Bench {
 
 pub(super) fn alone_within(limits: Limits) -> Bench {
     let mut bench = Bench::recovered(&[N1], recovered(0, &[]), limits);
+    // At this level, the log has no command that a test has not caused.
+    bench.node.config.feature_level = lograft_types::level::BASE;
     bench.ticks(160);
     bench.persist();
     bench.persist();

@@ -176,8 +176,7 @@ pub(crate) fn write_directory(
     meta: Meta,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<RestoreReport, RestoreError> {
-    // The new configuration does not inherit the backup's feature level (the cluster version). As in any new cluster,
-    // the members announce the feature levels that they support.
+    // The state keeps its feature level. As in any new cluster, the first leader raises it to what all members support.
     let configuration = Membership::first(&meta.members);
     configuration.check()?;
     let mut directory = Directory::open_for_restore(dir)?;

@@ -14,13 +14,9 @@
 
 use std::time::Duration;
 
-use lograft_service::RewriteMeta;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::directory::mark_bootstrapped_alone;
-use super::repair::rewrite_meta;
 use crate::peer::Dialer;
 use crate::peer::join::AddressChange;
 use lograft_actor::{NodeHandle, RequestOptions};
@@ -28,7 +24,7 @@ use lograft_config::{HttpUrl, ServerConfig};
 use lograft_node::{ClientRequest, Header, MemberStatus, Refusal, RequestError};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
-use lograft_storage::{Directory, MemberState, Meta};
+use lograft_storage::{MemberState, Meta};
 use lograft_types::MemberChange;
 
 /// The timeout for a response from the leader, or from a probed peer URL.
@@ -312,42 +308,8 @@ enum Occupant {
     Copy,
 }
 
-/// Persists this member's confirmed peer URL, and the URL at which a peer first reaches it. As the only writer of
-/// the metadata, it also serves `rewrites`. Never returns.
-///
-/// Each URL is written at most once, and only if it has changed, because the write blocks the actor's thread.
-pub(super) async fn remember(
-    moving: &mut JoinSet<String>,
-    reached_at: &mut watch::Receiver<Option<String>>,
-    rewrites: &mut mpsc::Receiver<RewriteMeta>,
-    directory: &mut Directory,
-) {
-    let mut reached = None;
-    loop {
-        let before = directory.meta().expect("an initialized data directory should have metadata").clone();
-        let mut meta = before.clone();
-        tokio::select! {
-            biased;
-            Some(announced) = moving.join_next() => {
-                meta = known_at(announced.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())), meta);
-            }
-            Ok(()) = reached_at.changed(), if reached.is_none() => reached.clone_from(&reached_at.borrow()),
-            Some(reply) = rewrites.recv() => drop(reply.send(rewrite_meta(directory))),
-            else => std::future::pending().await,
-        }
-        if reached.is_some() && reached != self::reached_at(&meta) {
-            meta.reached_at.clone_from(&reached);
-        }
-        if meta != before
-            && let Err(error) = directory.update(meta)
-        {
-            warn!(%error, "cannot record this member's peer URL in the data directory");
-        }
-    }
-}
-
 /// Returns the metadata updated for a cluster configuration that lists this member at `peer_url`.
-fn known_at(peer_url: String, meta: Meta) -> Meta {
+pub(super) fn known_at(peer_url: String, meta: Meta) -> Meta {
     if peer_url.is_empty() || known_peer_urls(&meta) == [peer_url.clone()] {
         return meta;
     }

@@ -316,6 +316,7 @@ pub fn in_memory_warning(dir: &Path) -> Option<String> {
 pub(crate) fn new_meta(name: &str) -> Meta {
     Meta {
         format_version: FORMAT_VERSION,
+        release: None,
         cluster_id: ClusterId::new(0),
         node_id: NodeId::new(0),
         name: name.to_owned(),

@@ -9,6 +9,7 @@ mod disable_auth;
 mod environment;
 mod error;
 mod first_state;
+mod meta_writer;
 mod ports;
 mod repair;
 pub(crate) mod routes;
@@ -35,6 +36,7 @@ use tracing::{info, warn};
 
 use address::OwnAddress;
 use directory::{OpenDirectory, become_member};
+use meta_writer::MetaWriter;
 use ports::{Listeners, Ports, PortsTls, addresses};
 use routes::peer_router;
 
@@ -51,7 +53,7 @@ use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
 use lograft_api::FrontEnd;
 use lograft_config::{HttpUrl, ServerConfig, Timings};
 use lograft_service::audit::AuditLog;
-use lograft_service::{RewriteMeta, Service, ServiceConfig, Timing};
+use lograft_service::{Service, ServiceConfig, Timing};
 
 pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
 pub(crate) use directory::{check_backup, check_member_state, new_meta};
@@ -77,12 +79,7 @@ pub struct Server {
     ports: JoinSet<()>,
     /// Tasks that run for the server's lifetime, such as the peer links and the reloading of TLS files.
     background: JoinSet<()>,
-    /// The task that announces this member's peer URL to the cluster. It returns the confirmed URL.
-    moving: JoinSet<String>,
-    /// The URL at which a peer last reached this member.
-    reached_at: watch::Receiver<Option<String>>,
-    /// The scrubber's requests to replace corrupt metadata.
-    meta_rewrites: mpsc::Receiver<RewriteMeta>,
+    meta_writer: MetaWriter,
     /// The dedicated runtime that serves clients; `None` if clients share the actor's runtime.
     client_runtime: Option<Runtime>,
     stop_timeout: Duration,
@@ -197,7 +194,7 @@ impl Server {
         )
         .serve(listeners, &tls, &stopping);
 
-        let (rewrite_meta, meta_rewrites) = mpsc::channel(1);
+        let (rewrite_meta, rewrites) = mpsc::channel(1);
         background.spawn(service.clone().scrub(reader.clone(), rewrite_meta).boxed());
         let silence = Duration::from_millis(config.timings.election_timeout_ms);
         let supervisor = Supervisor {
@@ -219,6 +216,7 @@ impl Server {
         }
         let mut moving = JoinSet::new();
         moving.spawn(own_address.announce(handle.clone(), dialer));
+        let meta_writer = MetaWriter { moving, reached_at, rewrites, feature_level: actor.feature_level() };
         let (incidents, mut saving) = (actor.incidents(), JoinSet::new());
         saving.spawn(repair::save_changes(incidents.clone(), directory.path().to_owned()).boxed());
         let (actor, stop_actor) = actor.spawn();
@@ -232,9 +230,7 @@ impl Server {
             stop_ports,
             ports,
             background,
-            moving,
-            reached_at,
-            meta_rewrites,
+            meta_writer,
             client_runtime,
             stop_timeout: STOP_TIMEOUT + 2 * silence,
             peer_url: config.peer_url.to_string(),
@@ -288,9 +284,7 @@ impl Server {
             // Propagate panics of these tasks. Otherwise the node would keep running but be unreachable.
             () = raise_panics(&mut self.background) => unreachable!("raise_panics never returns"),
             () = raise_panics(&mut self.ports) => unreachable!("raise_panics never returns"),
-            () = address::remember(&mut self.moving, &mut self.reached_at, &mut self.meta_rewrites, &mut self.directory) => {
-                unreachable!("address::remember never returns")
-            }
+            never = self.meta_writer.run(&mut self.directory) => match never {},
         };
         let end = end.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &end {
@@ -300,6 +294,7 @@ impl Server {
             ActorEnd::Halted(_) | ActorEnd::ShutDown | ActorEnd::Corrupt(_) => {}
         }
         if !matches!(end, ActorEnd::Halted(_)) {
+            self.meta_writer.record_level(&mut self.directory);
             self.saving.join_next().await;
             self.stop_ports.send_replace(true);
             while self.ports.join_next().await.is_some() {}
@@ -492,6 +487,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
         has_peer_tls: config.peer_tls.is_some(),
         feature_level: config.feature_level,
+        auto_finalize_ms: config.auto_finalize_ms,
         limits,
         raft: raft::Config {
             election_timeout_ticks: ticks(election_timeout_ms),
@@ -514,6 +510,7 @@ fn handshake_info(node: &NodeConfig, own_address: &OwnAddress) -> HandshakeInfo 
         client_urls: node.client_urls.clone(),
         peer_urls: own_address.peer_urls.clone(),
         feature_level: node.feature_level,
+        auto_finalize_ms: node.auto_finalize_ms,
         incarnation: node.incarnation,
         added_index: node.added_index,
         run_id: own_address.run_id,

@@ -60,6 +60,7 @@ impl AuditEvent {
             MemberChange::Promote { member } => Some(format!("promote {member}")),
             MemberChange::Remove { member } => Some(format!("remove {member}")),
             MemberChange::Update { member, .. } => Some(format!("update {member}")),
+            MemberChange::FinalizeUpgrade => Some("finalize upgrade".to_owned()),
             // Not audited: this change records the id of a member's data directory, and only the leader issues it,
             // never a client.
             MemberChange::Name { .. } | MemberChange::Pin { .. } => None,
@@ -193,6 +194,8 @@ impl AuditEvent {
             Command::CompactTombstones { .. }
             | Command::EvictHistory { .. }
             | Command::Bump { .. }
+            | Command::Upgrade { .. }
+            | Command::Publish(_)
             | Command::Checkpoint(_) => return None,
         };
         Some(change)

@@ -7,6 +7,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 
 use lograft_types::EntryId;
 
+use super::format::FORMAT_VERSION;
 use super::*;
 use crate::{Log, LogOptions};
 
@@ -18,6 +19,7 @@ fn meta() -> Meta {
     };
     Meta {
         format_version: FORMAT_VERSION,
+        release: None,
         cluster_id: ClusterId::new(u64::MAX),
         node_id: NodeId::new(1 << 63),
         name: "n1".to_owned(),
@@ -211,6 +213,35 @@ fn a_directory_of_an_older_format_is_refused_and_not_changed() {
         assert!(matches!(error, DirectoryError::OlderFormat { .. }), "{error}");
         assert_eq!(HostOs.list(path).unwrap(), [META_FILE]);
         assert_eq!(fs::read(path.join(META_FILE)).unwrap(), json);
+    }
+}
+
+#[test]
+fn the_format_rises_only_with_the_feature_level_and_never_falls() {
+    let temporary = tempfile::tempdir().unwrap();
+    let mut directory = Directory::open(temporary.path()).unwrap();
+    directory.initialize(meta()).unwrap();
+    for (feature_level, format_version, release) in
+        [(0, 6, None), (1, 6, None), (2, 7, Some("0.3")), (1, 7, Some("0.3"))]
+    {
+        directory.require_level(feature_level).unwrap();
+        let stored = read_meta(temporary.path()).unwrap().unwrap();
+        assert_eq!((stored.format_version, stored.release.as_deref()), (format_version, release));
+    }
+}
+
+#[test]
+fn the_refusal_of_another_format_names_the_release_to_use() {
+    for (format_version, release, advice) in
+        [(4, None, "with lograft 0.1,"), (99, Some("7.1"), "use lograft 7.1")]
+    {
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path();
+        let json = encoded(&Meta { format_version, release: release.map(str::to_owned), ..meta() });
+        fs::write(path.join(META_FILE), &json).unwrap();
+        let error = Directory::open(path).unwrap_err();
+        assert!(error.to_string().contains(advice), "{error}");
+        assert_eq!(HostOs.list(path).unwrap(), [META_FILE]);
     }
 }
 

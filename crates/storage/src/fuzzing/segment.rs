@@ -6,7 +6,7 @@ use lograft_types::{EntryKind, LogIndex, NodeId, Term};
 use super::super::LogError;
 use super::super::inspect::{Problem, records};
 use super::super::record::record_size_bytes;
-use super::super::segment::{FIRST_RECORD, FORMAT_VERSION};
+use super::super::segment::{FIRST_RECORD, SEGMENT_FORMAT};
 use super::super::testing::IDENTITY;
 use super::*;
 
@@ -126,7 +126,7 @@ impl Forger {
             // Inject a size mismatch, a newer format version, or corruption.
             255 => header.size_bytes += 1,
             254 => {
-                encoded[8..12].copy_from_slice(&(FORMAT_VERSION - 1 + u32::from(input.u16())).to_le_bytes())
+                encoded[8..12].copy_from_slice(&(SEGMENT_FORMAT - 1 + u32::from(input.u16())).to_le_bytes())
             }
             _ => {}
         }

@@ -12,21 +12,31 @@ use crate::faults::Fault;
 use crate::{Violation, require, retry, set_request};
 
 impl Lifecycle<'_> {
-    /// Performs a rolling upgrade under faults. The feature level must rise, but only after every node is upgraded.
+    /// Upgrades under faults, sometimes after an attempt that is rolled back. The feature level must rise, but only after
+    /// every node is upgraded for good.
     pub(super) fn upgrade(&mut self) -> Result<(), Violation> {
         self.recover()?;
-        // This level exists only in tests.
-        let next = level::CURRENT + 1;
+        if self.chance.percent(50) {
+            self.roll_out(level::CURRENT, "off")?;
+            self.roll_out(level::PREVIOUS, "off")?;
+        }
+        self.roll_out(level::CURRENT, "1s")?;
+        self.cluster.until("the feature level rises", |cluster| {
+            cluster.status(0).filter(|status| status.feature_level == level::CURRENT).map(drop)
+        })
+    }
+
+    /// Restarts one node after another with the release of `feature_level`.
+    fn roll_out(&mut self, feature_level: u32, auto_finalize_after: &str) -> Result<(), Violation> {
         for node in self.all() {
-            self.cluster.nodes[node].feature_level = next;
+            self.cluster.nodes[node].feature_level = feature_level;
+            self.cluster.nodes[node].flags.insert("auto-finalize-after", auto_finalize_after.to_owned());
             self.cluster.stop(node);
             self.cluster.start_after(node, Duration::from_millis(self.chance.below(500)));
             self.cluster.disturb(Duration::from_secs(1), self.chance)?;
         }
-        self.recover()?;
-        self.cluster.until("the feature level rises", |cluster| {
-            cluster.status(0).filter(|status| status.feature_level == next).map(drop)
-        })
+        self.cluster.disturb(Duration::from_secs(1), self.chance)?;
+        self.recover()
     }
 
     /// Starts a node on an older copy of its data directory, where it must exit. With the current directory, it

@@ -75,7 +75,10 @@ impl Configurations {
                 MemberChange::Pin { name, incarnation, .. } => {
                     self.pins.insert((name.clone(), *incarnation));
                 }
-                MemberChange::Name { .. } | MemberChange::Promote { .. } | MemberChange::Update { .. } => {}
+                MemberChange::Name { .. }
+                | MemberChange::Promote { .. }
+                | MemberChange::Update { .. }
+                | MemberChange::FinalizeUpgrade => {}
             }
         }
     }
@@ -174,6 +177,7 @@ fn contains(configuration: &Membership, changes: &[MemberChange], since: LogInde
         MemberChange::Pin { name, incarnation, .. } => {
             configuration.find(name).is_some_and(|member| member.incarnation == *incarnation)
         }
+        MemberChange::FinalizeUpgrade => configuration.feature_level == lograft_types::level::CURRENT,
         MemberChange::Name { member, name } => {
             configuration.find(name).is_some_and(|named| named.id == *member)
         }

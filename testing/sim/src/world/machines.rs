@@ -133,9 +133,10 @@ impl Machine {
     pub(super) fn handshake_info(&self) -> HandshakeInfo {
         HandshakeInfo {
             name: self.name.clone(),
-            client_urls: Vec::new(),
+            client_urls: vec![format!("http://{}:2379", self.name)],
             peer_urls: vec![self.url.clone()],
             feature_level: level::CURRENT,
+            auto_finalize_ms: None,
             incarnation: self.incarnation,
             added_index: self.added_index,
             run_id: self.generation + 1,

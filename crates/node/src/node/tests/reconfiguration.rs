@@ -11,6 +11,7 @@ const REVISION_GAP: u64 = 1 << 36;
 
 mod disks;
 mod levels;
+mod upgrade;
 
 /// Starts three nodes with n1 as the leader. All are up to date and have announced their feature level.
 fn leading() -> Bench {
@@ -298,7 +299,7 @@ fn a_new_member_is_known_by_its_data_directory_from_its_first_start_on() {
         change(vec![MemberChange::Pin { name: "n4".to_owned(), incarnation, feature_level }])
     };
     let old = bench.ask(pin(44, level::CURRENT - 1));
-    assert!(refusal_reason(&bench, old).ends_with("upgrade it to a newer version"));
+    assert!(refusal_reason(&bench, old).ends_with("upgrade it to lograft 0.3"));
     let first = bench.ask(pin(44, level::CURRENT));
     let again = bench.ask(pin(44, level::CURRENT));
     assert!(
@@ -535,7 +536,8 @@ fn an_installed_snapshot_brings_its_configuration_while_a_change_waits() {
     bench.ticks(1);
     assert_eq!(bench.response_to(token), None, "the snapshot is not loaded yet");
     assert_eq!(*bench.node.memberships.latest(), ended);
-    let store = Store::assemble(Vec::new(), last.index, lograft_types::Revision::new(1)).unwrap();
+    let mut store = store_at(last.index.get() - 1);
+    store.apply_command(last.index, &Command::Upgrade { feature_level: level::CURRENT });
     bench.turn([Event::SnapshotLoaded { id: info(last).id, store: Ok(Box::new(store)) }]);
     bench.ticks(1);
     assert_eq!(changed(&bench, token), Some(ended));

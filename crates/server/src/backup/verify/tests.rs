@@ -25,6 +25,7 @@ impl Stopped {
         let mut directory = Directory::open(dir.path()).unwrap();
         let meta = Meta {
             format_version: FORMAT_VERSION,
+            release: None,
             cluster_id: CLUSTER,
             node_id: NODE,
             name: "n1".to_owned(),

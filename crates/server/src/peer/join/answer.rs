@@ -9,7 +9,7 @@ use lograft_actor::sanitize::sanitize;
 use lograft_proto::v1;
 use lograft_proto::v1::join_response::Answer;
 use lograft_proto::v1::raft_server::Raft;
-use lograft_types::{ClusterId, MAX_NAME_BYTES, Membership};
+use lograft_types::{ClusterId, MAX_NAME_BYTES, Membership, level};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
@@ -209,6 +209,7 @@ pub(crate) fn evaluate_join(
         bootstrap_cluster,
     };
     let name = &asks.name;
+    let needed = membership.feature_level;
     match lograft_node::check_join(cluster, membership, joining_node) {
         // The message suggests replacing the one member before it suggests restoring the whole cluster, because a
         // restore discards all writes since the backup.
@@ -226,6 +227,14 @@ pub(crate) fn evaluate_join(
             "cluster {cluster} expects {name} to join with an empty directory after `lograft member replace` or `add`: move \
              this data directory away and restart the node"
         )),
+        // A release supports its own feature level and the one before it.
+        JoinVerdict::Awaited if !matches!(asks.feature_level.checked_sub(needed), Some(0 | 1)) => {
+            let age = if asks.feature_level < needed { "old" } else { "new" };
+            let program = level::program_name(level::release(needed));
+            JoinVerdict::Refused(format!(
+                "the release of {name} is too {age} for cluster {cluster}, which has feature level {needed}: use {program}"
+            ))
+        }
         verdict => verdict,
     }
 }

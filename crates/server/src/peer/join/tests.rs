@@ -22,6 +22,7 @@ fn members() -> Vec<Member> {
 /// The configuration of entry 5: n1 and n2 are known, n3 is awaited.
 fn membership() -> Membership {
     let mut membership = Membership { index: LogIndex::new(5), ..Membership::first(&members()) };
+    membership.feature_level = level::CURRENT;
     membership.members[0].incarnation = 11;
     membership.members[1].incarnation = 12;
     membership.members[2].added_index = LogIndex::new(4);
@@ -241,6 +242,19 @@ async fn an_initial_member_at_the_address_of_another_is_not_mistaken_for_it() {
     let answers = JoiningNode { others, ..joining_node(bootstrap_cluster) }.ask_all().await;
     assert!(matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.starts_with("the peer URL leads to n2")));
     assert!(matches!(&answers[1].1, JoinAnswer::MayBootstrap { own, .. } if own.incarnation == 12));
+}
+
+#[test]
+fn only_the_clusters_release_and_the_next_one_may_join() {
+    let with_level = |feature_level| v1::JoinRequest { feature_level, ..asks("n3", 13, 0) };
+    for feature_level in [level::CURRENT, level::CURRENT + 1] {
+        let verdict = evaluate_join(CLUSTER, &membership(), &with_level(feature_level));
+        assert_eq!(verdict, lograft_node::JoinVerdict::Awaited);
+    }
+    for (feature_level, problem) in [(level::PREVIOUS, "too old"), (level::CURRENT + 2, "too new")] {
+        let reason = refusal(&membership(), &with_level(feature_level));
+        assert!(reason.contains(problem) && reason.ends_with("use lograft 0.3"), "{reason}");
+    }
 }
 
 #[tokio::test]

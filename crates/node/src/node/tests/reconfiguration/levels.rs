@@ -1,10 +1,6 @@
 //! Tests of the feature levels and incarnations that members must announce before a configuration takes effect.
 
 use super::*;
-use crate::feature_level::NEXT_LEVEL_KEY;
-
-/// A feature level that exists only in tests.
-const NEXT: u32 = level::CURRENT + 1;
 
 #[test]
 fn the_first_configuration_waits_until_every_member_has_announced_its_level() {
@@ -31,7 +27,7 @@ fn the_status_shows_which_members_are_pinned() {
     bench.ask(change(vec![add("n4", "http://n4:1")]));
     replicate_to_all(&mut bench);
     let status = bench.node.status();
-    assert_eq!((status.all_pinned, status.configuration_index), (false, LogIndex::new(4)));
+    assert_eq!((status.all_pinned, status.configuration_index), (false, LogIndex::new(5)));
     let shown = |name: &str| status.members.iter().find(|member| member.name == name).expect("a member");
     let (first, new) = (shown("n1"), shown("n4"));
     assert_eq!(
@@ -40,7 +36,7 @@ fn the_status_shows_which_members_are_pinned() {
     );
     assert_eq!((first.added_index, first.feature_level), (LogIndex::ZERO, level::CURRENT));
     assert_eq!((new.learner, new.pinned, new.incarnation), (true, false, 0));
-    assert_eq!((new.added_index, new.feature_level, new.leaving), (LogIndex::new(3), 0, false));
+    assert_eq!((new.added_index, new.feature_level, new.leaving), (LogIndex::new(4), 0, false));
     bench.ask(change(vec![remove("n3")]));
     flush_probe(&mut bench, &[N2]);
     let status = bench.node.status();
@@ -56,45 +52,4 @@ fn a_command_of_the_base_level_is_accepted_before_the_first_configuration() {
     replicate_to_all(&mut bench);
     assert_eq!(appended(&bench), []);
     assert!(matches!(bench.response_to(accepted), Some(Ok(_))));
-}
-
-#[test]
-fn the_cluster_level_rises_once_every_member_is_upgraded_and_then_lower_levels_are_refused() {
-    let mut bench = leading();
-    let before = appended(&bench).len();
-    let refusal = |bench: &mut Bench| {
-        let token = bench.ask(set(NEXT_LEVEL_KEY, "v"));
-        match bench.error(token) {
-            Some(RequestError::NotUnderstood { members }) => members.clone(),
-            other => panic!("{other:?}"),
-        }
-    };
-    bench.node.config.feature_level = NEXT;
-    assert_eq!(refusal(&mut bench), "n2, n3");
-    bench.turn([handshake(N2, NEXT)]);
-    replicate_to_all(&mut bench);
-    assert_eq!(appended(&bench).len(), before, "n3 is not upgraded yet");
-    assert_eq!(refusal(&mut bench), "n3");
-
-    bench.turn([handshake(N3, NEXT)]);
-    assert_eq!(refusal(&mut bench), "every member", "the new level is not committed yet");
-    replicate_to_all(&mut bench);
-    replicate_to_all(&mut bench);
-    let [joint, last] = &appended(&bench)[before..] else { panic!("{:?}", appended(&bench)) };
-    assert!(joint.is_joint() && !last.is_joint());
-    for membership in [joint, last] {
-        assert_eq!(membership.feature_level, NEXT);
-        assert!(membership.members.iter().all(|member| member.feature_level == NEXT));
-    }
-    let accepted = bench.ask(set(NEXT_LEVEL_KEY, "v"));
-    replicate_to_all(&mut bench);
-    assert!(matches!(bench.response_to(accepted), Some(Ok(_))));
-
-    let with_level = |feature_level| {
-        let incarnation = last.member(N3).expect("a member").incarnation;
-        HandshakeInfo { feature_level, incarnation, ..HandshakeInfo::default() }
-    };
-    assert!(bench.node.check_handshake(N3, &with_level(NEXT), &DiskWatermark::default()).is_ok());
-    let refused = bench.node.check_handshake(N3, &with_level(level::CURRENT), &DiskWatermark::default());
-    assert!(matches!(refused, Err(Refusal::TooOld { .. })), "{refused:?}");
 }

@@ -1,0 +1,166 @@
+//! The part of the state that describes the cluster: its feature level, and the members' client URLs.
+
+use std::sync::Arc;
+
+use lograft_types::{NodeId, level};
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_128;
+
+use crate::line::{BorrowedLine, Line};
+
+/// What a member advertises to clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PublishedMember {
+    /// The member's node id.
+    pub id: NodeId,
+    /// The member's `--advertise-client-urls`.
+    pub client_urls: Vec<String>,
+}
+
+/// A feature level in the log or in a snapshot. It names its release, so that an older version can report which one to
+/// use. Unknown fields are ignored for the same reason.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredLevel {
+    feature_level: u32,
+    release: Option<String>,
+}
+
+impl StoredLevel {
+    pub(crate) fn new(feature_level: u32) -> Self {
+        Self { feature_level, release: level::release(feature_level).map(str::to_owned) }
+    }
+
+    /// Returns the level, or a message that names the release to use.
+    pub(crate) fn supported(&self) -> Result<u32, String> {
+        if self.feature_level > level::CURRENT {
+            let program = level::program_name(self.release.as_deref());
+            return Err(format!("feature level {} needs {program}", self.feature_level));
+        }
+        Ok(self.feature_level)
+    }
+}
+
+/// The cluster's part of a store. Cloning is O(1).
+///
+/// Invariant: at [`level::BASE`] it has no members, no snapshot line and no effect on the state hash.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterState {
+    feature_level: u32,
+    members: Arc<[PublishedMember]>,
+    /// The hash of the snapshot line; 0 if there is none.
+    hash: u128,
+    /// The length of the snapshot line.
+    size_bytes: u64,
+}
+
+impl Default for ClusterState {
+    fn default() -> Self {
+        Self::new(level::BASE, Arc::default())
+    }
+}
+
+impl ClusterState {
+    pub(crate) fn new(feature_level: u32, members: Arc<[PublishedMember]>) -> Self {
+        let mut state = Self { feature_level, members, hash: 0, size_bytes: 0 };
+        if let Some(line) = state.line() {
+            let mut bytes = Vec::new();
+            line.append_to(&mut bytes);
+            state.hash = XxHash3_128::oneshot(&bytes);
+            state.size_bytes = bytes.len() as u64;
+        }
+        state
+    }
+
+    /// Raises the level. It never falls.
+    pub(crate) fn upgrade(&mut self, feature_level: u32) {
+        *self = Self::new(self.feature_level.max(feature_level), Arc::clone(&self.members));
+    }
+
+    pub(crate) fn publish(&mut self, members: Vec<PublishedMember>) {
+        *self = Self::new(self.feature_level, members.into());
+    }
+
+    pub(crate) const fn feature_level(&self) -> u32 {
+        self.feature_level
+    }
+
+    pub(crate) fn members(&self) -> &[PublishedMember] {
+        &self.members
+    }
+
+    pub(crate) const fn hash(&self) -> u128 {
+        self.hash
+    }
+
+    pub(crate) const fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
+    pub(crate) fn line(&self) -> Option<BorrowedLine<'_>> {
+        (self.feature_level > level::BASE).then(|| Line::Cluster(self.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_types::level::Feature;
+
+    use super::*;
+    use crate::{Command, Effect, Refusal, Store, StoreBlock};
+
+    fn run(store: &mut Store, command: &Command) -> Effect {
+        store.apply_command(store.applied().next(), command).effect
+    }
+
+    fn publish() -> Command {
+        Command::Publish(vec![PublishedMember {
+            id: NodeId::new(7),
+            client_urls: vec!["http://n1:2379".to_owned()],
+        }])
+    }
+
+    #[test]
+    fn a_command_has_no_effect_before_the_entry_that_enables_its_feature() {
+        let mut store = Store::new();
+        assert_eq!(run(&mut store, &publish()), Effect::Refused(Refusal::UpgradeRequired));
+        assert_eq!((store.state_hash(), store.size_bytes()), (Store::new().state_hash(), 0));
+
+        run(&mut store, &Command::Upgrade { feature_level: Feature::ClientUrls.level() });
+        assert_ne!(store.state_hash(), Store::new().state_hash());
+        assert_eq!(run(&mut store, &publish()), Effect::Noted);
+
+        let hash = store.state_hash();
+        run(&mut store, &Command::Upgrade { feature_level: level::BASE });
+        assert_eq!(store.state_hash(), hash, "the level never falls");
+    }
+
+    #[test]
+    fn a_snapshot_has_the_level_and_the_client_urls() {
+        let mut store = Store::new();
+        run(&mut store, &Command::Upgrade { feature_level: 2 });
+        run(&mut store, &publish());
+        let mut lines = Vec::new();
+        store.lines().next(&mut lines);
+        let expected =
+            r#"{"feature_level":2,"release":"0.3","members":[{"id":7,"client_urls":["http://n1:2379"]}]}"#;
+        assert_eq!(str::from_utf8(&lines).unwrap().trim_end(), expected);
+        assert_eq!(store.size_bytes(), lines.len() as u64);
+
+        let block = StoreBlock::parse(&lines).unwrap();
+        let loaded = Store::assemble([block], store.applied(), store.revision()).unwrap();
+        assert_eq!((loaded.feature_level(), loaded.published_members()), (2, store.published_members()));
+        assert_eq!(loaded, store);
+    }
+
+    #[test]
+    fn a_later_level_is_refused_with_the_release_to_use() {
+        let fields = r#""feature_level":99,"release":"7.1","unknown":0"#;
+        let entry = format!(r#"{{"command":"UPGRADE",{fields}}}"#);
+        let error = Command::decode(entry.as_bytes()).unwrap_err();
+        assert_eq!(error.to_string(), "feature level 99 needs lograft 7.1");
+
+        let error = StoreBlock::parse(format!("{{{fields}}}\n").as_bytes()).unwrap_err();
+        assert!(error.is_newer() && error.to_string().ends_with("needs lograft 7.1"), "{error}");
+    }
+}

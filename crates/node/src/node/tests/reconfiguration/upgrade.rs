@@ -1,0 +1,142 @@
+//! Tests of finalizing an upgrade, and of the client URLs that it enables.
+
+use super::*;
+
+const DELAY_MS: u64 = 3000;
+
+/// Completes the handshake of a peer that runs the release of `feature_level`.
+fn connect(bench: &mut Bench, from: NodeId, feature_level: u32, auto_finalize_ms: Option<u64>) {
+    let client_urls = vec![format!("http://n{from}:2379")];
+    let handshake_info =
+        HandshakeInfo { feature_level, auto_finalize_ms, client_urls, ..HandshakeInfo::default() };
+    let linked = Event::Linked { to: from, process: handshake_info.process() };
+    bench.turn([Event::Handshake { from, handshake_info, watermark: DiskWatermark::default() }, linked]);
+}
+
+/// A cluster that n1 leads, in which only n3 still runs the previous release.
+fn mixed() -> Bench {
+    let mut bench = three_nodes();
+    bench.node.config.auto_finalize_ms = Some(DELAY_MS);
+    connect(&mut bench, N2, level::CURRENT, Some(DELAY_MS));
+    connect(&mut bench, N3, level::PREVIOUS, None);
+    bench.elect();
+    replicate_to_all(&mut bench);
+    bench
+}
+
+/// Lets time pass, in which only n2 acknowledges. Returns the level of the state machine.
+fn level_after(bench: &mut Bench, duration_ms: u64) -> u32 {
+    for _ in 0..duration_ms / bench.node.config.tick_ms {
+        bench.ticks(1);
+        bench.persist();
+        bench.acknowledge_everything(N2);
+    }
+    bench.node.store().feature_level()
+}
+
+fn commands(bench: &Bench) -> Vec<Command> {
+    let entries = bench.writes.iter().flat_map(|write| &write.entries);
+    let commands = entries.filter(|entry| entry.kind == EntryKind::Normal);
+    commands.map(|entry| Command::decode(&entry.payload).unwrap()).collect()
+}
+
+fn finalize(bench: &mut Bench) -> ClientToken {
+    bench.ask(change(vec![MemberChange::FinalizeUpgrade]))
+}
+
+#[test]
+fn a_new_cluster_starts_at_the_highest_level_that_all_members_support() {
+    assert_eq!(leading().node.store().feature_level(), level::CURRENT);
+    assert_eq!(mixed().node.status().feature_level, level::PREVIOUS);
+}
+
+#[test]
+fn nothing_new_is_written_until_the_upgrade_is_finalized() {
+    let mut bench = mixed();
+    connect(&mut bench, N3, level::CURRENT, None);
+    let early = bench.ask(ClientRequest::Write(Command::Publish(Vec::new())));
+    assert_eq!(bench.error(early), Some(&RequestError::NotUnderstood { needed: level::CURRENT }));
+    assert_eq!(level_after(&mut bench, 2 * DELAY_MS), level::PREVIOUS, "one member has turned the timer off");
+    assert_eq!(commands(&bench), []);
+
+    for _ in 0..2 {
+        let request = finalize(&mut bench);
+        assert_eq!(level_after(&mut bench, 500), level::CURRENT);
+        assert!(matches!(bench.response_to(request), Some(Ok(_))));
+        assert!(matches!(commands(&bench)[..], [Command::Upgrade { .. }, Command::Publish(_)]));
+    }
+
+    let older = HandshakeInfo { feature_level: level::PREVIOUS, ..HandshakeInfo::default() };
+    let refusal = bench.node.check_handshake(N3, &older, &DiskWatermark::default()).unwrap_err();
+    assert!(refusal.to_string().ends_with("upgrade it to lograft 0.3"), "{refusal}");
+}
+
+#[test]
+fn a_member_that_is_old_stopped_or_not_yet_started_prevents_finalizing() {
+    let mut bench = mixed();
+    let request = finalize(&mut bench);
+    assert!(refusal_reason(&bench, request).contains("upgrade n3"));
+
+    connect(&mut bench, N3, level::CURRENT, None);
+    bench.turn([Event::LinkLost { to: N3 }]);
+    bench.ask(change(vec![add("n4", "http://n4:1")]));
+    level_after(&mut bench, 500);
+    let request = finalize(&mut bench);
+    assert!(refusal_reason(&bench, request).contains("start n3, n4"));
+}
+
+#[test]
+fn the_timer_restarts_after_a_rollback_and_pauses_while_a_member_is_down() {
+    let mut bench = mixed();
+    for _ in 0..2 {
+        connect(&mut bench, N3, level::PREVIOUS, None);
+        assert_eq!(level_after(&mut bench, 100), level::PREVIOUS);
+        connect(&mut bench, N3, level::CURRENT, Some(2 * DELAY_MS));
+        assert_eq!(
+            level_after(&mut bench, 2 * DELAY_MS - 500),
+            level::PREVIOUS,
+            "the longest setting applies"
+        );
+    }
+
+    bench.turn([Event::LinkLost { to: N3 }]);
+    bench.node.set_wall_clock(u64::from(u32::MAX) * 1000);
+    assert_eq!(level_after(&mut bench, DELAY_MS), level::PREVIOUS);
+    assert_eq!(bench.node.status().auto_finalize_in_ms, Some(500));
+
+    connect(&mut bench, N3, level::CURRENT, Some(2 * DELAY_MS));
+    assert_eq!(level_after(&mut bench, 1000), level::CURRENT);
+    assert_eq!(bench.node.status().auto_finalize_in_ms, None);
+}
+
+#[test]
+fn a_new_leader_completes_a_finalization_of_which_only_the_configuration_survived() {
+    let written = leading().writes.into_iter().flat_map(|write| write.entries);
+    let replay: Vec<_> = written.take_while(|entry| entry.kind != EntryKind::Normal).collect();
+    let mut log = recovered(1, &replay);
+    log.replay = replay;
+    let mut bench = Bench::recovered(&[N1, N2, N3], log, Limits::default());
+    bench.elect();
+    assert_eq!(level_after(&mut bench, 500), level::CURRENT);
+    assert_eq!(commands(&bench), [Command::Upgrade { feature_level: level::CURRENT }]);
+}
+
+#[test]
+fn the_leader_publishes_each_change_of_the_client_urls_once() {
+    let mut bench = leading();
+    let published = |bench: &mut Bench| {
+        level_after(bench, 500);
+        bench.node.store().published_members().iter().map(|member| member.id).collect::<Vec<_>>()
+    };
+    connect(&mut bench, N3, level::CURRENT, None);
+    bench.ticks(10);
+    assert_eq!(published(&mut bench), [N3]);
+
+    bench.turn([Event::LinkLost { to: N3 }]);
+    connect(&mut bench, N2, level::CURRENT, None);
+    assert_eq!(published(&mut bench), [N2, N3]);
+
+    bench.ask(change(vec![remove("n3")]));
+    assert_eq!(published(&mut bench), [N2]);
+    assert_eq!(commands(&bench).iter().filter(|command| matches!(command, Command::Publish(_))).count(), 3);
+}

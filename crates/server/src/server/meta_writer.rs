@@ -1,0 +1,74 @@
+//! The only writer of `meta.json` while a node runs. A write blocks the actor's thread, so it happens only on a change.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use lograft_service::RewriteMeta;
+use lograft_storage::Directory;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::address;
+use super::repair::rewrite_meta;
+
+/// The pause after a failure to record the feature level, for example on a full disk.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// The sources of changes to the metadata.
+#[derive(Debug)]
+pub(super) struct MetaWriter {
+    /// The task that announces this member's peer URL to the cluster. It returns the confirmed URL.
+    pub(super) moving: JoinSet<String>,
+    /// The URL at which a peer last reached this member. Only the first one is recorded.
+    pub(super) reached_at: watch::Receiver<Option<String>>,
+    /// The scrubber's requests to replace corrupt metadata.
+    pub(super) rewrites: mpsc::Receiver<RewriteMeta>,
+    /// The feature level of the committed configuration.
+    pub(super) feature_level: watch::Receiver<u32>,
+}
+
+impl MetaWriter {
+    pub(super) async fn run(&mut self, directory: &mut Directory) -> Infallible {
+        let mut reached = None;
+        loop {
+            let is_level_recorded = self.record_level(directory);
+            let before =
+                directory.meta().expect("an initialized data directory should have metadata").clone();
+            let mut meta = before.clone();
+            tokio::select! {
+                biased;
+                Some(announced) = self.moving.join_next() => {
+                    let peer_url = announced.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+                    meta = address::known_at(peer_url, meta);
+                }
+                Ok(()) = self.reached_at.changed(), if reached.is_none() => reached.clone_from(&self.reached_at.borrow()),
+                Some(reply) = self.rewrites.recv() => drop(reply.send(rewrite_meta(directory))),
+                Ok(()) = self.feature_level.changed() => {}
+                () = sleep(RETRY_PAUSE), if !is_level_recorded => {}
+                else => std::future::pending().await,
+            }
+
+            if reached.is_some() && reached != address::reached_at(&meta) {
+                meta.reached_at.clone_from(&reached);
+            }
+            if meta != before
+                && let Err(error) = directory.update(meta)
+            {
+                warn!(%error, "cannot record this member's peer URL in the data directory");
+            }
+        }
+    }
+
+    /// Makes older releases refuse the directory before they change it. Returns whether that succeeded. Safety does not
+    /// depend on it: such a release also halts at the entry that raises the level.
+    pub(super) fn record_level(&self, directory: &mut Directory) -> bool {
+        let level = *self.feature_level.borrow();
+        let recorded = directory.require_level(level);
+        if let Err(error) = &recorded {
+            warn!(%error, level, "cannot record the feature level in the data directory");
+        }
+        recorded.is_ok()
+    }
+}
