@@ -30,6 +30,7 @@ pub use doctor::DoctorArgs;
 
 use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
 use super::backups::{BACKUPS_NOTES, BackupsArgs};
+use super::upgrade::{UPGRADE_NOTES, UpgradeArgs};
 
 use super::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
 use super::cert::{CERT_NOTES, CertCommand};
@@ -225,6 +226,9 @@ pub enum CliCommand {
     /// List, add, remove or replace members
     #[command(subcommand, after_help = format!("{MEMBER_NOTES}\n\n{EXIT_CODES}"))]
     Member(MemberCommand),
+    /// Show the members' versions and the next step of an upgrade, or finalize it
+    #[command(after_help = format!("{UPGRADE_NOTES}\n\n{EXIT_CODES}"))]
+    Upgrade(UpgradeArgs),
     /// Benchmark the cluster; prints throughput and latencies
     #[command(after_help = format!("{BENCH_NOTES}\n\n{EXIT_CODES}"))]
     Bench(BenchArgs),

@@ -41,6 +41,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
             client(&args.client)
         }
         CliCommand::Member(subcommand) => client(subcommand.client()),
+        CliCommand::Upgrade(args) => client(&args.client),
         CliCommand::MoveLeader(args) => client(&args.client),
         CliCommand::Txn(args) => client(&args.client),
         CliCommand::Export(args) => client(&args.client),

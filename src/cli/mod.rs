@@ -58,6 +58,7 @@ pub mod subcommands;
 pub mod top;
 pub mod txn;
 pub mod undo;
+pub mod upgrade;
 pub mod watch;
 
 use std::process::ExitCode;
@@ -110,6 +111,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         CliCommand::Doctor(args) => doctor::run(&args),
         CliCommand::MoveLeader(args) => subcommands::move_leader(&args),
         CliCommand::Member(subcommand) => member::member(&subcommand),
+        CliCommand::Upgrade(args) => upgrade::run(&args),
         CliCommand::Bench(args) => bench::run(&args),
         CliCommand::Snapshot(args) => backup::snapshot(&args),
         CliCommand::Backup(args) => backup::backup(&args),

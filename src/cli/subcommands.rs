@@ -109,7 +109,7 @@ pub fn for_diagnosis<A: Clone>(answers: &Answers<A>) -> Vec<(String, Result<A, l
 
 /// Checks that all responding endpoints belong to one cluster. `cluster` returns a response's cluster ID, or 0 if
 /// absent.
-fn check_same_cluster<A>(answers: &Answers<A>, cluster: impl Fn(&A) -> u64) -> Result<(), Failure> {
+pub fn check_same_cluster<A>(answers: &Answers<A>, cluster: impl Fn(&A) -> u64) -> Result<(), Failure> {
     let known = answers.iter().filter_map(|(at, answer)| Some((at, cluster(answer.as_ref().ok()?))));
     let known: Vec<_> = known.filter(|(_, cluster)| *cluster != 0).collect();
     let Some((first, its)) = known.first() else { return Ok(()) };

@@ -42,6 +42,7 @@ fn route(call: &Call) -> &'static str {
         "Cluster/Status" => "GET /v1/status",
         "Cluster/Health" => "GET /health",
         "Cluster/Backup" => "GET /v1/backup",
+        "Cluster/FinalizeUpgrade" => "POST /v1/upgrade/finalize",
         "Cluster/Snapshot" => "POST /v1/snapshot",
         "Cluster/Verify" => "POST /v1/verify",
         "Cluster/TransferLeadership" => "POST /v1/leader",

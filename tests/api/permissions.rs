@@ -331,6 +331,7 @@ fn admin_cases() -> Vec<Case> {
         case("Cluster/Backup", "stamped:true", &[BACKUP | OPERATE]),
         case("Cluster/Backup", "serializable:true", &[BACKUP | OPERATE]),
         case("Cluster/Backup", "etcd_format:true", &[BACKUP | OPERATE]),
+        case("Cluster/FinalizeUpgrade", "", &[OPERATE]),
         case("Cluster/Snapshot", "", &[BACKUP | OPERATE]),
         case("Cluster/Verify", "since_time_ms:1", &[OPERATE]),
         case("Auth/Show", "", &[OPERATE]),

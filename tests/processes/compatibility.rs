@@ -50,6 +50,14 @@ fn json_lines(text: &str) -> Value {
     text.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")).collect()
 }
 
+/// Gives the node n1 the data directory that a version has left.
+pub(super) fn unpack_data_dir(version: &Path, node: &Node) {
+    let mut tar = Command::new("tar");
+    tar.args(["--extract", "--gzip", "--file"]).arg(version.join("n1.tar.gz"));
+    tar.current_dir(node.data_dir.parent().expect("the cluster's directory"));
+    assert!(tar.status().expect("tar runs").success());
+}
+
 fn assert_intact(path: &Path) {
     let (code, out, errors) = run(&["verify", &path.display().to_string()]);
     assert_eq!(code, 0, "{out}{errors}");
@@ -91,13 +99,12 @@ async fn a_node_starts_on_a_data_directory_of_its_format_and_refuses_older_ones(
     for version in versions() {
         let mut cluster = Cluster::new(1);
         let node = &mut cluster.nodes[0];
-        let mut tar = Command::new("tar");
-        tar.args(["--extract", "--gzip", "--file"]).arg(version.join("n1.tar.gz"));
-        tar.current_dir(node.data_dir.parent().expect("the cluster's directory"));
-        assert!(tar.status().expect("tar runs").success());
+        unpack_data_dir(&version, node);
         let meta = || fs::read_to_string(node.data_dir.join("meta.json")).expect("the metadata exists");
         let before = meta();
-        if serde_json::from_str::<Value>(&before).expect("JSON")["format_version"] == FORMAT_VERSION {
+        if serde_json::from_str::<Value>(&before).expect("JSON")["format_version"].as_u64()
+            >= Some(FORMAT_VERSION.into())
+        {
             assert_intact(&node.data_dir);
             assert_serves_the_recorded_responses(node, &version).await;
         } else {

@@ -41,3 +41,4 @@ mod takeover;
 mod threads;
 mod tls;
 mod top;
+mod upgrade;

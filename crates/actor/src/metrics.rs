@@ -105,7 +105,7 @@ impl Stage {
 /// A gauge derived from the status: its name, help text and getter.
 type StatusMetric = (&'static str, &'static str, fn(&Status) -> u64);
 
-const STATUS_METRICS: [StatusMetric; 14] = [
+const STATUS_METRICS: [StatusMetric; 15] = [
     ("lograft_has_leader", "Whether the node has a leader.", |status| status.leader.is_some().into()),
     ("lograft_is_leader", "Whether the node is the leader.", |status| {
         (status.leader == Some(status.header.node)).into()
@@ -123,6 +123,11 @@ const STATUS_METRICS: [StatusMetric; 14] = [
     ("lograft_log_size_bytes", "The size of the log's files.", |status| status.log_size_bytes),
     ("lograft_snapshot_size_bytes", "The size of the newest snapshot.", |status| status.snapshot_size_bytes),
     ("lograft_pending_requests", "Requests awaiting a response.", |status| status.pending_requests),
+    (
+        "lograft_feature_level",
+        "The cluster's feature level, which rises when an upgrade is finalized.",
+        |status| status.feature_level.into(),
+    ),
     ("lograft_disk_full", "Whether writes are refused for lack of space.", |status| status.disk_full.into()),
 ];
 

@@ -131,6 +131,7 @@ static ROUTES: &[Route] = &routes! {
     GET "/v1/members": Plain, Users, Empty, MEMBERS => cluster::members;
     POST "/v1/members": Plain, Users, Document, CHANGE_MEMBERS => cluster::change_members;
     POST "/v1/leader": Plain, Users, Empty, TRANSFER => cluster::transfer_leadership;
+    POST "/v1/upgrade/finalize": Plain, Users, Empty, FINALIZE_UPGRADE => cluster::finalize_upgrade;
     POST "/v1/snapshot": Plain, Users, Empty, SNAPSHOT => cluster::snapshot;
     POST "/v1/verify": Plain, Users, Empty, VERIFY => cluster::verify;
     GET "/v1/backup": Stream, Users, Empty, BACKUP => cluster::backup;

@@ -78,6 +78,7 @@ pub(crate) static METHODS: &[Method] = methods! {
         "Cluster/MemberList": Unary, Users, Request, None => unary(Call::member_list);
         "Cluster/MemberChange": Unary, Users, Request, Some(&MEMBER_CHANGES) => unary(Call::member_change);
         "Cluster/TransferLeadership": Unary, Users, Request, None => unary(Call::transfer_leadership);
+        "Cluster/FinalizeUpgrade": Unary, Users, Name, None => unary(Call::finalize_upgrade);
         "Cluster/Snapshot": Unary, Users, Request, None => unary(snapshot);
         "Cluster/Verify": Unary, Users, Name, None => unary(Call::verify);
         "Cluster/Backup": ServerStream, Users, Request, None => server_stream(Call::backup_chunks);

@@ -1,6 +1,6 @@
 //! Findings about the continuous backup.
 
-use super::{BACKUP_BEHIND, Finding, see};
+use super::{BACKUP_BEHIND, Finding, see, short_duration};
 use crate::v1;
 
 /// Three times what the backup promises, so that an election is no finding.
@@ -9,11 +9,7 @@ const MAX_LAG_MS: u64 = 30_000;
 /// Describes the backup's newest write, if this node knows it: "revision 12, written 3 s ago".
 pub fn newest_backed_up(status: &v1::StatusResponse) -> Option<String> {
     let backup = status.backup.as_ref().filter(|backup| backup.newest_write_ms > 0)?;
-    let age = match status.clock_ms.saturating_sub(backup.newest_write_ms) / 1000 {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3600),
-    };
+    let age = short_duration(status.clock_ms.saturating_sub(backup.newest_write_ms));
     Some(format!("revision {}, written {age} ago", backup.revision))
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{
     CERTIFICATE_EXPIRED, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH, see,
 };
-use crate::{Error, v1};
+use crate::{Error, Upgrade, v1};
 use lograft_net::tls::EXPIRED;
 use lograft_types::HttpUrl;
 
@@ -47,7 +47,7 @@ impl<'a> Cluster<'a> {
         self.answers.iter().flat_map(reported_by)
     }
 
-    fn member_status(&self, id: u64) -> Option<&'a v1::StatusResponse> {
+    pub(super) fn member_status(&self, id: u64) -> Option<&'a v1::StatusResponse> {
         self.statuses().find(|status| node_id(status) == id)
     }
 
@@ -160,13 +160,7 @@ impl<'a> Cluster<'a> {
         findings.extend(self.check_clock_skew());
         findings.extend(self.check_trusted_cas("clients", "--trusted-ca-file"));
         findings.extend(self.check_trusted_cas("peers", "--peer-trusted-ca-file"));
-        let versions: BTreeSet<_> = self.statuses().map(|status| status.version.as_str()).collect();
-        if versions.len() > 1 {
-            let versions = versions.into_iter().collect::<Vec<_>>().join(" and ");
-            findings.push(Finding::warning(format!(
-                "the nodes run different versions ({versions}): finish the upgrade"
-            )));
-        }
+        findings.extend(Upgrade::new(self).finding());
         findings
     }
 
@@ -228,7 +222,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Why the member's status could not be fetched; `None` if no query to it failed.
-    fn probe_failure(&self, member: &v1::Member) -> Option<ProbeFailure<'a>> {
+    pub(super) fn probe_failure(&self, member: &v1::Member) -> Option<ProbeFailure<'a>> {
         let mut failed = self.asked.iter().filter_map(failure);
         let here = failed.find(|(at, _)| self.member_at(at).is_some_and(|found| found.id == member.id));
         here.map(|(_, error)| ProbeFailure::Direct(error)).or_else(|| {
@@ -319,8 +313,8 @@ impl<'a> Cluster<'a> {
         (own < needed).then(|| {
             Finding::error(format!(
                 "{} runs version {} with feature level {own}, but the cluster uses {needed}, so the other members \
-                 reject it: upgrade it to a newer version",
-                status.name, status.version
+                 reject it: upgrade it to {}",
+                status.name, status.version, super::upgrade::program_at(needed)
             ))
         })
     }

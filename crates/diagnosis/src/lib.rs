@@ -14,6 +14,7 @@
 mod backup;
 mod cluster;
 mod incidents;
+mod upgrade;
 mod write_blockers;
 
 use std::cmp::Reverse;
@@ -25,6 +26,7 @@ use serde::Serialize;
 
 pub use backup::{is_backup_behind, newest_backed_up};
 use cluster::{Cluster, ProbeFailure, failure, node_id};
+pub use upgrade::{MemberVersion, Upgrade, UpgradeState};
 
 /// The p99 flush latency above which a disk is reported as slow. Slow flushes delay every write, and may cause a
 /// leader change.
@@ -47,6 +49,15 @@ pub const CERTIFICATE_EXPIRED: &str = "A certificate has expired";
 /// Formats a parenthesized reference to a section of the troubleshooting guide.
 pub fn see(section: &str) -> String {
     format!(" (docs/guide/troubleshooting.md, \"{section}\")")
+}
+
+/// Formats a duration in one unit, rounded down.
+fn short_duration(duration_ms: u64) -> String {
+    match duration_ms / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3600),
+    }
 }
 
 /// The severity of a finding, in ascending order.
@@ -243,6 +254,11 @@ pub fn check_data_dir(
              original directory"
         ))
     })
+}
+
+/// Returns the progress of the cluster's upgrade; `None` if no node responded. The nodes must belong to one cluster.
+pub fn upgrade(asked: &[Inquiry<'_>]) -> Option<Upgrade> {
+    clusters(asked).values().next().map(Upgrade::new)
 }
 
 /// Returns the leader's name and term.

@@ -414,6 +414,38 @@ fn the_linked_troubleshooting_sections_exist() {
 }
 
 #[test]
+fn each_stage_of_an_upgrade_has_its_next_step() {
+    // The cluster's level, the level that each member supports, and whether n3 is down.
+    for (feature_level, supported, is_down, state, step) in [
+        (0, [2, 2, 2], false, UpgradeState::Current, "wait until"),
+        (1, [1, 1, 1], false, UpgradeState::Current, "restart the members with lograft 0.3"),
+        (1, [1, 2, 1], false, UpgradeState::Mixed, "restart n1, n3 with lograft 0.3"),
+        (1, [1, 2, 1], true, UpgradeState::Blocked, "start n3 before"),
+        (1, [2, 2, 2], true, UpgradeState::Blocked, "start n3 before"),
+        (1, [2, 2, 2], false, UpgradeState::Ready, "lograft 0.2; that happens automatically in about 3 h"),
+        (2, [2, 2, 2], false, UpgradeState::Current, "none"),
+    ] {
+        let mut answers = [1, 2, 3].map(|id| {
+            let auto_finalize_in_ms = Some((6 - id) * 3_600_000);
+            let mut status = v1::StatusResponse { feature_level, auto_finalize_in_ms, ..node(id) };
+            for (member, level) in status.members.iter_mut().zip(supported) {
+                member.feature_level = level;
+            }
+            at_home(status)
+        });
+        if is_down {
+            answers[2] = refused("n3:2379");
+        }
+        let upgrade = upgrade(&Inquiry::named(&answers)).unwrap();
+        assert!(upgrade.state == state && upgrade.next_step.contains(step), "{upgrade:?}");
+        assert_eq!(
+            found(&answers).contains("Warning the upgrade is not finalized"),
+            state != UpgradeState::Current
+        );
+    }
+}
+
+#[test]
 fn an_upgrade_is_advised_for_a_member_downgraded_too_far() {
     let at_level = |id, feature_level| {
         let mut status = v1::StatusResponse { feature_level, ..node(id) };
@@ -421,7 +453,7 @@ fn an_upgrade_is_advised_for_a_member_downgraded_too_far() {
         at_home(status)
     };
     let answers = [at_level(1, 9), at_level(2, 9), at_level(3, 8)];
-    assert_found(&answers, &["Error n3 runs version 1 with feature level 8", "uses 9", "a newer version"]);
+    assert_found(&answers, &["Error n3 runs version 1 with feature level 8", "uses 9", "a newer lograft"]);
 }
 
 #[test]

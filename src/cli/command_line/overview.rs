@@ -33,6 +33,7 @@ Observe:
 
 Operate:
   member, move-leader        Add, remove or replace members; transfer leadership
+  upgrade                    Show the next step of an upgrade, or finalize it
   backup, backups, snapshot  Save a backup; list a continuous one; make a node write a snapshot
   verify, restore, recover   Check data; start again from a backup, or from a survivor
   auth, user, role, token    Manage authentication and permissions

@@ -56,6 +56,10 @@ pub(super) async fn transfer_leadership(call: Call, _: Parts, query: Query, _: B
     Ok(respond::json(StatusCode::OK, &call.transfer_leadership(v1::TransferLeadershipRequest { to }).await?))
 }
 
+pub(super) async fn finalize_upgrade(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
+    Ok(respond::json(StatusCode::OK, &call.finalize_upgrade(v1::FinalizeUpgradeRequest {}).await?))
+}
+
 /// Takes a snapshot and responds once it is durable, without a timeout.
 pub(super) async fn snapshot(call: Call, _: Parts, _: Query, _: Bytes) -> HandlerResult {
     Ok(respond::json(StatusCode::OK, &call.snapshot().await?))

@@ -210,6 +210,9 @@ pub(super) const TRANSFER: Operation =
     json("transferLeadership", "Transfer leadership", "TransferLeadershipResponse")
         .request("TransferLeadershipRequest", &["to"]);
 
+pub(super) const FINALIZE_UPGRADE: Operation =
+    json("finalizeUpgrade", "Finalize an upgrade", "FinalizeUpgradeResponse");
+
 pub(super) const SNAPSHOT: Operation = json("snapshot", "Take a snapshot on this node", "SnapshotResponse");
 
 pub(super) const BACKUP: Operation = Operation::new("backup", "Stream a backup", Reply::Backup)

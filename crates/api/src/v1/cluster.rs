@@ -57,6 +57,15 @@ impl Call {
         Ok(v1::MemberChangeResponse { header, members, leader_id, last_index })
     }
 
+    pub(crate) async fn finalize_upgrade(
+        self,
+        _: v1::FinalizeUpgradeRequest,
+    ) -> Result<v1::FinalizeUpgradeResponse, Error> {
+        let reply = self.service().change_members(&self.context, vec![MemberChange::FinalizeUpgrade]).await?;
+        let feature_level = reply.value.membership.feature_level.into();
+        Ok(v1::FinalizeUpgradeResponse { header: header(reply.header), feature_level })
+    }
+
     pub(crate) async fn transfer_leadership(
         self,
         request: v1::TransferLeadershipRequest,
@@ -210,6 +219,7 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         disk_usage: disk_usage
             .map(|usage| v1::DiskUsage { used_bytes: usage.used_bytes, data_dir_bytes: usage.dir_bytes }),
         feature_level: node.feature_level.into(),
+        auto_finalize_in_ms: node.auto_finalize_in_ms,
         all_pinned: node.all_pinned,
         configuration_index: node.configuration_index.get(),
         ports: ports.into_iter().map(port).collect(),

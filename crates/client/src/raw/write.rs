@@ -129,7 +129,7 @@ macro_rules! writes_once {
 }
 
 writes_once!(ChangeAuthRequest, MemberChangeRequest, GrantRequest, RevokeRequest);
-writes_once!(SetHistoryLimitRequest, CompactRequest);
+writes_once!(SetHistoryLimitRequest, CompactRequest, FinalizeUpgradeRequest);
 
 /// Decodes the response to a write. If decoding fails, the write's outcome is unknown.
 fn written<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
@@ -143,6 +143,14 @@ impl RawClient {
     /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be stored.
     pub async fn set(&self, set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
         self.write("/lograft.v1.Kv/Set", set).await
+    }
+
+    /// Raises the cluster's feature level to that of the release which all members run. This cannot be undone.
+    ///
+    /// # Errors
+    /// See [`Error`]. After [`Error::UnknownOutcome`], the call can safely be repeated.
+    pub async fn finalize_upgrade(&self) -> Result<v1::FinalizeUpgradeResponse, Error> {
+        self.write("/lograft.v1.Cluster/FinalizeUpgrade", v1::FinalizeUpgradeRequest {}).await
     }
 
     /// Removes a key.

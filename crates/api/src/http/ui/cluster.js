@@ -35,6 +35,7 @@ function summary() {
     ["Keys", count(status.keys)],
     ["Leases", count(status.leases)],
     ["Log size", size(status.log_size_bytes)],
+    ["Feature level", count(status.feature_level)],
     ["Cluster ID", h("code", status.header.cluster_id)],
   ]);
 }
