@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::Args;
 use indicatif::HumanBytes;
-use lograft_backup::{Catalog, Error, Gap, Goal, Point, State, bucket, format_time};
+use lograft_backup::{Catalog, Error, Gap, Goal, OnMismatch, Point, State, bucket, format_time};
 use lograft_os::clock::unix_time_ms;
 use lograft_types::Revision;
 use lograft_types::backup::BackupUrl;
@@ -48,6 +48,9 @@ pub struct PointArgs {
     /// With a backup URL that several clusters have used: the start of a series' name in `lograft backups`
     #[arg(long, value_name = "NAME")]
     series: Option<String>,
+    /// With a backup URL: use the replayed state even if its hash differs from the one that the cluster recorded
+    #[arg(long)]
+    accept_hash_mismatch: bool,
 }
 
 fn parse_time(text: &str) -> Result<u64, &'static str> {
@@ -94,21 +97,27 @@ impl PointArgs {
     /// Returns the selected state if `source` is a URL.
     pub(super) fn replay(&self, source: &Path) -> Result<Option<State>, Failure> {
         let Some(url) = as_url(source) else {
-            if self.goal() == Goal::Latest && self.series.is_none() && !source.is_dir() {
+            if self.goal() == Goal::Latest
+                && self.series.is_none()
+                && !self.accept_hash_mismatch
+                && !source.is_dir()
+            {
                 return Ok(None);
             }
             return Err(Failure::new(
                 Code::BadArguments,
-                "a directory, --at, --revision and --series need a URL: s3://BUCKET/PREFIX or file:///PATH",
+                "a directory, --at, --revision, --series and --accept-hash-mismatch need a URL: \
+                 s3://BUCKET/PREFIX or file:///PATH",
             ));
         };
         // A minute allows for the difference between two clocks.
         if self.at > Some(unix_time_ms() + 60_000) {
             return Err(Failure::new(Code::InvalidInput, "--at is in the future: check its time zone"));
         }
+        let on_mismatch = if self.accept_hash_mismatch { OnMismatch::Accept } else { OnMismatch::Fail };
         let state = run_to_completion(async {
             let all = catalogs(url, self.series.as_deref()).await?;
-            Ok(lograft_backup::restore(&all, self.goal(), &mut progress("replay")).await?)
+            Ok(lograft_backup::restore(&all, self.goal(), on_mismatch, &mut progress("replay")).await?)
         })?;
         state.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
         print_stderr(&format!("using the state of {}, from the series {}", state.point(), state.series));

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-use lograft_backup::{Catalog, Goal, bucket};
+use lograft_backup::{Catalog, Goal, OnMismatch, bucket};
 use lograft_harness::cluster::set_request;
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::{pause, until};
@@ -55,7 +55,7 @@ fn restore(url: &str, node: &Node) {
 
 async fn replayed(url: &str, goal: Goal) -> Store {
     let all = Catalog::all(&bucket::open(&BackupUrl::parse(url).unwrap(), None).unwrap(), "").await.unwrap();
-    lograft_backup::restore(&all, goal, &mut |_, _| {}).await.unwrap().store
+    lograft_backup::restore(&all, goal, OnMismatch::Fail, &mut |_, _| {}).await.unwrap().store
 }
 
 /// Writes through an outage of the target and kills of leaders, destroys the cluster, and compares its backup with a model.

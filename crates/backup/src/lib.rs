@@ -30,7 +30,7 @@ mod upload;
 
 pub use catalog::{Catalog, Gap, Span};
 pub use object::{Point, Series, format_time};
-pub use replay::{Goal, Progress, State, restore, verify};
+pub use replay::{Goal, OnMismatch, Progress, State, restore, verify};
 pub use upload::Uploader;
 
 /// Why a backup cannot be written or read.

@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use lograft_actor::tasks::blocking;
+use lograft_kv::Store;
 use lograft_types::{ClusterId, Entry, EntryId, EntryKind, LogIndex, MAX_COUNTER, Revision, Term};
 use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 use serde::{Deserialize, Serialize};
@@ -133,13 +134,16 @@ impl Object {
 }
 
 /// The first line of an object.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Head {
     format: u32,
     /// The term of the last entry.
     pub(crate) term: u64,
     /// The hash of the state after that entry, if the uploader knew it.
     pub(crate) state_hash: Option<u128>,
+    /// The feature level of that state, if the uploader knew it. The replay takes the level from the entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) feature_level: Option<u32>,
     /// The cluster from whose backup this one was restored, if the uploader knew it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaces: Option<ClusterId>,
@@ -149,8 +153,24 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    pub(crate) const fn new(term: Term, state_hash: Option<u128>, replaces: Option<ClusterId>) -> Self {
-        Self { format: FORMAT, term: term.get(), state_hash, replaces, entry_hash: None }
+    pub(crate) const fn new(term: Term) -> Self {
+        Self {
+            format: FORMAT,
+            term: term.get(),
+            state_hash: None,
+            feature_level: None,
+            replaces: None,
+            entry_hash: None,
+        }
+    }
+
+    /// The head of an object that ends with the state `store`.
+    pub(crate) fn with_state(term: Term, store: &Store) -> Self {
+        Self {
+            state_hash: Some(store.state_hash()),
+            feature_level: Some(store.feature_level()),
+            ..Self::new(term)
+        }
     }
 }
 

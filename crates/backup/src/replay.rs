@@ -2,10 +2,10 @@
 
 use futures_util::{StreamExt, stream};
 use lograft_kv::{Store, StoreBlock, time_of};
-use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, Term};
+use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, Term, level};
 
 use crate::catalog::{Catalog, Gap};
-use crate::object::{Object, Point, Series, decode_entries, format_time};
+use crate::object::{Head, Object, Point, Series, decode_entries, format_time};
 use crate::{Error, unless_corrupt};
 
 /// How many objects are read at a time.
@@ -33,6 +33,15 @@ impl Goal {
             Self::Revision(revision) => point.revision <= revision,
         }
     }
+}
+
+/// What to do if the replayed state does not have the hash that the cluster recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnMismatch {
+    /// Fail, and name the last point whose hash matched.
+    Fail,
+    /// Return the state with a warning. Missing or corrupt objects are still errors.
+    Accept,
 }
 
 /// A restored state.
@@ -123,11 +132,13 @@ impl State {
         catalog: &Catalog,
         goal: Goal,
         until: LogIndex,
+        on_mismatch: OnMismatch,
         read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<bool, Error> {
         let (mut corrupt, mut is_reached) = (Vec::new(), false);
         // A leader whose memory was corrupt may have recorded a wrong hash. A later one that matches outweighs it.
-        let (mut confirmed, mut differs) = (self.point(), false);
+        let mut confirmed = self.point();
+        let mut mismatch = None;
         'chain: loop {
             let chain = stream::iter(catalog.chain(self.last.index, &corrupt));
             let mut chunks = chain
@@ -146,17 +157,28 @@ impl State {
                 let (head, entries) = contents?;
                 is_reached = self.apply(entries, goal)?;
                 if let Some(hash) = head.state_hash.filter(|_| self.last.index == chunk.index()) {
-                    differs = hash != self.store.state_hash();
-                    confirmed = if differs { confirmed } else { self.point() };
+                    if hash == self.store.state_hash() {
+                        confirmed = self.point();
+                        mismatch = None;
+                    } else {
+                        mismatch = Some(head);
+                    }
                 }
                 read(chunk.size_bytes);
             }
-            return if differs {
-                Err(stuck("the replayed state does not match the recorded hash", confirmed))
-            } else {
-                Ok(is_reached || self.has_reached(goal))
-            };
+            break;
         }
+
+        if let Some(head) = mismatch {
+            let why = describe_mismatch(&head);
+            if on_mismatch == OnMismatch::Fail {
+                return Err(stuck(format!("{why}; --accept-hash-mismatch restores it anyway"), confirmed));
+            }
+            self.warnings.push(format!(
+                "{why}. It may differ from the cluster's state after {confirmed}: check the data"
+            ));
+        }
+        Ok(is_reached || self.has_reached(goal))
     }
 
     /// The error for a replay that has ended before the series does.
@@ -165,6 +187,15 @@ impl State {
         self.warnings.push(format!("the entries after index {} {fate}", self.last.index));
         stuck(std::mem::take(&mut self.warnings).join("; "), self.point())
     }
+}
+
+/// Names the release whose rules the cluster followed, because it may replay the backup exactly.
+fn describe_mismatch(head: &Head) -> String {
+    let feature_level = head.feature_level.unwrap_or(level::BASE);
+    let program = level::program_name(level::release(feature_level));
+    format!(
+        "the replayed state does not match the recorded hash (feature level {feature_level}, of {program})"
+    )
 }
 
 fn stuck(why: impl std::fmt::Display, last: Point) -> Error {
@@ -180,7 +211,12 @@ fn stuck(why: impl std::fmt::Display, last: Point) -> Error {
 /// # Errors
 /// Fails if several unrelated series have such a point, or none. If an object is missing or corrupt, the error names
 /// the last point that can be restored.
-pub async fn restore(all: &[Catalog], goal: Goal, progress: Progress<'_>) -> Result<State, Error> {
+pub async fn restore(
+    all: &[Catalog],
+    goal: Goal,
+    on_mismatch: OnMismatch,
+    progress: Progress<'_>,
+) -> Result<State, Error> {
     let (catalog, mut warnings) = (choose(all, goal).await?, Vec::new());
     for manifest in catalog.manifests.iter().rev().filter(|manifest| goal.includes(manifest.label.point())) {
         let chunks = catalog
@@ -200,7 +236,7 @@ pub async fn restore(all: &[Catalog], goal: Goal, progress: Progress<'_>) -> Res
             }
             state => State { warnings, ..state? },
         };
-        let is_reached = state.replay(catalog, goal, catalog.end().index, &mut read).await?
+        let is_reached = state.replay(catalog, goal, catalog.end().index, on_mismatch, &mut read).await?
             || goal == Goal::Time(state.time_ms);
         match (goal, catalog.gap_after(state.last.index)) {
             (_, Some(gap)) if !is_reached => return Err(state.interrupted(gap)),
@@ -275,7 +311,7 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
         }
         let Some(mut current) = state.take() else { continue };
         let until = catalog.manifests.get(number + 1).map_or(catalog.end().index, Object::index);
-        match current.replay(catalog, Goal::Latest, until, &mut read).await {
+        match current.replay(catalog, Goal::Latest, until, OnMismatch::Fail, &mut read).await {
             Ok(_)
                 if current.last.index < until
                     && catalog.gap_after(current.last.index) == Some(Gap::Missing) =>

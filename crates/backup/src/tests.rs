@@ -46,8 +46,9 @@ impl Series {
     /// Each cluster with an even id has replaced the one before it.
     async fn add(&self, label: Label, hash_at: u64, body: &[u8]) -> String {
         let replaces = self.cluster.get().is_multiple_of(2).then(|| ClusterId::new(self.cluster.get() - 1));
-        let (path, data) =
-            self.encode(label, &Head::new(TERM, Some(store(hash_at).state_hash()), replaces), body);
+        let mut head = Head::with_state(TERM, &store(hash_at));
+        head.replaces = replaces;
+        let (path, data) = self.encode(label, &head, body);
         self.bucket.put(path.clone(), data).await.unwrap();
         path
     }
@@ -81,9 +82,10 @@ impl Series {
 
     /// Returns the index of the restored state.
     async fn restored(&self, goal: Goal) -> Result<u64, String> {
-        let state = restore(&Catalog::all(&self.bucket, "").await.unwrap(), goal, &mut |_, _| {})
-            .await
-            .map_err(|error| error.to_string())?;
+        let state =
+            restore(&Catalog::all(&self.bucket, "").await.unwrap(), goal, OnMismatch::Fail, &mut |_, _| {})
+                .await
+                .map_err(|error| error.to_string())?;
         assert_eq!(state.store, store(state.last.index.get()));
         Ok(state.last.index.get())
     }
@@ -143,6 +145,30 @@ async fn corruption_is_bypassed_or_reported_with_the_last_point() {
         .add(Label::Chunk { end: point(13), after: LogIndex::new(12) }, 1, &encode_entries(&[entry(13)]))
         .await;
     assert!(series.restored(Goal::Latest).await.unwrap_err().contains("recorded hash"));
+}
+
+#[tokio::test]
+async fn a_hash_mismatch_can_be_accepted_but_a_missing_chunk_cannot() {
+    let dir = tempfile::tempdir().unwrap();
+    let series = series(dir.path(), 1);
+    let accept = async || {
+        let all = Catalog::all(&series.bucket, "").await.unwrap();
+        restore(&all, Goal::Latest, OnMismatch::Accept, &mut |_, _| {}).await
+    };
+    series.snapshot(1, None).await;
+    series.chunk(1, 5).await;
+    assert!(accept().await.unwrap().warnings.is_empty());
+
+    series
+        .add(Label::Chunk { end: point(6), after: LogIndex::new(5) }, 1, &encode_entries(&[entry(6)]))
+        .await;
+    assert!(series.restored(Goal::Latest).await.unwrap_err().contains("--accept-hash-mismatch"));
+    let state = accept().await.unwrap();
+    assert_eq!(state.store, store(6));
+    assert!(state.warnings[0].contains("(revision 6): check the data"), "{:?}", state.warnings);
+
+    series.chunk(7, 9).await;
+    assert!(accept().await.unwrap_err().to_string().contains("are missing"));
 }
 
 #[tokio::test]

@@ -177,7 +177,10 @@ impl Uploader {
         }
 
         self.publish(cursor.end);
-        if cursor.end.index == LogIndex::ZERO || !self.send_entries(&series, &mut cursor, &header).await? {
+        let head = Head::with_state(header.last.term, &store);
+        if cursor.end.index == LogIndex::ZERO
+            || !self.send_entries(&series, &mut cursor, &header, head).await?
+        {
             if leads {
                 // A first snapshot records a gap too, because an interrupted one may precede it.
                 let restart_after = Some(cursor.end.index.max(LogIndex::new(1)));
@@ -318,6 +321,7 @@ impl Uploader {
         series: &Series,
         cursor: &mut Cursor,
         header: &SnapshotHeader,
+        last_head: Head,
     ) -> Result<bool, Error> {
         // Beyond the durable entries, the disk may still hold replaced ones.
         let begun = Instant::now();
@@ -345,7 +349,7 @@ impl Uploader {
                     revision: if is_current { header.revision } else { from.revision },
                     time_ms,
                 };
-                let head = Head::new(last.term, is_current.then_some(header.state_hash), None);
+                let head = if is_current { last_head } else { Head::new(last.term) };
                 Ok(Some((
                     end,
                     own.encode(Label::Chunk { end, after: from.index }, &head, &encode_entries(&entries)),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_backup::bucket::{self, Bucket, Pending};
-use lograft_backup::{Catalog, Gap, Goal, restore};
+use lograft_backup::{Catalog, Gap, Goal, OnMismatch, restore};
 use lograft_fuzzing::chance::Chance;
 use lograft_kv::KeyRange;
 use lograft_types::Revision;
@@ -165,7 +165,7 @@ async fn check(
     goals.sort_by_key(|goal| if let Goal::Revision(revision) = goal { revision.get() } else { u64::MAX });
     for goal in goals {
         let last = if let Goal::Revision(revision) = goal { revision.get() } else { newest };
-        match restore(&all, goal, &mut |_, _| {}).await {
+        match restore(&all, goal, OnMismatch::Fail, &mut |_, _| {}).await {
             Ok(state) => {
                 let expected =
                     written.values().filter(|kv| kv.mod_revision <= last).map(|kv| kv.key.as_bytes());

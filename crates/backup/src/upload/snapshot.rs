@@ -33,7 +33,8 @@ pub(super) async fn upload(
         Point { index: header.last.index, revision: header.revision, time_ms },
         rand::random::<u32>().into(),
     );
-    let mut head = Head::new(header.last.term, Some(header.state_hash), uploader.replaces);
+    let mut head = Head::with_state(header.last.term, &store);
+    head.replaces = uploader.replaces;
     head.entry_hash = uploader.entry_hash(at.index).await;
     let mut paths = Vec::new();
     if let Err(error) = upload_parts(uploader, series, &header, store, upload, &mut paths).await {
@@ -63,7 +64,7 @@ async fn upload_parts(
     drop(store);
     let is_intact = loop {
         let label = Label::Part { index: header.last.index, upload, number: paths.len() as u64 };
-        let (own, head) = (series.clone(), Head::new(header.last.term, None, None));
+        let (own, head) = (series.clone(), Head::new(header.last.term));
         let part;
         (part, lines, check) = blocking(move || {
             let mut body = Vec::new();
