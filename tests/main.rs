@@ -13,3 +13,4 @@ mod etcd_differential;
 mod faults;
 mod processes;
 mod tidy;
+mod upgrade;

@@ -24,7 +24,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The simulator derives its seeds from the commit count, so fetch the full history.
+          # The simulator derives its seeds from the commit count, and the upgrade test builds the previous release
+          # from git, so fetch the full history.
           fetch-depth: 0
       # For kube-apiserver.
       - uses: mamba-org/setup-micromamba@v2

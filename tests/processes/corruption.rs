@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use lograft_harness::process::{Cluster, Node, run};
 
 /// Returns the log segment that contains this text, and the text's offset in it.
-pub(super) fn find(node: &Node, text: &str) -> (PathBuf, u64) {
+pub(crate) fn find(node: &Node, text: &str) -> (PathBuf, u64) {
     let mut locations = node.files("log").into_iter().filter_map(|path| {
         let bytes = fs::read(&path).expect("a segment");
         let found = bytes.windows(text.len()).position(|window| window == text.as_bytes())?;
@@ -16,7 +16,7 @@ pub(super) fn find(node: &Node, text: &str) -> (PathBuf, u64) {
     locations.next().expect("the text is in the log")
 }
 
-pub(super) fn flip_bit(path: &Path, offset: u64) {
+pub(crate) fn flip_bit(path: &Path, offset: u64) {
     let file = fs::OpenOptions::new().read(true).write(true).open(path).expect("a segment");
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("readable");

@@ -12,7 +12,7 @@ mod cluster_life;
 mod commands;
 mod compatibility;
 mod continuous_backup;
-mod corruption;
+pub(crate) mod corruption;
 mod deploy;
 mod disk_full;
 mod etcd;
