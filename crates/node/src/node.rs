@@ -475,7 +475,7 @@ impl Node {
             write_blockers: self.write_blockers(),
             all_pinned: committed.members.iter().all(is_pinned),
             feature_level: committed.feature_level,
-            auto_finalize_in_ms: self.finalize_timer.left_ms(view!(self)),
+            auto_finalize_in_ms: self.finalize_timer.left_ms(),
             configuration_index: committed.index,
             members,
         }

@@ -147,9 +147,18 @@ pub(crate) fn configuration_appended(view: ClusterView<'_>, membership: &Members
     );
 }
 
-/// Logs that this node is proposing a higher feature level.
-pub(crate) fn level_raised(view: ClusterView<'_>, level: u32) {
-    info!(node = %view.config.name, level, "raising the cluster feature level: all members support it");
+/// Logs that the timer of `--auto-finalize-after` has started.
+pub(crate) fn finalization_scheduled(view: ClusterView<'_>, delay_ms: u64) {
+    warn!(
+        node = %view.config.name,
+        in_seconds = delay_ms / 1000,
+        "all members run the new release: the upgrade will be finalized automatically, which rules out a rollback"
+    );
+}
+
+/// Logs that this node is about to append the configuration that finalizes an upgrade.
+pub(crate) fn finalizing(view: ClusterView<'_>, feature_level: u32) {
+    info!(node = %view.config.name, feature_level, "finalizing the upgrade: all members support the new feature level");
 }
 
 /// Maps the node IDs in a fatal Raft error to member names, which the Raft core does not know.

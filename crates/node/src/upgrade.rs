@@ -10,9 +10,10 @@
 //! The first configuration of a new cluster requires the highest level that all members support, and is followed by
 //! the same command.
 
-use lograft_types::ConfiguredMember;
+use lograft_types::{ConfiguredMember, level};
 
 use crate::cluster_view::ClusterView;
+use crate::operator_log;
 
 /// Whether a member can take part in raising the cluster to this node's level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +60,7 @@ pub(crate) fn check_members(view: ClusterView<'_>) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "every member must confirm its release: start {}, or remove what is lost",
+        "every member must confirm its release: start {}, or use `lograft member remove`",
         unreachable.join(", ")
     ))
 }
@@ -70,37 +71,51 @@ pub(crate) fn check_members(view: ClusterView<'_>) -> Result<(), String> {
 /// the possibility of a rollback. It is not stored, because a node cannot know what ran while it was down.
 #[derive(Debug, Default)]
 pub(crate) struct FinalizeTimer {
-    /// `None` if the cluster has this node's level, or a member runs an older release.
-    elapsed_ms: Option<u64>,
+    /// The result of [`delay_ms`] at the last tick.
+    delay_ms: Option<u64>,
+    elapsed_ms: u64,
 }
 
 impl FinalizeTimer {
-    /// Called every tick. A rollback resets the timer, and an unreachable member pauses it.
+    /// Called every tick. An unreachable member pauses the timer. A rollback or a changed setting restarts it, so that
+    /// neither can end the possibility of a rollback without notice.
     pub(crate) fn tick(&mut self, view: ClusterView<'_>) {
-        let latest = view.latest();
-        let has_member = |wanted| latest.members.iter().any(|member| readiness(view, member) == wanted);
-        let is_pending = (1..view.config.feature_level).contains(&latest.feature_level);
-        if !is_pending || has_member(Readiness::Older) {
-            self.elapsed_ms = None;
+        let delay_ms = delay_ms(view);
+        if delay_ms != self.delay_ms {
+            *self = Self { delay_ms, elapsed_ms: 0 };
+        }
+        let Some(delay_ms) = delay_ms else { return };
+        if view.latest().members.iter().any(|member| readiness(view, member) != Readiness::Ready) {
             return;
         }
 
-        let elapsed_ms = self.elapsed_ms.get_or_insert(0);
-        if !has_member(Readiness::Unreachable) {
-            *elapsed_ms += view.config.tick_ms;
+        if self.elapsed_ms == 0 {
+            operator_log::finalization_scheduled(view, delay_ms);
         }
+        self.elapsed_ms += view.config.tick_ms;
     }
 
-    /// The time until the upgrade is finalized automatically; `None` if it will not be. The most cautious setting of any
-    /// member applies, so that the result does not depend on which one leads.
-    pub(crate) fn left_ms(&self, view: ClusterView<'_>) -> Option<u64> {
-        let elapsed_ms = self.elapsed_ms?;
-        let mut delay_ms = view.config.auto_finalize_ms?;
-        for member in &view.latest().members {
-            if let Some(announced) = view.peers.handshake_info(member.id) {
-                delay_ms = delay_ms.max(announced.auto_finalize_ms?);
-            }
-        }
-        Some(delay_ms.saturating_sub(elapsed_ms))
+    /// The time until the upgrade is finalized automatically; `None` if it will not be.
+    pub(crate) fn left_ms(&self) -> Option<u64> {
+        Some(self.delay_ms?.saturating_sub(self.elapsed_ms))
     }
+}
+
+/// The longest `--auto-finalize-after` of any member, so that the result does not depend on which one leads. `None` if
+/// one has turned it off or runs an older release, or if there is nothing to finalize.
+fn delay_ms(view: ClusterView<'_>) -> Option<u64> {
+    let latest = view.latest();
+    if !(level::BASE..view.config.feature_level).contains(&latest.feature_level) {
+        return None;
+    }
+    let mut delay_ms = view.config.auto_finalize_ms?;
+    for member in &latest.members {
+        if readiness(view, member) == Readiness::Older {
+            return None;
+        }
+        if let Some(announced) = view.peers.handshake_info(member.id) {
+            delay_ms = delay_ms.max(announced.auto_finalize_ms?);
+        }
+    }
+    Some(delay_ms)
 }

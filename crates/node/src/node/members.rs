@@ -55,7 +55,7 @@ impl Node {
     /// Called every tick: finalizes an upgrade once all members have run this release for long enough.
     pub(super) fn finalize_if_due(&mut self, effects: &mut Effects) {
         self.finalize_timer.tick(view!(self));
-        let is_due = self.finalize_timer.left_ms(view!(self)) == Some(0);
+        let is_due = self.finalize_timer.left_ms() == Some(0);
         // If the members' states differ, the new release may be the cause.
         if !is_due || !self.raft.takes_changes() || self.has_alarm() {
             return;
@@ -102,6 +102,9 @@ impl Node {
 
     fn configure(&mut self, membership: Membership, effects: &mut Effects) {
         let raises_level = membership.feature_level > self.memberships.latest().feature_level;
+        if raises_level && self.memberships.latest().index > LogIndex::ZERO {
+            operator_log::finalizing(view!(self), membership.feature_level);
+        }
         let payload = membership.encode().expect("a validated membership, or a subset of one, must encode");
         let size_bytes =
             u32::try_from(payload.len()).expect("an encoded membership's size must fit in a u32");
@@ -110,7 +113,6 @@ impl Node {
         let carried = StepPayloads::Configuration(payload.into());
         self.step(Input::Configure { configuration, size_bytes }, carried, effects);
         if raises_level {
-            operator_log::level_raised(view!(self), membership.feature_level);
             self.propose_cluster_state(effects);
         }
         if !membership.voters.contains(&self.config.identity.node) {

@@ -110,6 +110,18 @@ fn the_timer_restarts_after_a_rollback_and_pauses_while_a_member_is_down() {
 }
 
 #[test]
+fn a_shorter_setting_starts_the_timer_again() {
+    for hold in [None, Some(10 * DELAY_MS)] {
+        let mut bench = mixed();
+        connect(&mut bench, N3, level::CURRENT, hold);
+        level_after(&mut bench, 2 * DELAY_MS);
+        connect(&mut bench, N3, level::CURRENT, Some(DELAY_MS));
+        assert_eq!(level_after(&mut bench, DELAY_MS - 500), level::PREVIOUS);
+        assert_eq!(level_after(&mut bench, 1000), level::CURRENT);
+    }
+}
+
+#[test]
 fn a_new_leader_completes_a_finalization_of_which_only_the_configuration_survived() {
     let written = leading().writes.into_iter().flat_map(|write| write.entries);
     let replay: Vec<_> = written.take_while(|entry| entry.kind != EntryKind::Normal).collect();
