@@ -6,15 +6,19 @@
 //! voters, and every member that gains a vote, has flushed the probe. No majority of the old voters is required: every
 //! write already depends on them, and the purpose of the change may be to remove a slow voter.
 //!
+//! Before the feature level rises, every member must flush the probe. A connection alone does not show that a member
+//! still runs, and one that has hung may be about to be rolled back.
+//!
 //! Caveat: a disk that fails after the probe can still block the membership change, like any other voter failure during
 //! a change.
 
 use std::collections::BTreeSet;
 
 use lograft_raft::Configuration;
-use lograft_types::{EntryId, LogIndex, NodeId};
+use lograft_types::{EntryId, LogIndex, Membership, NodeId};
 
 use crate::cluster_view::ClusterView;
+use crate::memberships::configuration;
 use crate::pending::WaiterId;
 
 /// How many election timeouts a voter may take to flush the no-op entry that tests its disk. For comparison, a node
@@ -41,13 +45,15 @@ pub(crate) struct DiskProbe {
     pub(crate) appended_ms: u64,
 }
 
-/// The trigger of a change to the set of voters.
+/// The trigger of a membership change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ChangeCause {
     /// A client requested the change.
     Request(WaiterId),
     /// A learner has caught up.
     Promotion,
+    /// The timer of `--auto-finalize-after` has run out.
+    Finalization,
 }
 
 /// The no-op entries (probes) that the leader has appended to test the voters' disks.
@@ -57,6 +63,7 @@ pub(crate) struct DiskProbes {
     /// valid for that request and for all requests that arrived before it.
     for_requests: Option<(WaiterId, DiskProbe)>,
     for_promotion: Option<DiskProbe>,
+    for_finalization: Option<DiskProbe>,
     /// The log index of the last disk probe that timed out while the leader was trying to promote a learner.
     failed: LogIndex,
 }
@@ -68,13 +75,14 @@ impl DiskProbes {
         &mut self,
         cause: ChangeCause,
         view: ClusterView<'_>,
-        next: &Configuration,
+        next: &Membership,
     ) -> ProbeResult {
         match cause {
             ChangeCause::Request(request) => {
                 let probe = self.for_requests.filter(|(after, _)| request <= *after);
                 evaluate_probe(probe.map(|(_, probe)| probe), view, next)
             }
+            ChangeCause::Finalization => evaluate_probe(self.for_finalization, view, next),
             ChangeCause::Promotion => {
                 let result = evaluate_probe(self.for_promotion, view, next);
                 if let Some(probe) = self.for_promotion.take_if(|_| matches!(result, ProbeResult::Failed(_)))
@@ -90,6 +98,7 @@ impl DiskProbes {
     pub(crate) const fn appended(&mut self, cause: ChangeCause, probe: DiskProbe) {
         match cause {
             ChangeCause::Request(request) => self.for_requests = Some((request, probe)),
+            ChangeCause::Finalization => self.for_finalization = Some(probe),
             ChangeCause::Promotion => self.for_promotion = Some(probe),
         }
     }
@@ -97,6 +106,11 @@ impl DiskProbes {
     /// Forgets the disk probe for automatic promotions, so that the next promotion tests the disks again.
     pub(crate) const fn end_promotion(&mut self) {
         self.for_promotion = None;
+    }
+
+    /// Discards the probe for the automatic finalization, so that the next attempt tests the members again.
+    pub(crate) const fn end_finalization(&mut self) {
+        self.for_finalization = None;
     }
 
     /// Whether `learner` has by now flushed its log up to the last disk probe that timed out. A learner that has not is
@@ -109,14 +123,24 @@ impl DiskProbes {
 }
 
 /// On the leader: checks whether the voters that the joint configuration `next` needs have flushed `probe` in time.
-fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) -> ProbeResult {
-    if next.outgoing() == Some(next.incoming()) {
+fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Membership) -> ProbeResult {
+    let raises_level = next.feature_level > view.latest().feature_level;
+    if next.outgoing == next.voters && !raises_level {
         return ProbeResult::Passed;
     }
     let Some(probe) = probe.filter(|probe| probe.entry.term == view.raft.term()) else {
         return ProbeResult::Due;
     };
-    match check_flushed(view, next, probe.entry.index) {
+    let flushed = if raises_level {
+        check_all_flushed(
+            view,
+            next.members.iter().map(|member| member.id).filter(|id| *id != view.id()),
+            probe.entry.index,
+        )
+    } else {
+        check_flushed(view, &configuration(next), probe.entry.index)
+    };
+    match flushed {
         Ok(()) => ProbeResult::Passed,
         Err(_)
             if view.now_ms
@@ -137,7 +161,15 @@ pub(crate) fn check_flushed(
 ) -> Result<(), BTreeSet<NodeId>> {
     view.raft.is_durable_for(&next.without_outgoing(), index)?;
     let gains_vote = |id: &NodeId| next.outgoing().is_some_and(|outgoing| !outgoing.contains(id));
+    check_all_flushed(view, next.incoming().iter().copied().filter(gains_vote), index)
+}
+
+fn check_all_flushed(
+    view: ClusterView<'_>,
+    peers: impl Iterator<Item = NodeId>,
+    index: LogIndex,
+) -> Result<(), BTreeSet<NodeId>> {
     let lacks_it = |id: &NodeId| view.raft.progress(*id).is_none_or(|(flushed, _)| flushed < index);
-    let missing: BTreeSet<_> = next.incoming().iter().copied().filter(gains_vote).filter(lacks_it).collect();
+    let missing: BTreeSet<_> = peers.filter(lacks_it).collect();
     if missing.is_empty() { Ok(()) } else { Err(missing) }
 }

@@ -192,7 +192,7 @@ impl Reconfiguration {
         view: ClusterView<'_>,
         next: &Membership,
     ) -> ProbeResult {
-        let result = self.probes.result(cause, view, &configuration(next));
+        let result = self.probes.result(cause, view, next);
         match (cause, &result) {
             (ChangeCause::Promotion, ProbeResult::Passed) => self.caught_up_ticks.clear(),
             // Some learners did not flush the no-op entry that tests their disks. Restart the waiting period before
@@ -200,8 +200,8 @@ impl Reconfiguration {
             (ChangeCause::Promotion, ProbeResult::Failed(missing)) => {
                 self.caught_up_ticks.retain(|id, _| !missing.contains(id));
             }
-            (ChangeCause::Promotion, ProbeResult::Due | ProbeResult::Open) | (ChangeCause::Request(_), _) => {
-            }
+            (ChangeCause::Promotion, ProbeResult::Due | ProbeResult::Open)
+            | (ChangeCause::Request(_) | ChangeCause::Finalization, _) => {}
         }
         result
     }
@@ -209,6 +209,11 @@ impl Reconfiguration {
     /// Records that a no-op entry was appended to test the voters' disks.
     pub(crate) const fn probed(&mut self, cause: ChangeCause, probe: DiskProbe) {
         self.probes.appended(cause, probe);
+    }
+
+    /// Ends an attempt to finalize the upgrade automatically, if there is one.
+    pub(crate) const fn end_finalization(&mut self) {
+        self.probes.end_finalization();
     }
 
     /// Applies one requested change to the planned membership `next`. Returns whether `next` was modified.

@@ -42,7 +42,7 @@ impl Node {
             ClientRequest::Write(command) => {
                 // A member with the previous release would halt at such an entry.
                 if let Some(feature) = command.feature()
-                    && !self.store().is_enabled(feature)
+                    && !feature.is_enabled_at(self.committed_members().feature_level)
                 {
                     let error = RequestError::NotUnderstood { needed: feature.level() };
                     effects.client_responses.push((token, Err(error)));

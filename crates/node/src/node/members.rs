@@ -56,16 +56,28 @@ impl Node {
     pub(super) fn finalize_if_due(&mut self, effects: &mut Effects) {
         self.finalize_timer.tick(view!(self));
         let is_due = self.finalize_timer.left_ms() == Some(0);
-        // If the members' states differ, the new release may be the cause.
-        if !is_due || !self.raft.takes_changes() || self.has_alarm() {
-            return;
-        }
-        if let Ok(Plan::Change(next)) =
-            self.reconfiguration.plan(view!(self), &[MemberChange::FinalizeUpgrade])
+        if is_due
+            && self.raft.takes_changes()
+            && let Ok(Plan::Change(next)) = self.plan(&[MemberChange::FinalizeUpgrade])
             && self.credit.admit_configuration(&next) == Admission::Now
         {
-            self.configure(next, effects);
+            match self.probe_disks(ChangeCause::Finalization, &next, effects) {
+                ProbeResult::Due | ProbeResult::Open => return,
+                ProbeResult::Passed => self.configure(next, effects),
+                ProbeResult::Failed(_) => {}
+            }
         }
+        self.reconfiguration.end_finalization();
+    }
+
+    fn plan(&mut self, changes: &[MemberChange]) -> Result<Plan, String> {
+        if self.has_alarm() && changes.contains(&MemberChange::FinalizeUpgrade) {
+            return Err(
+                "the members' states differ, and the new release may be the cause: run `lograft doctor`"
+                    .to_owned(),
+            );
+        }
+        self.reconfiguration.plan(view!(self), changes)
     }
 
     /// Called every tick: runs [`Self::propose_cluster_state`] on a leader that has applied all earlier such proposals.
@@ -137,7 +149,7 @@ impl Node {
                 continue;
             };
             let changes = changes.clone();
-            match self.reconfiguration.plan(view!(self), &changes) {
+            match self.plan(&changes) {
                 Ok(Plan::Done) => {
                     unchanged.insert(waiter);
                 }
@@ -199,7 +211,7 @@ impl Node {
         else {
             return;
         };
-        if matches!(self.reconfiguration.plan(view!(self), &changes), Ok(Plan::Done)) {
+        if matches!(self.plan(&changes), Ok(Plan::Done)) {
             let response = ForwardResponse::Changed(self.memberships.latest().clone());
             self.respond(waiter, Ok(response), effects);
         } else {

@@ -24,12 +24,16 @@ fn mixed() -> Bench {
     bench
 }
 
-/// Lets time pass, in which only n2 acknowledges. Returns the level of the state machine.
+/// Lets time pass. Returns the level of the state machine.
 fn level_after(bench: &mut Bench, duration_ms: u64) -> u32 {
+    level_with(bench, &[N2, N3], duration_ms)
+}
+
+/// Like [`level_after`], while only `peers` respond.
+fn level_with(bench: &mut Bench, peers: &[NodeId], duration_ms: u64) -> u32 {
     for _ in 0..duration_ms / bench.node.config.tick_ms {
         bench.ticks(1);
-        bench.persist();
-        bench.acknowledge_everything(N2);
+        flush_probe(bench, peers);
     }
     bench.node.store().feature_level()
 }
@@ -37,7 +41,10 @@ fn level_after(bench: &mut Bench, duration_ms: u64) -> u32 {
 fn commands(bench: &Bench) -> Vec<Command> {
     let entries = bench.writes.iter().flat_map(|write| &write.entries);
     let commands = entries.filter(|entry| entry.kind == EntryKind::Normal);
-    commands.map(|entry| Command::decode(&entry.payload).unwrap()).collect()
+    commands
+        .map(|entry| Command::decode(&entry.payload).unwrap())
+        .filter(|command| *command != Command::NOOP)
+        .collect()
 }
 
 fn finalize(bench: &mut Bench) -> ClientToken {
@@ -80,9 +87,19 @@ fn a_member_that_is_old_stopped_or_not_yet_started_prevents_finalizing() {
     connect(&mut bench, N3, level::CURRENT, None);
     bench.turn([Event::LinkLost { to: N3 }]);
     bench.ask(change(vec![add("n4", "http://n4:1")]));
-    level_after(&mut bench, 500);
+    level_with(&mut bench, &[N2], 500);
     let request = finalize(&mut bench);
     assert!(refusal_reason(&bench, request).contains("start n3, n4"));
+}
+
+#[test]
+fn a_connected_member_that_hangs_prevents_finalizing() {
+    let mut bench = mixed();
+    connect(&mut bench, N3, level::CURRENT, Some(DELAY_MS));
+    let request = finalize(&mut bench);
+    assert_eq!(level_with(&mut bench, &[N2], 2 * DELAY_MS), level::PREVIOUS);
+    assert!(refusal_reason(&bench, request).contains("(n3)"));
+    assert_eq!(level_after(&mut bench, 500), level::CURRENT);
 }
 
 #[test]
@@ -101,7 +118,7 @@ fn the_timer_restarts_after_a_rollback_and_pauses_while_a_member_is_down() {
 
     bench.turn([Event::LinkLost { to: N3 }]);
     bench.node.set_wall_clock(u64::from(u32::MAX) * 1000);
-    assert_eq!(level_after(&mut bench, DELAY_MS), level::PREVIOUS);
+    assert_eq!(level_with(&mut bench, &[N2], DELAY_MS), level::PREVIOUS);
     assert_eq!(bench.node.status().auto_finalize_in_ms, Some(500));
 
     connect(&mut bench, N3, level::CURRENT, Some(2 * DELAY_MS));
@@ -137,7 +154,7 @@ fn a_new_leader_completes_a_finalization_of_which_only_the_configuration_survive
 fn the_leader_publishes_each_change_of_the_client_urls_once() {
     let mut bench = leading();
     let published = |bench: &mut Bench| {
-        level_after(bench, 500);
+        level_with(bench, &[N2], 500);
         bench.node.store().published_members().iter().map(|member| member.id).collect::<Vec<_>>()
     };
     connect(&mut bench, N3, level::CURRENT, None);
