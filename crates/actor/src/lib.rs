@@ -208,6 +208,7 @@ impl Actor {
         let (limits, election_timeout) = (config.limits, tick * config.raft.election_timeout_ticks);
         let report = reports.borrow().clone();
         let node = Node::new(config, start_state, recovered, &report);
+        peer_handle.feature_level().send_replace(node.committed_members().feature_level);
         let feed = Arc::new(ChangeFeed::new(node.current_header()));
         feed.set_leader(LeaderState::Missing);
         // Publish the auth state before any request can be served.
@@ -217,7 +218,7 @@ impl Actor {
         let actor = Self {
             identity,
             incidents: watch::Sender::new(node.incidents().clone()),
-            feature_level: watch::Sender::new(node.committed_members().feature_level),
+            feature_level: peer_handle.feature_level().clone(),
             node,
             tick,
             log: LogOutbox::new(log),
@@ -254,11 +255,6 @@ impl Actor {
     /// The corruption that the node has detected. The caller saves it, and passes it to the next start.
     pub fn incidents(&self) -> watch::Receiver<Incidents> {
         self.incidents.subscribe()
-    }
-
-    /// The feature level of the committed configuration. The caller records it in the data directory.
-    pub fn feature_level(&self) -> watch::Receiver<u32> {
-        self.feature_level.subscribe()
     }
 
     /// Spawns [`Self::run`], which stops when the returned sender is used or dropped.

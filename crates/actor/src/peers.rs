@@ -96,6 +96,7 @@ pub struct PeerHandle {
     known: KnownPeers,
     /// Whether this node is the leader.
     leads: watch::Sender<bool>,
+    feature_level: watch::Sender<u32>,
     has_clients: Arc<AtomicBool>,
 }
 
@@ -128,6 +129,7 @@ impl PeerHandle {
             incarnation,
             known: KnownPeers::new(None),
             leads: watch::Sender::default(),
+            feature_level: watch::Sender::default(),
             has_clients: Arc::default(),
         };
         (handle, peers)
@@ -136,6 +138,11 @@ impl PeerHandle {
     /// Returns the channel on which the actor publishes the node's peers.
     pub(super) fn known(&self) -> KnownPeers {
         self.known.clone()
+    }
+
+    /// Returns the channel on which the actor publishes the feature level of the committed configuration.
+    pub const fn feature_level(&self) -> &watch::Sender<u32> {
+        &self.feature_level
     }
 
     /// Returns the channel on which the actor publishes whether this node is the leader.

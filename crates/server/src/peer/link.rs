@@ -26,7 +26,9 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use lograft_actor::metrics::etcd::LinkMetrics;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
-use lograft_node::{DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, HandshakeInfo, Payloads};
+use lograft_node::{
+    DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, HandshakeInfo, Payloads, Refusal,
+};
 use lograft_raft::{AppendEntries, RequestVote, Response, TimeoutNow};
 use lograft_storage::{HostOs, LogReader, ReadError};
 use lograft_types::{Entry, Member, NodeId};
@@ -301,6 +303,13 @@ impl Link {
         if peer_watermark.incarnation != 0 && peer_watermark.incarnation != answer.incarnation {
             self.actor.refused().await?;
             return Err(LinkError::OtherIncarnation);
+        }
+        let needed = *self.actor.feature_level().borrow();
+        if answer.feature_level < needed {
+            self.actor.refused().await?;
+            let refusal =
+                Refusal::TooOld { name: self.peer.name.clone(), level: answer.feature_level, needed };
+            return Err(Status::failed_precondition(refusal.to_string()).into());
         }
         Ok((client, answer))
     }
