@@ -205,6 +205,11 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     bar.finish_and_clear();
     let restored = restored.map_err(|error| restore_failure(&args.file, error))?;
     restored.etcd.iter().for_each(warn_about_import);
+    if restored.etcd.is_none()
+        && let Some(warning) = super::upgrade::new_cluster_warning(restored.feature_level)
+    {
+        super::exit::print_stderr(&warning);
+    }
     output::print(&render::restored(args.write_out, &config.data_dir, &restored))
 }
 

@@ -124,6 +124,7 @@ fn describe(recovery: &Recovery) -> String {
         lines
             .push("This member's state has differed from the majority's, so values may be wrong. Consider leaving it out.".to_owned());
     }
+    lines.extend(super::upgrade::new_cluster_warning(store.feature_level()));
     lines.join("\n") + "\n"
 }
 

@@ -9,6 +9,7 @@ use lograft_storage::FORMAT_VERSION;
 use lograft_types::level;
 use serde_json::Value;
 
+use crate::processes::backup::restore;
 use crate::processes::compatibility::unpack_data_dir;
 
 const PREVIOUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-0.2.0");
@@ -82,4 +83,23 @@ async fn a_restarted_node_lists_the_client_url_of_a_dead_member() {
         let (_, members) = first.http(method, path, body).await;
         assert!(members.contains(&url), "{members}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_directory_has_the_format_of_its_backup_until_the_cluster_starts() {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let (code, _, errors) = restore(node, &Path::new(PREVIOUS).join("backup.db"));
+    assert!(code == 0 && errors.contains("cannot be rolled back"), "{errors}");
+    assert_eq!(directory_format(node), FORMAT_VERSION);
+    node.start();
+    until("the format rises", async || directory_format(node) == FORMAT_VERSION + 1).await;
+
+    let backup = node.data_dir.with_extension("db");
+    admin(node, &["set", "after", "restore"]).unwrap();
+    admin(node, &["backup", &backup.display().to_string()]).unwrap();
+    let next = Cluster::new(1);
+    let (code, _, errors) = restore(&next.nodes[0], &backup);
+    assert_eq!((code, errors.as_str()), (0, ""));
+    assert_eq!(directory_format(&next.nodes[0]), FORMAT_VERSION + 1);
 }

@@ -105,7 +105,9 @@ pub use request::{
     ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, MemberStatus, RequestError,
     ResponseBody, Status,
 };
-pub use snapshot_file::{SnapshotInfo, load, rehash, snapshot_lines, snapshot_writer, verify};
+pub use snapshot_file::{
+    SnapshotInfo, load, rehash, snapshot_level, snapshot_lines, snapshot_writer, verify,
+};
 pub use snapshots::{RETAINED_SNAPSHOTS, SnapshotOrder, Transfer};
 pub use stale_directory::DiskWatermark;
 pub use write_blocker::WriteBlocker;

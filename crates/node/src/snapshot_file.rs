@@ -64,6 +64,17 @@ pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), Snaps
     check_sums(file, sums)
 }
 
+/// Returns the feature level of a snapshot's state. Reads only the first block.
+///
+/// # Errors
+/// Fails like [`verify`].
+pub fn snapshot_level<O: Os>(file: &SnapshotFile<O>) -> Result<u32, SnapshotError> {
+    let block = parse(file, 0, &file.read_block(0)?, WITHOUT_PAIRS)?;
+    let mut sums = StoreCheck::default();
+    sums.add(block).map_err(|error| file.corrupt(error.to_string()))?;
+    Ok(sums.feature_level())
+}
+
 /// Creates a snapshot writer that reads the file back and runs the checks of [`load`] before it renames the file to its
 /// final name. Missing data must be detected that early, because after the rename the log entries that the snapshot
 /// covers may be discarded.

@@ -29,9 +29,9 @@ use super::incidents::INCIDENTS_FILE;
 use super::segment::segment_id;
 use super::snapshot::{SnapshotId, is_temporary, snapshot_index, snapshot_path};
 use super::summary::SUMMARY_FILE;
-use format::{check_format, format_at};
+use format::check_format;
 use lograft_os::{HostOs, Lock, Os, ReadFile, is_unreadable};
-use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId, level};
+use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 
 /// The file that a process locks while it uses the directory.
 pub const LOCK_FILE: &str = "LOCK";
@@ -57,7 +57,7 @@ const MAX_META_BYTES: usize = 1 << 20;
 /// The contents of `meta.json`: the node's identity and bootstrap state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// The version of the directory's format, which [rises with the feature level](Directory::require_level).
+    /// The version of the directory's format, which [rises with the feature level](Meta::requiring).
     pub format_version: u32,
     /// The release that introduced this format, for the error message of an older one. `None` until the format rises.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -547,20 +547,6 @@ impl Directory {
             "a metadata update tried to change the data directory's incarnation (its random ID)"
         );
         self.write_meta(meta)
-    }
-
-    /// Raises the directory's format to that of a feature level, so that older releases refuse it. It never falls.
-    ///
-    /// # Errors
-    /// Fails on any I/O error.
-    pub fn require_level(&mut self, feature_level: u32) -> Result<(), DirectoryError> {
-        let format_version = format_at(feature_level);
-        match (&self.meta, level::release(feature_level)) {
-            (Some(meta), Some(release)) if meta.format_version < format_version => {
-                self.write_meta(Meta { format_version, release: Some(release.to_owned()), ..meta.clone() })
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Removes the directory if its node never joined a cluster, so that the previous directory can be put back. It

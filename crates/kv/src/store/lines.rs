@@ -420,6 +420,11 @@ impl StoreCheck {
         self.keys
     }
 
+    /// The feature level, which is known after the first block.
+    pub const fn feature_level(&self) -> u32 {
+        self.store.feature_level()
+    }
+
     /// Returns the state hash of the lines added so far, at this revision.
     ///
     /// # Errors

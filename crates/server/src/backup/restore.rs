@@ -85,6 +85,8 @@ pub enum RestoreError {
 pub struct RestoreReport {
     /// The node's new metadata (`meta.json`).
     pub meta: Meta,
+    /// The feature level of the restored state.
+    pub feature_level: u32,
     /// The header of the restored snapshot.
     pub header: SnapshotHeader,
     /// The path of the restored snapshot.
@@ -189,9 +191,12 @@ pub(crate) fn write_directory(
         Ok(())
     })?;
     let meta = Meta { replaces: backup.cluster, restored_from: Some(backup.id), ..meta };
+    let feature_level = lograft_node::snapshot_level(&new)?;
+    let meta = meta.requiring(feature_level);
     directory.initialize(meta.clone())?;
     Ok(RestoreReport {
         meta,
+        feature_level,
         header: new.header().clone(),
         path: new.path().to_owned(),
         size_bytes: new.size_bytes(),

@@ -8,7 +8,7 @@ use lograft_storage::Directory;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::address;
 use super::repair::rewrite_meta;
@@ -64,11 +64,20 @@ impl MetaWriter {
     /// Makes older releases refuse the directory before they change it. Returns whether that succeeded. Safety does not
     /// depend on it: such a release also halts at the entry that raises the level.
     pub(super) fn record_level(&self, directory: &mut Directory) -> bool {
-        let level = *self.feature_level.borrow();
-        let recorded = directory.require_level(level);
-        if let Err(error) = &recorded {
-            warn!(%error, level, "cannot record the feature level in the data directory");
+        let feature_level = *self.feature_level.borrow();
+        let before = directory.meta().expect("an initialized data directory should have metadata");
+        let meta = before.clone().requiring(feature_level);
+        if meta == *before {
+            return true;
         }
-        recorded.is_ok()
+        if let Err(error) = directory.update(meta) {
+            warn!(%error, feature_level, "cannot record the feature level in the data directory");
+            return false;
+        }
+        info!(
+            feature_level,
+            "the cluster has reached a new feature level: older releases cannot use this directory"
+        );
+        true
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use lograft_types::level;
 
-use super::DirectoryError;
+use super::{DirectoryError, Meta};
 
 /// The format of a new directory, which is the oldest that this version reads: the node may be joining a cluster that
 /// can still be rolled back.
@@ -14,8 +14,22 @@ pub const FORMAT_VERSION: u32 = format_at(level::PREVIOUS);
 const FORMAT_OF_0_1: u64 = 4;
 
 /// The format of a directory whose cluster has this feature level.
-pub(super) const fn format_at(feature_level: u32) -> u32 {
+const fn format_at(feature_level: u32) -> u32 {
     feature_level.saturating_add(5)
+}
+
+impl Meta {
+    /// Raises the format to that of a feature level, so that older releases refuse the directory. It never falls.
+    #[must_use]
+    pub fn requiring(mut self, feature_level: u32) -> Self {
+        if let Some(release) = level::release(feature_level)
+            && self.format_version < format_at(feature_level)
+        {
+            self.format_version = format_at(feature_level);
+            self.release = Some(release.to_owned());
+        }
+        self
+    }
 }
 
 /// Checks that this version reads the format `found`. `release` is the one that the directory names.

@@ -224,7 +224,7 @@ fn the_format_rises_only_with_the_feature_level_and_never_falls() {
     for (feature_level, format_version, release) in
         [(0, 6, None), (1, 6, None), (2, 7, Some("0.3")), (1, 7, Some("0.3"))]
     {
-        directory.require_level(feature_level).unwrap();
+        directory.update(directory.meta().unwrap().clone().requiring(feature_level)).unwrap();
         let stored = read_meta(temporary.path()).unwrap().unwrap();
         assert_eq!((stored.format_version, stored.release.as_deref()), (format_version, release));
     }
