@@ -11,6 +11,8 @@ use crate::{Error, unless_corrupt};
 /// How many objects are read at a time.
 const READ_AHEAD: usize = 8;
 
+const ACCEPT_ADVICE: &str = "`lograft restore --accept-hash-mismatch` uses it anyway";
+
 /// Receives the bytes that were read, and their approximate total.
 pub type Progress<'a> = &'a mut (dyn FnMut(u64, u64) + Send);
 
@@ -67,6 +69,7 @@ impl State {
     async fn load(
         catalog: &Catalog,
         manifest: Object,
+        on_mismatch: OnMismatch,
         read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Self, Error> {
         let (series, at) = (&catalog.series, manifest.label.point());
@@ -81,18 +84,21 @@ impl State {
             read(parts[blocks.len()].size_bytes);
             blocks.push(part?.1);
         }
-        let store = Store::assemble(blocks, at.index, at.revision)
-            .ok()
-            .filter(|store| Some(store.state_hash()) == head.state_hash);
-        let store = store.ok_or_else(|| {
-            Error::Corrupt(format!("{} does not match its state hash", series.path(&manifest)))
-        })?;
+        let mismatch = || format!("{} does not match its state hash", series.path(&manifest));
+        let store = Store::assemble(blocks, at.index, at.revision).map_err(|_| Error::Corrupt(mismatch()))?;
+        let mut warnings = Vec::new();
+        if Some(store.state_hash()) != head.state_hash {
+            match on_mismatch {
+                OnMismatch::Fail => return Err(Error::Corrupt(format!("{}; {ACCEPT_ADVICE}", mismatch()))),
+                OnMismatch::Accept => warnings.push(format!("{}: check all data", mismatch())),
+            }
+        }
         Ok(Self {
             series: series.clone(),
             store,
             last: EntryId::new(Term::new(head.term), at.index),
             time_ms: at.time_ms,
-            warnings: Vec::new(),
+            warnings,
         })
     }
 
@@ -172,7 +178,7 @@ impl State {
         if let Some(head) = mismatch {
             let why = describe_mismatch(&head);
             if on_mismatch == OnMismatch::Fail {
-                return Err(stuck(format!("{why}; --accept-hash-mismatch restores it anyway"), confirmed));
+                return Err(stuck(format!("{why}; {ACCEPT_ADVICE}"), confirmed));
             }
             self.warnings.push(format!(
                 "{why}. It may differ from the cluster's state after {confirmed}: check the data"
@@ -217,7 +223,23 @@ pub async fn restore(
     on_mismatch: OnMismatch,
     progress: Progress<'_>,
 ) -> Result<State, Error> {
-    let (catalog, mut warnings) = (choose(all, goal).await?, Vec::new());
+    let catalog = choose(all, goal).await?;
+    // An exact state from an older snapshot is better than a doubtful one from the newest.
+    match restore_series(catalog, goal, OnMismatch::Fail, progress).await {
+        Err(Error::Corrupt(_)) if on_mismatch == OnMismatch::Accept => {
+            restore_series(catalog, goal, on_mismatch, progress).await
+        }
+        result => result,
+    }
+}
+
+async fn restore_series(
+    catalog: &Catalog,
+    goal: Goal,
+    on_mismatch: OnMismatch,
+    progress: Progress<'_>,
+) -> Result<State, Error> {
+    let mut warnings = Vec::new();
     for manifest in catalog.manifests.iter().rev().filter(|manifest| goal.includes(manifest.label.point())) {
         let chunks = catalog
             .chain(manifest.index(), &[])
@@ -228,14 +250,15 @@ pub async fn restore(
             .map(|object| object.size_bytes)
             .sum();
         let mut read = counted(total, progress);
-        let mut state = match State::load(catalog, *manifest, &mut read).await {
+        let mut state = match State::load(catalog, *manifest, on_mismatch, &mut read).await {
             // An older snapshot may lead to the same point.
             Err(Error::Corrupt(why)) => {
                 warnings.push(why);
                 continue;
             }
-            state => State { warnings, ..state? },
+            state => state?,
         };
+        state.warnings.append(&mut warnings);
         let is_reached = state.replay(catalog, goal, catalog.end().index, on_mismatch, &mut read).await?
             || goal == Goal::Time(state.time_ms);
         match (goal, catalog.gap_after(state.last.index)) {
@@ -295,7 +318,7 @@ pub async fn verify(catalog: &Catalog, progress: Progress<'_>) -> Result<Vec<Str
     problems.extend(catalog.manifests.is_empty().then(|| "all snapshots are missing".to_owned()));
     let mut state: Option<State> = None;
     for (number, manifest) in catalog.manifests.iter().enumerate() {
-        match State::load(catalog, *manifest, &mut read).await {
+        match State::load(catalog, *manifest, OnMismatch::Fail, &mut read).await {
             // The previous state goes on, so that the chunks are still checked.
             Err(Error::Corrupt(why)) => problems.push(why),
             loaded => {

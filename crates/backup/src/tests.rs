@@ -169,6 +169,14 @@ async fn a_hash_mismatch_can_be_accepted_but_a_missing_chunk_cannot() {
 
     series.chunk(7, 9).await;
     assert!(accept().await.unwrap_err().to_string().contains("are missing"));
+
+    series.snapshot(9, None).await;
+    let manifest = Label::Manifest { at: point(9), upload: 1, parts: 1, restart_after: None };
+    series.bucket.delete(series.add(manifest, 9, &[]).await).await.unwrap();
+    series.add(manifest, 1, &[]).await;
+    assert!(series.restored(Goal::Latest).await.unwrap_err().contains("--accept-hash-mismatch"));
+    let state = accept().await.unwrap();
+    assert_eq!((state.store, state.warnings.len()), (store(9), 1));
 }
 
 #[tokio::test]
