@@ -66,7 +66,7 @@ async fn finalize(client: &RawClient) -> Result<Upgrade, Failure> {
     match before.state {
         UpgradeState::Ready => {}
         UpgradeState::Current if before.feature_level >= level::CURRENT.into() => return Ok(before),
-        UpgradeState::Current | UpgradeState::Mixed | UpgradeState::Blocked => {
+        UpgradeState::Current | UpgradeState::Mixed | UpgradeState::Blocked | UpgradeState::Finalizing => {
             return Err(Failure::new(
                 Code::Error,
                 format!("cannot finalize the upgrade yet: {}", before.next_step),

@@ -256,6 +256,7 @@ impl State {
             all_pinned: true,
             feature_level: level::CURRENT,
             auto_finalize_in_ms: None,
+            is_finalizing: false,
             configuration_index: LogIndex::new(2),
             members: Vec::new(),
         }

@@ -422,7 +422,13 @@ fn each_stage_of_an_upgrade_has_its_next_step() {
         (1, [1, 2, 1], false, UpgradeState::Mixed, "restart n1, n3 with lograft 0.3"),
         (1, [1, 2, 1], true, UpgradeState::Blocked, "start n3 before"),
         (1, [2, 2, 2], true, UpgradeState::Blocked, "start n3 before"),
-        (1, [2, 2, 2], false, UpgradeState::Ready, "lograft 0.2; that happens automatically in about 3 h"),
+        (
+            1,
+            [2, 2, 2],
+            false,
+            UpgradeState::Ready,
+            "lograft 0.2; otherwise the cluster finalizes by itself after 3 h",
+        ),
         (2, [2, 2, 2], false, UpgradeState::Current, "none"),
     ] {
         let mut answers = [1, 2, 3].map(|id| {
@@ -442,6 +448,19 @@ fn each_stage_of_an_upgrade_has_its_next_step() {
             found(&answers).contains("Warning the upgrade is not finalized"),
             state != UpgradeState::Current
         );
+    }
+}
+
+#[test]
+fn finalizing_is_not_advised_on_doubtful_evidence() {
+    for (mut status, step) in [
+        (v1::StatusResponse { finalizing: true, ..node(1) }, "do not roll back"),
+        (blocked(1, Reason::Corrupt), "states differ"),
+        (node(1), "`lograft upgrade` shows"),
+    ] {
+        status.feature_level = 1;
+        status.members.iter_mut().for_each(|member| member.feature_level = 2);
+        assert_found(&[at_home(status)], &["the upgrade is not finalized", step]);
     }
 }
 

@@ -16,10 +16,12 @@ pub enum UpgradeState {
     Current,
     /// Some members run the new release, and others the previous one.
     Mixed,
-    /// The upgrade cannot continue, because a member is down.
+    /// The upgrade cannot continue, because a member is down or the members' states differ.
     Blocked,
     /// All members run the new release, and the upgrade can be finalized.
     Ready,
+    /// The finalization is in a log, and waits for a quorum. A rollback is no longer safe.
+    Finalizing,
 }
 
 /// The program that a member runs.
@@ -66,10 +68,15 @@ impl Upgrade {
         let target = members.iter().map(|member| member.feature_level).max().unwrap_or_default();
         let down = names(&members, |member| member.is_down);
         let older = names(&members, |member| !member.is_down && member.feature_level < target);
+        let mut blockers = cluster.statuses().flat_map(|status| &status.write_blockers);
+        let has_alarm = blockers.any(|blocker| blocker.reason() == v1::write_blocker::Reason::Corrupt);
+        let is_complete = members.iter().all(|member| member.is_down || member.version.is_some());
 
         let state = if feature_level == 0 || target <= feature_level {
             UpgradeState::Current
-        } else if !down.is_empty() {
+        } else if cluster.statuses().any(|status| status.finalizing) {
+            UpgradeState::Finalizing
+        } else if has_alarm || !down.is_empty() {
             UpgradeState::Blocked
         } else if !older.is_empty() {
             UpgradeState::Mixed
@@ -77,8 +84,18 @@ impl Upgrade {
             UpgradeState::Ready
         };
 
-        let next_step = if !down.is_empty() {
-            format!("start {down} before you stop another member, or remove what is lost")
+        let next_step = if state == UpgradeState::Finalizing {
+            format!(
+                "run all members with {}; do not roll back, because the finalization has begun",
+                program_at(target)
+            )
+        } else if has_alarm {
+            "run `lograft doctor`, because the members' states differ".to_owned()
+        } else if !down.is_empty() {
+            format!("start {down} before you stop another member, or use `lograft member remove`")
+        } else if !is_complete {
+            // What one member reports about another may be outdated.
+            "`lograft upgrade` shows the next step".to_owned()
         } else if feature_level == 0 {
             "wait until the cluster has bootstrapped".to_owned()
         } else if !older.is_empty() {
@@ -120,7 +137,9 @@ fn finalize_step(cluster: &Cluster<'_>, feature_level: u64) -> String {
     // Any member may become the leader, so the earliest time counts.
     let left_ms = cluster.statuses().filter_map(|status| status.auto_finalize_in_ms).min();
     let automatic = match left_ms {
-        Some(left_ms) => format!("that happens automatically in about {}", crate::short_duration(left_ms)),
+        Some(left_ms) => {
+            format!("otherwise the cluster finalizes by itself after {}", crate::short_duration(left_ms))
+        }
         None => "automatic finalization is off".to_owned(),
     };
     format!(

@@ -476,6 +476,7 @@ impl Node {
             all_pinned: committed.members.iter().all(is_pinned),
             feature_level: committed.feature_level,
             auto_finalize_in_ms: self.finalize_timer.left_ms(),
+            is_finalizing: committed.index > LogIndex::ZERO && latest.feature_level > committed.feature_level,
             configuration_index: committed.index,
             members,
         }

@@ -353,6 +353,8 @@ pub struct Status {
     pub feature_level: u32,
     /// In how many milliseconds this node would finalize the upgrade as the leader; `None` if it would not.
     pub auto_finalize_in_ms: Option<u64>,
+    /// Whether the log has a finalization that is not known to be committed.
+    pub is_finalizing: bool,
     /// The index of the latest configuration known to be committed; 0 for the initial members.
     pub configuration_index: LogIndex,
     /// The members of the latest configuration, sorted by name.

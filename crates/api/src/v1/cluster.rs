@@ -220,6 +220,7 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
             .map(|usage| v1::DiskUsage { used_bytes: usage.used_bytes, data_dir_bytes: usage.dir_bytes }),
         feature_level: node.feature_level.into(),
         auto_finalize_in_ms: node.auto_finalize_in_ms,
+        finalizing: node.is_finalizing,
         all_pinned: node.all_pinned,
         configuration_index: node.configuration_index.get(),
         ports: ports.into_iter().map(port).collect(),

@@ -103,6 +103,18 @@ fn a_connected_member_that_hangs_prevents_finalizing() {
 }
 
 #[test]
+fn the_status_shows_a_finalization_that_is_not_committed() {
+    let mut bench = mixed();
+    connect(&mut bench, N3, level::CURRENT, None);
+    finalize(&mut bench);
+    assert!(!bench.node.status().is_finalizing);
+    flush_probe(&mut bench, &[N2, N3]);
+    assert!(bench.node.status().is_finalizing);
+    level_after(&mut bench, 500);
+    assert!(!bench.node.status().is_finalizing);
+}
+
+#[test]
 fn the_timer_restarts_after_a_rollback_and_pauses_while_a_member_is_down() {
     let mut bench = mixed();
     for _ in 0..2 {
