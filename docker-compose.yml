@@ -31,10 +31,11 @@ x-node: &node
     driver: json-file
     options: {max-size: 10m, max-file: "3"}
 
-# Bootstrap settings, identical on all three nodes and read only on a node's first start.
+# Settings that are identical on all three nodes. The INITIAL ones are read only on a node's first start.
 x-cluster: &cluster
   LOGRAFT_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
   LOGRAFT_INITIAL_CLUSTER_TOKEN: lograft-compose
+  LOGRAFT_AUTO_FINALIZE_AFTER: ${LOGRAFT_AUTO_FINALIZE_AFTER:-}
 
 services:
   n1:
