@@ -208,7 +208,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     if restored.etcd.is_none()
         && let Some(warning) = super::upgrade::new_cluster_warning(restored.feature_level)
     {
-        super::exit::print_stderr(&warning);
+        super::exit::print_stderr(&format!("warning: {warning}"));
     }
     output::print(&render::restored(args.write_out, &config.data_dir, &restored))
 }

@@ -124,7 +124,9 @@ fn describe(recovery: &Recovery) -> String {
         lines
             .push("This member's state has differed from the majority's, so values may be wrong. Consider leaving it out.".to_owned());
     }
-    lines.extend(super::upgrade::new_cluster_warning(store.feature_level()));
+    if let Some(warning) = super::upgrade::new_cluster_warning(store.feature_level()) {
+        lines.push(format!("Note that {warning}."));
+    }
     lines.join("\n") + "\n"
 }
 

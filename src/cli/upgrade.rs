@@ -104,7 +104,9 @@ pub(super) fn new_cluster_warning(feature_level: u32) -> Option<String> {
         return None;
     }
     let previous = level::program_name(level::release(level::PREVIOUS));
-    Some(format!("A new cluster that first starts with this release cannot be rolled back to {previous}."))
+    Some(format!(
+        "the new cluster cannot be rolled back to {previous}, unless it first starts with that release"
+    ))
 }
 
 fn render(format: Format, upgrade: &Upgrade) -> String {

@@ -455,7 +455,8 @@ fn each_stage_of_an_upgrade_has_its_next_step() {
 fn finalizing_is_not_advised_on_doubtful_evidence() {
     for (mut status, step) in [
         (v1::StatusResponse { finalizing: true, ..node(1) }, "do not roll back"),
-        (blocked(1, Reason::Corrupt), "states differ"),
+        (blocked(1, Reason::Corrupt), "first resolve"),
+        (blocked(1, Reason::DiskFull), "first resolve"),
         (node(1), "`lograft upgrade` shows"),
     ] {
         status.feature_level = 1;

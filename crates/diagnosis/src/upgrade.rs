@@ -6,6 +6,7 @@ use lograft_types::level;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
+use crate::v1::write_blocker::Reason;
 use crate::{Finding, v1};
 
 /// Where a cluster is in an upgrade between minor releases.
@@ -16,7 +17,7 @@ pub enum UpgradeState {
     Current,
     /// Some members run the new release, and others the previous one.
     Mixed,
-    /// The upgrade cannot continue, because a member is down or the members' states differ.
+    /// The upgrade cannot continue, because a member is down or cannot store writes.
     Blocked,
     /// All members run the new release, and the upgrade can be finalized.
     Ready,
@@ -69,14 +70,16 @@ impl Upgrade {
         let down = names(&members, |member| member.is_down);
         let older = names(&members, |member| !member.is_down && member.feature_level < target);
         let mut blockers = cluster.statuses().flat_map(|status| &status.write_blockers);
-        let has_alarm = blockers.any(|blocker| blocker.reason() == v1::write_blocker::Reason::Corrupt);
+        let has_fault = blockers.any(|blocker| {
+            matches!(blocker.reason(), Reason::Corrupt | Reason::DiskFull | Reason::DiskStuck)
+        });
         let is_complete = members.iter().all(|member| member.is_down || member.version.is_some());
 
         let state = if feature_level == 0 || target <= feature_level {
             UpgradeState::Current
         } else if cluster.statuses().any(|status| status.finalizing) {
             UpgradeState::Finalizing
-        } else if has_alarm || !down.is_empty() {
+        } else if has_fault || !down.is_empty() {
             UpgradeState::Blocked
         } else if !older.is_empty() {
             UpgradeState::Mixed
@@ -89,8 +92,8 @@ impl Upgrade {
                 "run all members with {}; do not roll back, because the finalization has begun",
                 program_at(target)
             )
-        } else if has_alarm {
-            "run `lograft doctor`, because the members' states differ".to_owned()
+        } else if has_fault {
+            "first resolve the disk problem or corruption that `lograft doctor` reports".to_owned()
         } else if !down.is_empty() {
             format!("start {down} before you stop another member, or use `lograft member remove`")
         } else if !is_complete {

@@ -122,7 +122,7 @@ impl DiskProbes {
     }
 }
 
-/// On the leader: checks whether the voters that the joint configuration `next` needs have flushed `probe` in time.
+/// On the leader: checks whether the members that the joint configuration `next` needs have flushed `probe` in time.
 fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Membership) -> ProbeResult {
     let raises_level = next.feature_level > view.latest().feature_level;
     if next.outgoing == next.voters && !raises_level {

@@ -156,6 +156,11 @@ pub(crate) fn finalization_scheduled(view: ClusterView<'_>, delay_ms: u64) {
     );
 }
 
+/// Logs why an automatic finalization has failed.
+pub(crate) fn finalization_postponed(view: ClusterView<'_>, reason: &str) {
+    warn!(node = %view.config.name, reason, "cannot finalize the upgrade; retrying later");
+}
+
 /// Logs that this node is about to append the configuration that finalizes an upgrade.
 pub(crate) fn finalizing(view: ClusterView<'_>, feature_level: u32) {
     info!(node = %view.config.name, feature_level, "finalizing the upgrade: all members support the new feature level");

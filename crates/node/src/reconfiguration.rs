@@ -582,7 +582,7 @@ fn refusal_reason(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
 /// to disk in time.
 pub(crate) fn not_flushed(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
     format!(
-        "the change needs members that have not flushed an entry in time ({}), so it might never commit; check \
+        "the change needs members that have not flushed an entry in time ({}): check \
          their disks, or remove them first",
         names_of(view, missing)
     )

@@ -15,6 +15,9 @@ use lograft_types::{ConfiguredMember, level};
 use crate::cluster_view::ClusterView;
 use crate::operator_log;
 
+/// The longest pause after a failed automatic finalization. Each attempt appends an entry.
+const RETRY_MS: u64 = 60_000;
+
 /// Whether a member can take part in raising the cluster to this node's level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Readiness {
@@ -93,6 +96,11 @@ impl FinalizeTimer {
             operator_log::finalization_scheduled(view, delay_ms);
         }
         self.elapsed_ms += view.config.tick_ms;
+    }
+
+    /// Schedules another attempt after one has failed.
+    pub(crate) fn postpone(&mut self) {
+        self.elapsed_ms = self.delay_ms.unwrap_or_default().saturating_sub(RETRY_MS);
     }
 
     /// The time until the upgrade is finalized automatically; `None` if it will not be.

@@ -64,7 +64,13 @@ impl Node {
             match self.probe_disks(ChangeCause::Finalization, &next, effects) {
                 ProbeResult::Due | ProbeResult::Open => return,
                 ProbeResult::Passed => self.configure(next, effects),
-                ProbeResult::Failed(_) => {}
+                ProbeResult::Failed(missing) => {
+                    operator_log::finalization_postponed(
+                        view!(self),
+                        &reconfiguration::not_flushed(view!(self), missing),
+                    );
+                    self.finalize_timer.postpone();
+                }
             }
         }
         self.reconfiguration.end_finalization();
@@ -192,8 +198,8 @@ impl Node {
         }
     }
 
-    /// Checks that the voters that the joint configuration `next` depends on have working disks. If a new test is
-    /// needed, appends a no-op entry that those voters must flush.
+    /// Checks that the members that the joint configuration `next` depends on have working disks. If a new test is
+    /// needed, appends a no-op entry that those members must flush.
     fn probe_disks(&mut self, cause: ChangeCause, next: &Membership, effects: &mut Effects) -> ProbeResult {
         let result = self.reconfiguration.probe_result(cause, view!(self), next);
         if result == ProbeResult::Due && self.propose_own([Command::NOOP], effects) == 1 {

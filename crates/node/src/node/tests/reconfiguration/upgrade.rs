@@ -99,7 +99,8 @@ fn a_connected_member_that_hangs_prevents_finalizing() {
     let request = finalize(&mut bench);
     assert_eq!(level_with(&mut bench, &[N2], 2 * DELAY_MS), level::PREVIOUS);
     assert!(refusal_reason(&bench, request).contains("(n3)"));
-    assert_eq!(level_after(&mut bench, 500), level::CURRENT);
+    assert!(bench.node.status().auto_finalize_in_ms > Some(0), "the next attempt is postponed");
+    assert_eq!(level_after(&mut bench, DELAY_MS), level::CURRENT);
 }
 
 #[test]
