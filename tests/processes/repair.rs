@@ -122,7 +122,13 @@ async fn a_node_neither_votes_nor_serves_until_the_only_other_copy_returns() {
     cluster.nodes[1..].iter_mut().for_each(Node::start);
     cluster.nodes[1].eventually_logs("waits for a copy from n1 (").await;
     assert_eq!(cluster.nodes[1].get_serializable("k0").await.unwrap_err().code(), Code::Unavailable);
-    assert_eq!(cluster.nodes[1].http("GET", "/livez", "").await.0, 200);
+    for probe in ["/livez", "/livez/serializable_read", "/health?exclude=NOSPACE&serializable=true"] {
+        assert_eq!(cluster.nodes[1].http("GET", probe, "").await.0, 200, "{probe}");
+    }
+    for probe in ["/readyz", "/readyz/serializable_read", "/readyz?exclude=linearizable_read", "/health"] {
+        let (status, text) = cluster.nodes[1].http("GET", probe, "").await;
+        assert!(status == 503 && text.contains("repairing: "), "{probe}: {status} {text}");
+    }
     assert!(cluster.nodes[1].doctor().1.contains("has lost entry"));
     cluster.nodes[2].get("last").await.expect_err("the node that lacks the write must not be elected");
 

@@ -47,6 +47,7 @@ use body::BodyLimit::{self, Document, Empty, Request as WholeRequest, Value};
 use operations::Operation;
 use query::Query;
 
+pub use probes::probe_before_serving;
 pub use respond::error_response;
 
 /// The value of the `method` label in the metrics of all HTTP requests.
@@ -142,11 +143,11 @@ static ROUTES: &[Route] = &routes! {
     GET "/v1/openapi.json": Plain, Public, Empty, OPENAPI => openapi::get;
     GET "/metrics": Plain, Observers, Empty, METRICS => probes::metrics;
     GET "/version": Plain, Probes, Empty, VERSION => probes::version;
-    GET "/livez": Plain, Probes, Empty, LIVEZ => probes::livez;
-    GET "/livez/{*check}": Plain, Probes, Empty, LIVEZ_CHECK => probes::check;
-    GET "/readyz": Plain, Probes, Empty, READYZ => probes::readyz;
-    GET "/readyz/{*check}": Plain, Probes, Empty, READYZ_CHECK => probes::check;
-    GET "/health": Plain, Probes, Empty, HEALTH => probes::health;
+    GET "/livez": Plain, Probes, Empty, LIVEZ => probes::probe;
+    GET "/livez/{*check}": Plain, Probes, Empty, LIVEZ_CHECK => probes::probe;
+    GET "/readyz": Plain, Probes, Empty, READYZ => probes::probe;
+    GET "/readyz/{*check}": Plain, Probes, Empty, READYZ_CHECK => probes::probe;
+    GET "/health": Plain, Probes, Empty, HEALTH => probes::probe;
     GET "/": Plain, Public, Empty, ROOT_REDIRECT => ui::redirect;
     GET "/ui": Plain, Public, Empty, CONSOLE_REDIRECT => ui::redirect;
     GET "/ui/": Plain, Public, Empty, CONSOLE => ui::get;

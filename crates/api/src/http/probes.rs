@@ -6,12 +6,13 @@ use bytes::Bytes;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use axum::http::StatusCode;
+use axum::body::Body;
 use axum::http::request::Parts;
+use axum::http::{Request, Response, StatusCode};
 use serde::Serialize;
 
 use super::query::Query;
-use super::respond;
+use super::{operations, respond};
 use lograft_diagnosis::{Finding, Grade, Health, Inquiry, diagnose, leader};
 use lograft_node::{Status, WriteBlocker};
 use lograft_proto::v1;
@@ -86,22 +87,118 @@ pub(super) async fn version(call: Call, _: Parts, _: Query, _: Bytes) -> Handler
     Ok(respond::json(StatusCode::OK, &document))
 }
 
-/// Whether this process is alive: its actor responds. A node without a leader is alive.
-pub(super) async fn livez(call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    check_flags(&query)?;
-    Ok(match check_alive(&call).await {
-        Ok(()) => respond::text(StatusCode::OK, "ok\n".to_owned()),
-        Err(reason) => respond::text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
-    })
+/// What a probe asks of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    /// A restart would not help. A node without a leader is alive, and so is one that loads, waits or repairs.
+    Alive,
+    /// The node serves from its own state.
+    SerializableRead,
+    LinearizableRead,
+    /// The node serves linearizable reads and accepts writes.
+    Write,
+    Voter,
+    NoCorruption,
 }
 
-/// Rejects a malformed flag, even if it does not apply to this probe.
-fn check_flags(query: &Query) -> Result<(), Error> {
-    query.flag("serializable").and(query.flag("verbose")).map(drop)
+/// How a probe's result is presented. All are etcd's formats.
+enum Format<'a> {
+    Text,
+    /// The result of the check with this name.
+    Named(&'a str),
+    Health,
 }
 
-async fn check_alive(call: &Call) -> Result<(), String> {
-    local_status(call).await.map(drop)
+/// A request to `/livez`, `/readyz` or `/health`.
+struct Probe<'a> {
+    check: Check,
+    format: Format<'a>,
+    is_verbose: bool,
+}
+
+impl<'a> Probe<'a> {
+    fn parse(path: &'a str, query: &Query) -> Result<Self, Error> {
+        let is_serializable = query.flag("serializable")?;
+        let is_verbose = query.flag("verbose")?;
+        let name = path.rsplit('/').next().unwrap_or_default();
+        let unless_excluded =
+            |name, check| if query.has("exclude", name) { Check::SerializableRead } else { check };
+        let check = match path {
+            "/livez" | "/livez/serializable_read" => Check::Alive,
+            "/readyz/serializable_read" => Check::SerializableRead,
+            "/readyz" | "/readyz/linearizable_read" => {
+                unless_excluded("linearizable_read", Check::LinearizableRead)
+            }
+            "/readyz/non_learner" => unless_excluded(name, Check::Voter),
+            "/readyz/data_corruption" => unless_excluded(name, Check::NoCorruption),
+            // This is the liveness probe of installations that are older than etcd's `/livez`.
+            "/health" if is_serializable => Check::Alive,
+            "/health" if query.has("exclude", "NOSPACE") => Check::LinearizableRead,
+            "/health" => Check::Write,
+            _ => return Err(Error::new(Reason::NotFound, format!("no such check: {}", quote(path)))),
+        };
+        let format = match path {
+            "/livez" | "/readyz" => Format::Text,
+            "/health" => Format::Health,
+            _ => Format::Named(name),
+        };
+        Ok(Self { check, format, is_verbose })
+    }
+
+    fn respond(&self, result: Result<(), String>) -> Response<Body> {
+        let code = status_code(&result);
+        match (&self.format, result) {
+            (Format::Health, Ok(())) => {
+                respond::json(code, &HealthDoc { health: "true", reason: String::new() })
+            }
+            (Format::Health, Err(reason)) => respond::json(code, &HealthDoc { health: "false", reason }),
+            (Format::Named(name), Ok(())) if self.is_verbose => {
+                respond::text(code, format!("[+]{name} ok\nok\n"))
+            }
+            (Format::Named(name), Err(reason)) => {
+                respond::text(code, format!("[-]{name} failed: {reason}\n"))
+            }
+            (Format::Text | Format::Named(_), Ok(())) => respond::text(code, "ok\n".to_owned()),
+            (Format::Text, Err(reason)) => respond::text(code, format!("{reason}\n")),
+        }
+    }
+}
+
+fn status_code(result: &Result<(), String>) -> StatusCode {
+    if result.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+/// Answers a probe for a node that does not serve yet, because of `reason`. Returns `None` for any other request.
+pub fn probe_before_serving<B>(request: &Request<B>, reason: &str) -> Option<Response<Body>> {
+    if !request.method().is_safe() {
+        return None;
+    }
+    let query = Query::parse(request.uri().query(), operations::LIVEZ.parameters).ok()?;
+    let probe = Probe::parse(request.uri().path(), &query).ok()?;
+    let result = if probe.check == Check::Alive { Ok(()) } else { Err(reason.to_owned()) };
+    Some(probe.respond(result))
+}
+
+/// Answers a probe for a node that serves.
+pub(super) async fn probe(call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
+    let probe = Probe::parse(parts.uri.path(), &query)?;
+    if probe.is_verbose && matches!((&probe.format, probe.check), (Format::Text, Check::LinearizableRead)) {
+        return list_checks(call).await;
+    }
+    Ok(probe.respond(run(probe.check, call).await))
+}
+
+async fn run(check: Check, mut call: Call) -> Result<(), String> {
+    call.context.shorten_timeout(READY_WITHIN);
+    match check {
+        Check::Alive | Check::SerializableRead => local_status(&call).await.map(drop),
+        Check::LinearizableRead => {
+            call.service().ready(&call.context).await.map_err(|error| error.to_string())
+        }
+        Check::Write => call.health().await.map(drop).map_err(|error| error.to_string()),
+        Check::Voter => check_voter(&call).await,
+        Check::NoCorruption => check_no_alarm(&call).await,
+    }
 }
 
 async fn local_status(call: &Call) -> Result<Status, String> {
@@ -111,19 +208,11 @@ async fn local_status(call: &Call) -> Result<Status, String> {
     }
 }
 
-/// Whether this node can serve a linearizable read now. With `verbose`, also lists the individual checks.
-pub(super) async fn readyz(mut call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
-    check_flags(&query)?;
-    if query.has("exclude", "linearizable_read") {
-        return livez(call, parts, query, Bytes::new()).await;
-    }
-    let verbose = query.flag("verbose")?;
-    let status = if verbose { Some(call.clone().status(v1::StatusRequest::default()).await?) } else { None };
-    call.context.shorten_timeout(READY_WITHIN);
-    let barrier = call.service().ready(&call.context).await.map_err(|error| error.to_string());
-    let code = if barrier.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+/// Answers `/readyz?verbose`, which also lists the node's findings.
+async fn list_checks(call: Call) -> HandlerResult {
+    let status = call.clone().status(v1::StatusRequest::default()).await?;
+    let barrier = run(Check::LinearizableRead, call).await;
     let verdict = barrier.clone().err().unwrap_or_else(|| "ok".to_owned());
-    let Some(status) = status else { return Ok(respond::text(code, format!("{verdict}\n"))) };
     let mut lines = String::new();
     let mark = |good: bool| if good { '+' } else { '-' };
     let (name, role) = (status.name.clone(), &status.role);
@@ -135,36 +224,7 @@ pub(super) async fn readyz(mut call: Call, parts: Parts, query: Query, _: Bytes)
         let _ = writeln!(lines, "[{}]{}", mark(finding.grade == Grade::Ok), finding.text);
     }
     let _ = writeln!(lines, "[{}]linearizable read {verdict}", mark(barrier.is_ok()));
-    Ok(respond::text(code, lines))
-}
-
-/// Runs one check of etcd's probes, such as `/readyz/linearizable_read`, and responds in etcd's format.
-pub(super) async fn check(mut call: Call, parts: Parts, query: Query, _: Bytes) -> HandlerResult {
-    check_flags(&query)?;
-    let path = parts.uri.path();
-    let (probe, name) = path.rsplit_once('/').unwrap_or_default();
-    call.context.shorten_timeout(READY_WITHIN);
-    let result = match (probe, name) {
-        ("/livez" | "/readyz", "serializable_read") => check_alive(&call).await,
-        ("/readyz", "linearizable_read" | "non_learner" | "data_corruption")
-            if query.has("exclude", name) =>
-        {
-            check_alive(&call).await
-        }
-        ("/readyz", "linearizable_read") => {
-            call.service().ready(&call.context).await.map_err(|error| error.to_string())
-        }
-        ("/readyz", "non_learner") => check_voter(&call).await,
-        ("/readyz", "data_corruption") => check_no_alarm(&call).await,
-        _ => return Err(Error::new(Reason::NotFound, format!("no such check: {}", quote(path)))),
-    };
-    Ok(match result {
-        Ok(()) if query.flag("verbose")? => respond::text(StatusCode::OK, format!("[+]{name} ok\nok\n")),
-        Ok(()) => respond::text(StatusCode::OK, "ok\n".to_owned()),
-        Err(reason) => {
-            respond::text(StatusCode::SERVICE_UNAVAILABLE, format!("[-]{name} failed: {reason}\n"))
-        }
-    })
+    Ok(respond::text(status_code(&barrier), lines))
 }
 
 async fn check_no_alarm(call: &Call) -> Result<(), String> {
@@ -178,24 +238,6 @@ async fn check_voter(call: &Call) -> Result<(), String> {
         true => Err("this node is a learner".to_owned()),
         false => Ok(()),
     }
-}
-
-/// Whether this node is ready and accepts writes, in etcd's format. Liveness probes use `serializable`, which must
-/// succeed without a leader, and `exclude=NOSPACE`, which must succeed although writes are rejected.
-pub(super) async fn health(mut call: Call, _: Parts, query: Query, _: Bytes) -> HandlerResult {
-    check_flags(&query)?;
-    call.context.shorten_timeout(READY_WITHIN);
-    let health = if query.flag("serializable")? {
-        check_alive(&call).await
-    } else if query.has("exclude", "NOSPACE") {
-        call.service().ready(&call.context).await.map_err(|error| error.to_string())
-    } else {
-        call.health().await.map(drop).map_err(|error| error.to_string())
-    };
-    Ok(match health {
-        Ok(()) => respond::json(StatusCode::OK, &HealthDoc { health: "true", reason: String::new() }),
-        Err(reason) => respond::json(StatusCode::SERVICE_UNAVAILABLE, &HealthDoc { health: "false", reason }),
-    })
 }
 
 /// All metrics, for Prometheus.

@@ -13,6 +13,7 @@ use lograft_actor::NodeHandle;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_api::error_response;
 use lograft_api::grpc::{is_grpc, peer_port_services};
+use lograft_api::http::probe_before_serving;
 use lograft_proto::v1::HandshakeRequest;
 use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
 use lograft_proto::v1::repair_server::RepairServer;
@@ -54,7 +55,7 @@ pub(crate) fn bootstrap_client_router(starts_as_etcd: bool, awaited: watch::Rece
     unavailable_client_router(starts_as_etcd, move || bootstrapping(&awaited.borrow()))
 }
 
-/// The client port of a node that cannot serve yet: `/livez` succeeds, and other requests fail with `error`.
+/// The client port of a node that cannot serve yet: liveness probes succeed, and other requests fail with `error`.
 ///
 /// etcd answers nothing while it starts, so its clients survive that. A node that `starts_as_etcd` therefore slows down
 /// their few retries, and avoids the error "no leader", which ends their watches.
@@ -62,18 +63,19 @@ pub(super) fn unavailable_client_router(
     starts_as_etcd: bool,
     error: impl Fn() -> Error + Clone + Send + Sync + 'static,
 ) -> Routes {
-    Routes::Router(Router::new().fallback(async move |mut request: Request| match request.uri().path() {
-        "/livez" | "/livez/serializable_read" if !is_grpc(&request) => "ok\n".into_response(),
-        path if starts_as_etcd && path.starts_with("/etcdserverpb.") => {
+    Routes::Router(Router::new().fallback(async move |mut request: Request| {
+        if let Some(response) = probe_before_serving(&request, error().message()) {
+            return response;
+        }
+        if starts_as_etcd && request.uri().path().starts_with("/etcdserverpb.") {
             request.headers_mut().remove("hasleader");
             tokio::time::sleep(std::time::Duration::from_millis(250)).await;
             if request.uri().path().ends_with("/Authenticate") {
                 // Any of etcd's own errors would end the watch for which the client logs in.
                 return Status::unavailable(error().message()).into_http();
             }
-            error_response(&request, &error())
         }
-        _ => error_response(&request, &error()),
+        error_response(&request, &error())
     }))
 }
 
