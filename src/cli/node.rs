@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{FusedFuture, FutureExt};
+use futures_util::future::FutureExt;
 use lograft_os::process::{raise_descriptor_limit, release_free_memory};
 use tokio::runtime::Runtime;
 use tracing::{error, warn};
@@ -10,8 +10,7 @@ use tracing::{error, warn};
 use lograft_actor::ActorEnd;
 use lograft_config::ServerConfig;
 use lograft_node::HaltReason;
-use lograft_server::server::systemd;
-use lograft_server::server::{Server, StartError};
+use lograft_server::server::{StartError, serve};
 
 use super::exit::{Code, Failure, print_stderr};
 use super::{logging, signals};
@@ -22,45 +21,27 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often free memory is returned to the operating system.
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs a node in the foreground until a signal stops it ([`signals`]); returns after a graceful shutdown. A node that
-/// finds itself corrupt is started again, on a new runtime.
+/// Runs a node in the foreground until a signal stops it ([`signals`]); returns after a graceful shutdown.
 ///
 /// The node uses a single-threaded runtime. With so few tasks, that is faster than handing them between threads.
 ///
 /// # Errors
 /// Fails if the node cannot start, or halts on an error.
 pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
-    let mut stop = std::pin::pin!(signals::wait()?.fuse());
+    let stop = signals::wait()?.boxed();
     if let Err(error) = raise_descriptor_limit() {
         warn!(%error, "cannot raise the file descriptor limit");
     }
     let is_etcd = config.is_etcd;
-    let mut starting = Server::start(config);
-    let (end, _runtime) = loop {
-        let runtime = new_runtime()?;
-        let server = runtime.block_on(async {
-            tokio::select! {
-            biased;
-            // A new or corrupt node may wait for its peers indefinitely, so startup must be interruptible.
-            () = &mut stop => None,
-            server = starting => Some(server),
-            }
-        });
-        if is_etcd && let Some(Err(error @ StartError::Removed { .. })) = &server {
+    // The runtime must outlive the abort below: dropping it would wait for a disk that may have failed.
+    let runtime = new_runtime()?;
+    let end = match runtime.block_on(serve(config, stop)) {
+        Ok(end) => end,
+        Err(error @ StartError::Removed { .. }) if is_etcd => {
             warn!("{error}");
             return Ok(());
         }
-        let Some(server) = server.transpose().map_err(start_failure)? else { return Ok(()) };
-        let addresses: Vec<_> = server.client_addresses().iter().map(ToString::to_string).collect();
-        systemd::ready(&format!("listening for clients at {}", addresses.join(", ")));
-        starting = server.restart().start();
-        match runtime.block_on(server.run((&mut stop).map(|()| systemd::stopping()))) {
-            ActorEnd::Corrupt(reason) if !stop.is_terminated() => {
-                warn!(%reason, "restarting the node to repair it")
-            }
-            // Dropping the runtime would wait for a disk that may have failed.
-            end => break (end, runtime),
-        }
+        Err(error) => return Err(start_failure(error)),
     };
     match end {
         ActorEnd::ShutDown | ActorEnd::Corrupt(_) => Ok(()),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use lograft_kv::Store;
 use lograft_node::{Effects, Event, Load};
 use lograft_storage::{HostOs, LogReader};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -27,6 +27,8 @@ pub(crate) struct Jobs {
     done: mpsc::Sender<Event>,
     /// The latest snapshot write.
     writing: Option<JoinHandle<()>>,
+    /// Every other job that may change a file holds a receiver.
+    running: watch::Sender<()>,
 }
 
 impl Jobs {
@@ -37,7 +39,7 @@ impl Jobs {
         metrics: Arc<Metrics>,
     ) -> (Self, mpsc::Receiver<Event>) {
         let (done, results) = mpsc::channel(QUEUE_CAPACITY);
-        (Self { reader, files, metrics, done, writing: None }, results)
+        (Self { reader, files, metrics, done, writing: None, running: watch::Sender::default() }, results)
     }
 
     /// Starts the jobs in `effects` that work on the store or on snapshot files.
@@ -72,11 +74,12 @@ impl Jobs {
         }
     }
 
-    /// Waits for a snapshot write to give up, which it does once the queue of results is dropped. Returns the files.
+    /// Waits for the jobs, and returns the files. A snapshot write gives up once the queue of results is dropped.
     pub(crate) async fn finish(self) -> SnapshotFiles {
         if let Some(writing) = self.writing {
             done(writing).await;
         }
+        self.running.closed().await;
         self.files
     }
 
@@ -116,8 +119,11 @@ impl Jobs {
     /// Runs `work` on a thread that may block, and passes the resulting event to the node.
     fn spawn_job(&self, work: impl FnOnce() -> Option<Event> + Send + 'static) {
         let done = self.done.clone();
+        let running = self.running.subscribe();
         spawn(async move {
-            if let Some(event) = blocking(work).await {
+            let event = blocking(work).await;
+            drop(running);
+            if let Some(event) = event {
                 // Ignore the error: the actor may have stopped.
                 drop(done.send(event).await);
             }

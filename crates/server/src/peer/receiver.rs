@@ -106,6 +106,12 @@ impl Receiver {
         Self { actor, files, incoming: Arc::default(), turns, stopping }
     }
 
+    /// Waits until the last stream has left the data directory. The node must be stopping.
+    pub(super) async fn finish(&self) {
+        assert!(*self.stopping.borrow(), "another stream could start");
+        *self.incoming.lock().await = IncomingFile::Nothing;
+    }
+
     /// Starts receiving a snapshot from `requests` in a background task. Returns the channel of responses to the
     /// sender.
     pub(super) fn open(

@@ -103,6 +103,11 @@ impl RaftService {
         }
     }
 
+    /// Waits until no incoming snapshot changes the data directory any more. The node must be stopping.
+    pub(crate) async fn finish_snapshot(&self) {
+        self.receiver.finish().await;
+    }
+
     /// Enables looking up unknown peers in the other members' configurations. `listed` holds the members that the
     /// operator configured.
     pub(crate) fn with_registry(self, dialer: Dialer, listed: Vec<Listed>) -> Self {

@@ -144,7 +144,7 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
         return serve_stream(port, stream, remote, Box::pin(pending()), stopping).await;
     };
     let handshakes = Arc::clone(&port.handshakes);
-    match handshakes.make(port.timeouts.first_bytes, tls.accept(stream)).await {
+    match handshakes.make(port.timeouts.first_bytes, tls.accept(stream, port.http_version)).await {
         // Only a node certificate may connect to the peer port. The peer CA may also have issued client certificates.
         Some(Ok(AcceptedStream::Tls(_, Some(shown))))
             if port.audience == Audience::Peers && !shown.certificate.is_node_certificate() =>
@@ -194,6 +194,9 @@ async fn serve_stream(
     let usage = Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled)));
     let mut http = http(port.audience.max_streams(), &usage, timeouts.unread);
     http.http1().header_read_timeout(HEAD.min(timeouts.idle));
+    if port.http_version < Version::HTTP_2 {
+        http = http.http1_only();
+    }
     let mut preface = Preface::new(&port, Arc::clone(&usage));
     let (spoken, leaving) = (Arc::clone(&preface.spoken), Arc::new(AtomicBool::new(false)));
     let activity = (port.audience == Audience::Peers).then(Activity::default);

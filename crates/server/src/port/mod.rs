@@ -30,13 +30,14 @@ mod usage;
 
 use std::io;
 use std::net::IpAddr;
+use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::{HeaderName, Request};
-use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
+use axum::http::{HeaderName, Request, Version};
+use futures_util::future::{BoxFuture, OptionFuture};
 use lograft_actor::rate_limited_log::RateLimitedLog;
 use lograft_api::FrontEnd;
 use lograft_api::grpc::is_grpc;
@@ -57,12 +58,8 @@ use hosts::Hosts;
 use crate::tls::Tls;
 use lograft_actor::change_feed::MAX_WATCHES;
 use lograft_actor::metrics::Metrics;
-use lograft_net::HttpUrl;
 use lograft_net::{Listener, Stream};
 use lograft_proto::CLUSTER_ID;
-
-/// A bound listener, with its configured URL.
-pub(crate) type Bound = (Listener, HttpUrl);
 
 /// How long the accept loop pauses when the system has no file descriptor left, unless a connection ends first.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
@@ -119,7 +116,7 @@ pub(crate) enum Routes {
 /// The request handlers and limits of a port, shared by all of the port's listeners.
 #[derive(Clone)]
 pub(crate) struct Port {
-    audience: Audience,
+    pub(crate) audience: Audience,
     routes: Routes,
     /// Counts and logs the times that a connection was throttled for an HTTP/2 frame flood.
     throttled: Arc<RateLimitedLog>,
@@ -135,6 +132,8 @@ pub(crate) struct Port {
     hosts: Hosts,
     slots: Arc<ConnectionSlots>,
     grace: Grace,
+    /// The highest version of HTTP that the port speaks.
+    http_version: Version,
 }
 
 impl Port {
@@ -159,6 +158,7 @@ impl Port {
             hosts: Hosts::default(),
             slots: Arc::new(ConnectionSlots::new(audience.as_str(), connections)),
             grace,
+            http_version: Version::HTTP_2,
         }
     }
 
@@ -238,23 +238,9 @@ impl Port {
         Err(Error::rejected(Reason::WrongCluster, message).with_detail(Detail::Cluster(own)))
     }
 
-    /// Returns one server task per listener, with TLS for `https://` URLs. The tasks run until the node stops.
-    pub(crate) fn servers(
-        self,
-        bound: Vec<Bound>,
-        tls: &Option<Arc<Tls>>,
-        stopping: &watch::Receiver<bool>,
-    ) -> impl Iterator<Item = BoxFuture<'static, ()>> {
-        let (tls, stopping) = (tls.clone(), stopping.clone());
-        bound.into_iter().map(move |(listener, url)| {
-            let port = self.clone().with_tls(tls.clone().filter(|_| url.is_tls()));
-            let mut stopping = stopping.clone();
-            serve(listener, port, async move {
-                // Ignore the error: it means that the `stopping` channel was closed, which also signals shutdown.
-                let _ = stopping.wait_for(|stop| *stop).await;
-            })
-            .boxed()
-        })
+    /// Makes the port close HTTP/2 connections during their handshake, so that gRPC clients choose another node.
+    pub(crate) fn without_http_2(self) -> Self {
+        Self { http_version: Version::HTTP_11, ..self }
     }
 
     /// Sets the port's TLS configuration; `None` means plaintext.
@@ -273,13 +259,19 @@ impl Port {
 /// finish, for at most the port's grace period.
 ///
 /// An error or panic in one connection never stops the accept loop.
-pub(crate) async fn serve(listener: Listener, port: Port, shutdown: impl Future<Output = ()>) {
+pub(crate) async fn serve(
+    listener: impl Deref<Target = Listener>,
+    port: Port,
+    shutdown: impl Future<Output = ()>,
+) {
     let (stop, stopping) = watch::channel(());
     let mut connections = JoinSet::new();
     let mut shutdown = pin!(shutdown);
     let mut pause = pin!(None);
     loop {
         tokio::select! {
+            // Leave a waiting connection to the next user of the listener.
+            biased;
             () = &mut shutdown => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => pause.set(None),
             Some(()) = OptionFuture::from(pause.as_mut().as_pin_mut()), if pause.is_some() => pause.set(None),

@@ -149,7 +149,7 @@ impl Port {
         let listener = Listener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
-        let server = tokio::spawn(port::serve(listener, port, async {
+        let server = tokio::spawn(port::serve(Box::new(listener), port, async {
             let _ = stopped.await;
         }));
         Self { address, script, handle, front_end, stop: Some(stop), server }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::pin::pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_node::StartState;
-use lograft_storage::snapshot::{self, SnapshotFile};
+use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
 use lograft_storage::{Directory, FORMAT_VERSION, HostOs, Log, LogOptions, MemberState, Meta, RecoveredLog};
 use lograft_types::file::check_symlinks;
 use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
@@ -13,8 +14,8 @@ use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use super::error::StartError;
-use super::ports::{Listeners, Ports, PortsTls};
-use super::routes::{bootstrap_client_router, bootstrap_peer_router, bootstrapping};
+use super::lifecycle::{Lifecycle, Origin, Phase};
+use super::routes::bootstrap_peer_router;
 use crate::peer::Dialer;
 use crate::peer::join::{
     InitialMemberInfo, JoinResult, JoinedMember, JoiningNode, JoiningNodeService, MAX_CALLERS,
@@ -22,6 +23,7 @@ use crate::peer::join::{
 use crate::peer::repair::agreement::Agreement;
 use crate::server::systemd;
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
+use lograft_actor::tasks::blocking;
 use lograft_config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
 use lograft_net::HttpUrl;
 
@@ -65,7 +67,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
                 cluster_token: meta.cluster_token.as_deref(),
                 is_first: matches!(meta.member_state, MemberState::Member | MemberState::Restored)
                     && meta.added_index == LogIndex::ZERO
-                    && !meta.continues_etcd,
+                    && Origin::of(meta) != Origin::Etcd,
                 members: &meta.members,
             };
             if let Some(ignored) = config.reconcile(&existing)? {
@@ -157,11 +159,11 @@ pub(super) fn probation_left(meta: &Meta) -> Option<Duration> {
 /// Meanwhile, clients get an error that names the members still awaited.
 ///
 /// # Errors
-/// Fails if the cluster exists and does not expect this data directory, or if a port is in use.
+/// Fails if the cluster exists and does not expect this data directory.
 pub(super) async fn become_member(
     config: &ServerConfig,
     directory: &mut Directory,
-    tls: &PortsTls,
+    lifecycle: &mut Lifecycle,
 ) -> Result<(), StartError> {
     let new = directory.meta().expect("an initialized data directory should have metadata").clone();
     let is_restored = new.member_state == MemberState::Restored;
@@ -182,7 +184,7 @@ pub(super) async fn become_member(
         has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
         is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
         is_restored,
-        dialer: Dialer::new(tls.peers.clone(), None),
+        dialer: Dialer::new(lifecycle.tls.peers.clone(), None),
     };
     let (callers, mut called) = mpsc::channel(MAX_CALLERS);
     let names: Vec<_> = joining_node.others.iter().map(|(name, _)| name.clone()).collect();
@@ -200,17 +202,29 @@ pub(super) async fn become_member(
     let agreement =
         is_restored.then(|| Agreement::open(directory.path(), &new, true, Vec::new())).transpose()?;
     let routes = bootstrap_peer_router(service, agreement.as_ref().map(Agreement::server));
-    let (awaited, missing) = watch::channel(names);
-    let (waiting, (_serves, stopping)) =
-        (bootstrap_client_router(config.is_etcd, missing.clone()), watch::channel(false));
-    let listeners = Listeners::bind(config, None).await?;
-    let mut ports = Ports::new(config, waiting.clone(), waiting, routes).serve(listeners, tls, &stopping);
-    systemd::ready(bootstrapping(&missing.borrow()).message());
-    let outcome = joining_node.ask(&mut called, &awaited).await;
-    // Close the ports. They are bound again when the node starts serving as a member.
-    ports.shutdown().await;
-    directory.update(member_meta(config, new, outcome?, directory.path())?)?;
+    lifecycle.enter_with_peers(Phase::Joining, &waiting_for(&names), routes);
+    systemd::ready(&lifecycle.status().borrow());
+
+    let (awaited, mut missing) = watch::channel(names);
+    let mut asking = pin!(joining_node.ask(&mut called, &awaited));
+    let outcome = loop {
+        tokio::select! {
+            outcome = &mut asking => break outcome?,
+            Ok(()) = missing.changed() => lifecycle.report(&waiting_for(&missing.borrow())),
+        };
+    };
+    directory.update(member_meta(config, new, outcome, directory.path())?)?;
     Ok(())
+}
+
+/// Describes the members that have not responded yet. Each has the reason in brackets if it is known.
+fn waiting_for(missing: &[String]) -> String {
+    let names = match missing {
+        [] => return "this node is about to start; try again".to_owned(),
+        [only] => only.clone(),
+        [first @ .., last] => format!("{} and {last}", first.join(", ")),
+    };
+    format!("waiting for {names}; start all initial members")
 }
 
 /// Returns the metadata for the new directory at `path`, given the outcome of bootstrapping or joining.
@@ -270,7 +284,7 @@ pub(super) fn restored_with(
 ) -> Result<Vec<(String, String)>, ConfigError> {
     // etcd ignores the list after its first start, so it is often outdated.
     let listed: BTreeMap<String, String> =
-        config.others().into_iter().filter(|_| !meta.continues_etcd).collect();
+        config.others().into_iter().filter(|_| Origin::of(meta) != Origin::Etcd).collect();
     if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
         return Err(ConfigError::OtherDirectory(format!(
             "--initial-cluster lists {name}, but the backup was restored for a cluster without that member: \
@@ -351,10 +365,25 @@ pub(super) struct OpenDirectory {
     pub(super) start_state: StartState,
     pub(super) log: Log<HostOs>,
     pub(super) recovered: RecoveredLog,
+    /// Why a snapshot is corrupt that the start did not need.
+    pub(super) skipped: Option<SnapshotError>,
+}
+
+/// Runs `work` on another thread, so that the ports keep answering. That thread owns the directory, which therefore
+/// stays locked even if the start is interrupted.
+pub(super) async fn in_background<T: Send + 'static>(
+    mut directory: Directory,
+    work: impl FnOnce(&mut Directory) -> T + Send + 'static,
+) -> (Directory, T) {
+    blocking(move || {
+        let result = work(&mut directory);
+        (directory, result)
+    })
+    .await
 }
 
 /// Opens the directory, loads the newest snapshot, and recovers and flushes the log.
-pub(super) fn open(config: &ServerConfig, directory: &mut Directory) -> Result<OpenDirectory, StartError> {
+pub(super) fn open(options: LogOptions, directory: &mut Directory) -> Result<OpenDirectory, StartError> {
     let meta = directory.meta().expect("an initialized data directory should have metadata");
     let identity = meta.identity();
     directory.check_log()?;
@@ -363,7 +392,7 @@ pub(super) fn open(config: &ServerConfig, directory: &mut Directory) -> Result<O
     let fresh = Log::refresh(HostOs, directory.path());
     let mut start_state = files.open(&meta.members)?;
     start_state.membership = start_state.membership.with_initial_members(&meta.initial_members);
-    let (log, recovered) = fresh?.open(identity, log_options(config), start_state.last())?;
+    let (log, recovered) = fresh?.open(identity, options, start_state.last())?;
     directory.log_begun()?;
     if let Some(repair) = &recovered.repaired {
         warn!(
@@ -381,7 +410,8 @@ pub(super) fn open(config: &ServerConfig, directory: &mut Directory) -> Result<O
         term = recovered.hard_state.term.get(),
         "recovered the log"
     );
-    Ok(OpenDirectory { files, start_state, log, recovered })
+    let skipped = files.quarantine_skipped(&start_state);
+    Ok(OpenDirectory { files, start_state, log, recovered, skipped })
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! One complete node: its directory, its log, the actor, the links to its peers and both ports.
 //!
-//! The startup order is essential: lock the directory, recover the log, flush the recovered data, and only then open
-//! the ports. Otherwise a node could acknowledge a vote or entry that is only in the page cache, and then lose it.
+//! The startup order is essential: lock the directory, recover the log, flush the recovered data, and only then serve.
+//! Otherwise a node could acknowledge a vote or entry that is only in the page cache, and then lose it. The `lifecycle`
+//! module names the phases.
 
 mod address;
 mod directory;
@@ -9,6 +10,7 @@ mod disable_auth;
 mod environment;
 mod error;
 mod first_state;
+mod lifecycle;
 mod meta_writer;
 mod ports;
 mod repair;
@@ -18,26 +20,26 @@ mod takeover;
 mod uploads;
 
 use std::net::SocketAddr;
-use std::num::NonZero;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FusedFuture};
 use lograft_node::{HaltReason, HandshakeInfo, NodeConfig};
 use lograft_raft as raft;
 use lograft_storage::incidents::Incidents;
 use lograft_storage::{Directory, HostOs, Log, LogReader, LogReport, LogThread, MemberState, Meta};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
-use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tracing::{info, warn};
 
 use address::OwnAddress;
-use directory::{OpenDirectory, become_member};
+use directory::{OpenDirectory, become_member, in_background};
+use lifecycle::{Lifecycle, Origin, Phase};
 use meta_writer::MetaWriter;
-use ports::{Listeners, Ports, PortsTls, addresses};
+use ports::{GRACE, Ports, PortsTls};
 use routes::peer_router;
 
 use crate::peer::repair::{RepairService, Source};
@@ -64,58 +66,77 @@ pub use repair::name_entries;
 /// The leadership transfer takes at most two election timeouts, and answering the pending requests two more seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The upper bound on the default number of client threads. With more threads, the single actor is the bottleneck.
-const MAX_CLIENT_THREADS: usize = 4;
+/// Runs a node through its whole life cycle, until `stop` completes or the node halts or is removed. A node that finds
+/// itself corrupt starts again, and repairs itself.
+///
+/// # Errors
+/// Fails like [`Server::start`].
+pub fn serve(config: ServerConfig, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<ActorEnd, StartError>> {
+    Box::pin(async {
+        let mut stop = stop.map(|()| systemd::stopping());
+        let mut starting = Server::start(config);
+        loop {
+            let mut server = tokio::select! {
+                biased;
+                // A new or corrupt node may wait for its peers indefinitely, so startup must be interruptible.
+                () = &mut stop => return Ok(ActorEnd::ShutDown),
+                started = starting => started?,
+            };
+            systemd::ready(&format!("listening for clients at {}", joined(&server.client_addresses)));
+            match server.run_actor(&mut stop).await {
+                ActorEnd::Corrupt(reason) if !stop.is_terminated() => {
+                    warn!(%reason, "restarting the node to repair it");
+                    starting = server.reopen().then(Server::assemble).boxed();
+                }
+                end => return Ok(server.close(end).await),
+            }
+        }
+    })
+}
 
-/// A running node. Dropping it stops the node at once, as a crash would.
+/// A serving node. Dropping it stops the node at once, as a crash would.
 #[derive(Debug)]
 pub struct Server {
+    actor: ActorTask,
     handle: NodeHandle,
     service: Service,
+    raft: RaftService,
     client_addresses: Vec<SocketAddr>,
-    actor: tokio::task::JoinHandle<ActorEnd>,
     stop_actor: Option<oneshot::Sender<()>>,
-    stop_ports: watch::Sender<bool>,
-    ports: JoinSet<()>,
+    stop_peer_streams: watch::Sender<bool>,
     /// Tasks that run for the server's lifetime, such as the peer links and the reloading of TLS files.
     background: JoinSet<()>,
     meta_writer: MetaWriter,
-    /// The dedicated runtime that serves clients; `None` if clients share the actor's runtime.
-    client_runtime: Option<Runtime>,
     stop_timeout: Duration,
-    /// This node's peer URL, according to the settings.
-    peer_url: String,
     /// The task that saves the node's incidents. It ends after the actor.
     saving: JoinSet<()>,
     uploads: uploads::Uploads,
-    restart: Restart,
+    process: Process,
     directory: Directory,
 }
 
-/// Starts a node again in this process, after it has ended with [`ActorEnd::Corrupt`].
-///
-/// It keeps what may not be available a second time: a key can come from a pipe, and a full disk records no incident.
-#[derive(Clone, Debug)]
-pub struct Restart {
+/// What a node keeps when it starts again after [`ActorEnd::Corrupt`].
+#[derive(Debug)]
+struct Process {
     config: ServerConfig,
-    tls: PortsTls,
+    lifecycle: Lifecycle,
     audit: Option<Arc<AuditLog>>,
-    /// `None` at the first start.
+    /// Kept in memory, because a full disk records no incident. `None` at the first start.
     incidents: Option<watch::Receiver<Incidents>>,
 }
 
-impl Restart {
-    /// Like [`Server::start`]. The runtime of the previous server must have been dropped, which ends all its work.
-    ///
-    /// # Errors
-    /// See [`Server::start`].
-    pub fn start(self) -> BoxFuture<'static, Result<Server, StartError>> {
-        Box::pin(Server::assemble(self))
+/// The actor's task, which is aborted when this value is dropped.
+#[derive(Debug)]
+struct ActorTask(JoinHandle<ActorEnd>);
+
+impl Drop for ActorTask {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }
 
 impl Server {
-    /// Starts a node: recovers or repairs its log, opens its ports, links it to its peers.
+    /// Starts a node: opens its ports, recovers or repairs its log, links it to its peers.
     ///
     /// # Errors
     /// Fails if the data directory, a TLS file, the audit log or a listen address is unusable. Nothing is left running.
@@ -123,21 +144,24 @@ impl Server {
         // Box the future, so that the node's async code is compiled in this crate and not in the calling crate, which
         // is built with less optimisation.
         Box::pin(async {
-            let (tls, audit) = (PortsTls::open(&config)?, open_audit(&config)?);
-            Restart { config, tls, audit, incidents: None }.start().await
+            let lifecycle = Lifecycle::new(&config)?;
+            let audit = open_audit(&config)?;
+            Self::assemble(Process { config, lifecycle, audit, incidents: None }).await
         })
     }
 
-    async fn assemble(Restart { mut config, tls, audit, incidents }: Restart) -> Result<Self, StartError> {
+    async fn assemble(process: Process) -> Result<Self, StartError> {
+        let Process { mut config, mut lifecycle, audit, incidents } = process;
+        let tls = lifecycle.tls.clone();
         let mut background = JoinSet::new();
         if let Some(renewal) = tls.keep_fresh() {
             background.spawn(renewal);
         }
-        let mut directory = members_directory(&config, &tls).await?;
+        let directory = members_directory(&config, &mut lifecycle).await?;
         let incidents = incidents
             .map_or_else(|| Incidents::load(&HostOs, directory.path()), |kept| kept.borrow().clone());
-        let OpenDirectory { files, start_state, log, recovered } =
-            repair::open_repaired(&config, &tls, &mut directory, incidents).await?;
+        let (directory, OpenDirectory { files, start_state, log, recovered, .. }) =
+            repair::open_repaired(&config, &mut lifecycle, directory, incidents).await?;
         let meta = directory.meta().expect("an initialized data directory should have metadata");
         if let Some(peers) = &tls.peers {
             peers.set_cluster(meta.cluster_id);
@@ -145,9 +169,6 @@ impl Server {
         let metrics = open_metrics(&config)?;
         let reader = log.reader();
         let (log, log_reports) = spawn_log(log, Arc::clone(&metrics));
-        let client_runtime = client_runtime(config.client_threads);
-        let listeners = Listeners::bind(&config, client_runtime.as_ref()).await?;
-        let (client_addresses, peer_addresses) = (addresses(&listeners.clients), addresses(&listeners.peers));
 
         let (node, own_address) = (node_config(&config, meta), OwnAddress::from_config(&config, meta));
         let handshake_info =
@@ -157,7 +178,7 @@ impl Server {
         let (actor, handle, peer_handle, peer_queues) =
             Actor::new(node, disk, log_reports, Arc::clone(&metrics));
 
-        let (stop_ports, stopping) = watch::channel(false);
+        let (stop_peer_streams, stopping) = watch::channel(false);
         let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id));
         let neighbours = Neighbours::new(dialer.clone());
         let (exposure, startup_warnings) = (exposure(&config, &tls), startup_warnings(&config));
@@ -181,18 +202,14 @@ impl Server {
             handle.clone(),
             handshake_info.clone(),
             files.clone(),
-            stopping.clone(),
+            stopping,
         );
         let raft = with_registry(raft, &config, meta, &dialer, &tls);
-        let ports = member_ports(
-            &config,
-            meta,
-            &service,
-            &neighbours,
-            (raft, reader.clone(), files.clone()),
-            audit.clone(),
-        )
-        .serve(listeners, &tls, &stopping);
+        let ports = lifecycle.enter_serving();
+        let peers = member_peer_router(&service, raft.clone(), reader.clone(), files.clone());
+        serve_ports(ports, &config, meta, &service, &neighbours, peers, audit.clone());
+        let client_addresses = ports.addresses(Audience::Clients);
+        let peer_addresses = ports.addresses(Audience::Peers);
 
         let (rewrite_meta, rewrites) = mpsc::channel(1);
         background.spawn(service.clone().scrub(reader.clone(), rewrite_meta).boxed());
@@ -223,21 +240,19 @@ impl Server {
         let (actor, stop_actor) = actor.spawn();
         info!(node = %config.name, clients = %joined(&client_addresses), peers = %joined(&peer_addresses), "listening");
         Ok(Self {
+            actor: ActorTask(actor),
             handle,
             service,
+            raft,
             client_addresses,
-            actor,
             stop_actor: Some(stop_actor),
-            stop_ports,
-            ports,
+            stop_peer_streams,
             background,
             meta_writer,
-            client_runtime,
             stop_timeout: STOP_TIMEOUT + 2 * silence,
-            peer_url: config.peer_url.to_string(),
             saving,
             uploads,
-            restart: Restart { config, tls, audit, incidents: Some(incidents) },
+            process: Process { config, lifecycle, audit, incidents: Some(incidents) },
             directory,
         })
     }
@@ -245,11 +260,6 @@ impl Server {
     /// Returns the handle for sending requests to the node from within this process.
     pub fn handle(&self) -> &NodeHandle {
         &self.handle
-    }
-
-    /// Returns what is needed to start this node again after [`ActorEnd::Corrupt`].
-    pub fn restart(&self) -> Restart {
-        self.restart.clone()
     }
 
     /// The bound addresses of the client port.
@@ -260,7 +270,13 @@ impl Server {
     /// Runs until `stop` completes, then answers pending requests for a short grace period, flushes the log and
     /// returns. Returns earlier if the node halts or is removed from the cluster.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> ActorEnd {
-        let mut stop = std::pin::pin!(stop);
+        let end = self.run_actor(stop).await;
+        self.close(end).await
+    }
+
+    /// Runs until the actor has ended, and records in the data directory what the next start must know.
+    async fn run_actor(&mut self, stop: impl Future<Output = ()>) -> ActorEnd {
+        let mut stop = pin!(stop);
         let end = tokio::select! {
             () = &mut stop => {
                 info!("shutting down");
@@ -270,21 +286,21 @@ impl Server {
                     // Ignore the error: the send fails only if the actor has already exited.
                     let _ = stop_actor.send(());
                 }
-                match tokio::time::timeout(self.stop_timeout, &mut self.actor).await {
+                match tokio::time::timeout(self.stop_timeout, &mut self.actor.0).await {
                     Ok(end) => end,
                     Err(_) => {
                         warn!(
                             "still stopping: the disk has not finished the last flush of the log; a second SIGTERM or \
                              Ctrl-C exits immediately, without losing acknowledged writes"
                         );
-                        (&mut self.actor).await
+                        (&mut self.actor.0).await
                     }
                 }
             }
-            end = &mut self.actor => end,
+            end = &mut self.actor.0 => end,
             // Propagate panics of these tasks. Otherwise the node would keep running but be unreachable.
             () = raise_panics(&mut self.background) => unreachable!("raise_panics never returns"),
-            () = raise_panics(&mut self.ports) => unreachable!("raise_panics never returns"),
+            () = raise_panics(&mut self.process.lifecycle.ports().tasks) => unreachable!("raise_panics never returns"),
             never = self.meta_writer.run(&mut self.directory) => match never {},
         };
         let end = end.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
@@ -297,14 +313,36 @@ impl Server {
         if !matches!(end, ActorEnd::Halted(_)) {
             self.meta_writer.record_level(&mut self.directory);
             self.saving.join_next().await;
-            self.stop_ports.send_replace(true);
-            while self.ports.join_next().await.is_some() {}
-            let metrics = Arc::clone(self.handle.metrics());
-            // Flush traces on a blocking thread. Blocking the current thread would stall the flush, because this thread
-            // drives the connection to the trace collector.
-            blocking(move || metrics.traces().map(Traces::end)).await;
+            self.stop_peer_streams.send_replace(true);
         }
         end
+    }
+
+    /// Lets clients receive their last responses, unless the node has halted. Returns `end`.
+    async fn close(mut self, end: ActorEnd) -> ActorEnd {
+        if !matches!(end, ActorEnd::Halted(_)) {
+            self.process.lifecycle.ports().close().await;
+            self.end_traces().await;
+        }
+        end
+    }
+
+    /// Returns to [`Phase::Opening`] after the actor has ended. Waits until nothing changes the data directory any more.
+    async fn reopen(mut self) -> Process {
+        let closed = self.process.lifecycle.ports().pause();
+        self.process.lifecycle.enter(Phase::Opening, "restarting after corruption");
+        self.background.shutdown().await;
+        closed.await;
+        self.raft.finish_snapshot().await;
+        self.end_traces().await;
+        self.process
+    }
+
+    /// Flushes traces on a blocking thread. Blocking the current thread would stall the flush, because this thread
+    /// drives the connection to the trace collector.
+    async fn end_traces(&mut self) {
+        let metrics = Arc::clone(self.handle.metrics());
+        blocking(move || metrics.traces().map(Traces::end)).await;
     }
 
     /// Records in the directory why its node has stopped permanently, so that every later start is refused at once.
@@ -312,7 +350,7 @@ impl Server {
         let Some(meta) = self.directory.meta().cloned() else { return };
         // Record the peer URL that conflicts with another cluster: the node may restart only at a different URL.
         let peer_url = if member_state == MemberState::Displaced {
-            Some(self.peer_url.clone())
+            Some(self.process.config.peer_url.to_string())
         } else {
             meta.peer_url.clone()
         };
@@ -322,42 +360,25 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.actor.abort();
-        if let Some(runtime) = self.client_runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-/// Creates the dedicated runtime for the client and metrics ports, or returns `None` if its thread count is 0.
-/// `threads` defaults to half of the machine's cores, up to [`MAX_CLIENT_THREADS`].
-///
-/// Dedicated threads keep large List requests from delaying heartbeats. On fewer than four cores the default is 0,
-/// because passing each request to another thread costs more than it gains.
-fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
-    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-    let by_default = if cores < 4 { 0 } else { (cores / 2).min(MAX_CLIENT_THREADS) };
-    let threads = threads.unwrap_or(by_default);
-    (threads > 0).then(|| {
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        runtime.worker_threads(threads).thread_name("lograft-clients").enable_all();
-        runtime.build().expect("failed to start the client runtime")
-    })
-}
-
 /// Locks the data directory. If it is new or restored, bootstraps or joins the cluster.
-async fn members_directory(config: &ServerConfig, tls: &PortsTls) -> Result<Directory, StartError> {
+async fn members_directory(
+    config: &ServerConfig,
+    lifecycle: &mut Lifecycle,
+) -> Result<Directory, StartError> {
     if config.is_etcd {
-        takeover::take_over(config, tls).await?;
+        takeover::take_over(config, lifecycle).await?;
     }
-    let mut directory = open_directory(config)?;
-    check_backup(&directory)?;
-    first_state::settle(config, tls, &mut directory).await?;
-    let is_new = |meta: &Meta| matches!(meta.member_state, MemberState::Joining | MemberState::Restored);
-    if directory.meta().is_some_and(is_new)
-        && let Err(error) = become_member(config, &mut directory, tls).await
+    let directory = open_directory(config)?;
+    lifecycle.bind(config).await?;
+    lifecycle.enter(Phase::Opening, "checking the data directory");
+    let (mut directory, checked) = in_background(directory, |directory| check_backup(directory)).await;
+    checked?;
+
+    if directory.meta().map(Phase::next_for) == Some(Phase::Agreeing) {
+        first_state::settle(config, lifecycle, &mut directory).await?;
+    }
+    if directory.meta().map(Phase::next_for) == Some(Phase::Joining)
+        && let Err(error) = become_member(config, &mut directory, lifecycle).await
     {
         if matches!(&error, StartError::NotAwaited(refused) if !refused.may_be_known) {
             directory.abandon();
@@ -434,28 +455,41 @@ fn with_registry(
     }
 }
 
-/// Builds the client, peer and metrics ports of a running member.
-fn member_ports(
+fn member_peer_router(
+    service: &Service,
+    raft: RaftService,
+    reader: LogReader<HostOs>,
+    files: SnapshotFiles,
+) -> Routes {
+    let repair = RepairService::server(Source::Node(Arc::new(raft.clone()), reader), files);
+    let raft = Gate::new(raft.with_status_source(Arc::new(service.clone())));
+    peer_router(service.handle().clone(), raft, Some(repair))
+}
+
+/// Serves the client, peer and metrics ports of a running member.
+fn serve_ports(
+    ports: &mut Ports,
     config: &ServerConfig,
     meta: &Meta,
     service: &Service,
     neighbours: &Neighbours,
-    (raft, reader, files): (RaftService, LogReader<HostOs>, SnapshotFiles),
+    peers: Routes,
     audit: Option<Arc<AuditLog>>,
-) -> Ports {
-    let repair = RepairService::server(Source::Node(Arc::new(raft.clone()), reader), files);
-    let peers = peer_router(
-        service.handle().clone(),
-        Gate::new(raft.with_status_source(Arc::new(service.clone()))),
-        Some(repair),
-    );
+) {
     let api = || {
         Routes::Api(FrontEnd::new(service.clone(), Arc::new(neighbours.clone()), config.etcd_version.clone()))
     };
-    let mut ports = Ports::new(config, api(), api(), peers);
-    let clients = ports.clients.with_metrics(service.handle().metrics()).with_audit_log(audit);
-    ports.clients = clients.with_replaced_cluster(meta.replaces).with_cluster(meta.cluster_id);
-    ports
+    let observers = ports.port(Audience::Observers, api(), GRACE);
+    let clients = ports
+        .port(Audience::Clients, api(), GRACE)
+        .with_metrics(service.handle().metrics())
+        .with_audit_log(audit)
+        .with_replaced_cluster(meta.replaces)
+        .with_cluster(meta.cluster_id);
+    let peers = ports.port(Audience::Peers, peers, GRACE);
+    for port in [observers, clients, peers] {
+        ports.serve(&port, Duration::ZERO);
+    }
 }
 
 /// Starts the log thread. Also returns a channel of its reports, whose initial value describes the recovered log.
@@ -483,7 +517,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         added_index: meta.added_index,
         name: meta.name.clone(),
         client_urls: config.advertise_client_urls.iter().map(HttpUrl::to_string).collect(),
-        is_restored: meta.restored_from.is_some() && !meta.continues_etcd,
+        is_restored: Origin::of(meta) == Origin::Backup,
         listed_peers: address::listed_peers(config, meta),
         peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
         has_peer_tls: config.peer_tls.is_some(),

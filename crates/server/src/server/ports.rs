@@ -1,27 +1,33 @@
-//! The three ports of a node: client, peer and metrics. A node with a new data directory opens them twice: first to
-//! bootstrap or join, and then to serve.
+//! The three ports of a node: client, peer and metrics. They are bound once, and each phase of the node's
+//! [life cycle](super::lifecycle) serves its own routes on them.
 
 use std::net::SocketAddr;
+use std::num::NonZero;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
+use lograft_actor::tasks::done;
 use lograft_os::process::descriptor_limit;
 use tokio::runtime::{Handle, Runtime};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::error::StartError;
 use crate::port::connection_limit::ConnectionLimits;
 use crate::port::hosts::Hosts;
-use crate::port::{Audience, Bound, Grace, Port, Routes};
+use crate::port::{self, Audience, Grace, Port, Routes};
 use crate::tls::{self, Tls, Verifier};
 use lograft_config::{HttpUrl, PortTls, ServerConfig};
 use lograft_net::Listener;
 
 /// How long clients, and peers that forwarded requests, may take to receive their last responses at shutdown.
-const GRACE: Grace = Grace(Duration::from_secs(1));
+pub(super) const GRACE: Grace = Grace(Duration::from_secs(1));
+
+/// The upper bound on the default number of client threads. With more threads, the single actor is the bottleneck.
+const MAX_CLIENT_THREADS: usize = 4;
 
 /// The TLS configuration of each port; `None` for a port without TLS files.
 #[derive(Clone, Debug)]
@@ -70,75 +76,154 @@ fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
     }
 }
 
-/// The bound sockets of each port, before their accept loops start.
-pub(super) struct Listeners {
-    pub(super) clients: Vec<Bound>,
-    pub(super) peers: Vec<Bound>,
-    observers: Vec<Bound>,
-    /// The runtime that serves the client and metrics ports.
-    client_runtime: Handle,
+/// A bound socket.
+#[derive(Debug)]
+struct Socket {
+    audience: Audience,
+    address: SocketAddr,
+    tls: Option<Arc<Tls>>,
+    /// The runtime that created the socket, and therefore drives it.
+    runtime: Handle,
+    /// Locked by the accept loop. A listener wakes only one task, so the next loop must wait for its turn.
+    listener: Arc<Mutex<Listener>>,
 }
 
-impl Listeners {
-    /// Binds the configured listen URLs. `client_runtime` is the dedicated runtime for clients, if there is one.
-    pub(super) async fn bind(
-        config: &ServerConfig,
-        client_runtime: Option<&Runtime>,
-    ) -> Result<Self, StartError> {
-        let client_runtime = client_runtime.map_or_else(Handle::current, |own| own.handle().clone());
-        // Bind on the client runtime, because a tokio socket is driven by the runtime that created it.
-        let there = async |urls: &[HttpUrl], what, flag| {
-            client_runtime
-                .spawn(bind(urls.to_vec(), what, flag))
-                .await
-                .expect("the bind task should not panic")
-        };
-        let clients = there(&config.listen_client_urls, "clients", "--listen-client-urls").await?;
-        let peers = bind(config.listen_peer_urls.clone(), "peers", "--listen-peer-urls").await?;
-        let observers = there(&config.listen_metrics_urls, "observers", "--listen-metrics-urls").await?;
-        Ok(Self { clients, peers, observers, client_runtime })
-    }
-}
-
-/// The routes and connection limits of the three ports.
+/// The sockets of all ports, and the tasks that serve them.
+#[derive(Debug)]
 pub(super) struct Ports {
-    pub(super) clients: Port,
-    peers: Port,
-    observers: Port,
+    sockets: Vec<Socket>,
+    limits: ConnectionLimits,
+    hosts: Hosts,
+    /// Ends the current accept loops. Each keeps a receiver until its connections have closed.
+    stop: watch::Sender<bool>,
+    pub(super) tasks: JoinSet<()>,
+    /// The dedicated runtime that serves clients; `None` if clients share the actor's runtime.
+    client_runtime: Option<Runtime>,
 }
 
 impl Ports {
-    pub(super) fn new(config: &ServerConfig, observers: Routes, clients: Routes, peers: Routes) -> Self {
-        let (limits, hosts) = (connection_limits(config), Hosts::from_config(config));
-        let port = |audience, routes, connections| {
-            Port::new(audience, routes, connections, GRACE).with_hosts(hosts.clone())
+    /// Binds the configured listen URLs. Connections wait in the kernel until their port is served.
+    pub(super) async fn bind(config: &ServerConfig, tls: &PortsTls) -> Result<Self, StartError> {
+        let mut ports = Self {
+            sockets: Vec::new(),
+            limits: connection_limits(config),
+            hosts: Hosts::from_config(config),
+            stop: watch::Sender::default(),
+            tasks: JoinSet::new(),
+            client_runtime: client_runtime(config.client_threads),
         };
-        Self {
-            clients: port(Audience::Clients, clients, limits.clients),
-            peers: port(Audience::Peers, peers, limits.peers),
-            observers: port(Audience::Observers, observers, limits.clients),
+        for (audience, urls, flag, tls) in [
+            (Audience::Clients, &config.listen_client_urls, "--listen-client-urls", &tls.clients),
+            (Audience::Peers, &config.listen_peer_urls, "--listen-peer-urls", &tls.peers),
+            (Audience::Observers, &config.listen_metrics_urls, "--listen-metrics-urls", &tls.observers),
+        ] {
+            let runtime = match &ports.client_runtime {
+                Some(runtime) if audience != Audience::Peers => runtime.handle().clone(),
+                _ => Handle::current(),
+            };
+            for url in urls {
+                let address = url.socket_addr().expect("a validated listen URL should have a socket address");
+                let failed = |source| StartError::Listen {
+                    address: address.to_string(),
+                    what: audience.as_str(),
+                    flag,
+                    source,
+                };
+                let listener = done(runtime.spawn(Listener::bind(address))).await.map_err(failed)?;
+                ports.sockets.push(Socket {
+                    audience,
+                    address: listener.local_addr().map_err(failed)?,
+                    tls: tls.clone().filter(|_| url.is_tls()),
+                    runtime: runtime.clone(),
+                    listener: Arc::new(Mutex::new(listener)),
+                });
+            }
+        }
+        Ok(ports)
+    }
+
+    pub(super) fn addresses(&self, audience: Audience) -> Vec<SocketAddr> {
+        self.sockets
+            .iter()
+            .filter(|socket| socket.audience == audience)
+            .map(|socket| socket.address)
+            .collect()
+    }
+
+    /// Returns a port with this node's limits, for [`Self::serve`].
+    pub(super) fn port(&self, audience: Audience, routes: Routes, grace: Grace) -> Port {
+        let connections = match audience {
+            Audience::Clients | Audience::Observers => self.limits.clients,
+            Audience::Peers => self.limits.peers,
+        };
+        Port::new(audience, routes, connections, grace).with_hosts(self.hosts.clone())
+    }
+
+    /// Serves `port` on the sockets of its audience, after `delay`, and until the next [`Self::pause`].
+    pub(super) fn serve(&mut self, port: &Port, delay: Duration) {
+        for socket in self.sockets.iter().filter(|socket| socket.audience == port.audience) {
+            let port = port.clone().with_tls(socket.tls.clone());
+            let task = accept(Arc::clone(&socket.listener), port, delay, self.stop.subscribe());
+            self.tasks.spawn_on(task.boxed(), &socket.runtime);
         }
     }
 
-    /// Starts the tasks that accept connections, until `stopping` is true.
-    pub(super) fn serve(
-        self,
-        listeners: Listeners,
-        tls: &PortsTls,
-        stopping: &watch::Receiver<bool>,
-    ) -> JoinSet<()> {
-        let mut tasks = JoinSet::new();
-        for (port, bound, tls, runtime) in [
-            (self.observers, listeners.observers, &tls.observers, &listeners.client_runtime),
-            (self.clients, listeners.clients, &tls.clients, &listeners.client_runtime),
-            (self.peers, listeners.peers, &tls.peers, &Handle::current()),
-        ] {
-            for server in port.servers(bound, tls, stopping) {
-                tasks.spawn_on(server, runtime);
-            }
-        }
-        tasks
+    /// Stops accepting, and begins to close all connections. The result completes once they are closed.
+    pub(super) fn pause(&mut self) -> impl Future<Output = ()> + use<> {
+        let stop = std::mem::take(&mut self.stop);
+        stop.send_replace(true);
+        async move { stop.closed().await }
     }
+
+    /// Refuses new connections, and waits until the open ones are closed.
+    pub(super) async fn close(&mut self) {
+        self.sockets.clear();
+        self.pause().await;
+    }
+}
+
+impl Drop for Ports {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.client_runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+async fn accept(
+    listener: Arc<Mutex<Listener>>,
+    port: Port,
+    delay: Duration,
+    mut stop: watch::Receiver<bool>,
+) {
+    let mut stopped = pin!(stop.wait_for(|stop| *stop).map(drop));
+    let turn = async {
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        listener.lock_owned().await
+    };
+    tokio::select! {
+        biased;
+        () = &mut stopped => {}
+        listener = turn => port::serve(listener, port, stopped).await,
+    }
+}
+
+/// Creates the dedicated runtime for the client and metrics ports, or returns `None` if its thread count is 0.
+/// `threads` defaults to half of the machine's cores, up to [`MAX_CLIENT_THREADS`].
+///
+/// Dedicated threads keep large List requests from delaying heartbeats. On fewer than four cores the default is 0,
+/// because passing each request to another thread costs more than it gains.
+fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
+    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let by_default = if cores < 4 { 0 } else { (cores / 2).min(MAX_CLIENT_THREADS) };
+    let threads = threads.unwrap_or(by_default);
+    (threads > 0).then(|| {
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime.worker_threads(threads).thread_name("lograft-clients").enable_all();
+        runtime.build().expect("failed to start the client runtime")
+    })
 }
 
 /// How many connections each port may have.
@@ -155,24 +240,4 @@ fn connection_limits(config: &ServerConfig) -> ConnectionLimits {
         );
     }
     limits
-}
-
-async fn bind(urls: Vec<HttpUrl>, what: &'static str, flag: &'static str) -> Result<Vec<Bound>, StartError> {
-    let mut bound = Vec::new();
-    for url in urls {
-        let address = url.socket_addr().expect("a validated listen URL should have a socket address");
-        let listener = Listener::bind(address).await;
-        let listener = listener.map_err(|source| StartError::Listen {
-            address: address.to_string(),
-            what,
-            flag,
-            source,
-        })?;
-        bound.push((listener, url));
-    }
-    Ok(bound)
-}
-
-pub(super) fn addresses(bound: &[Bound]) -> Vec<SocketAddr> {
-    bound.iter().filter_map(|(listener, _)| listener.local_addr().ok()).collect()
 }

@@ -4,6 +4,7 @@
 //! But there is no node yet: nothing votes, acknowledges or serves data.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,18 +15,16 @@ use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
 use lograft_node::Repair;
 use lograft_os::clock::unix_time_ms;
-use lograft_service::{Error, Reason};
 use lograft_storage::incidents::{INCIDENTS_FILE, IncidentKind, Incidents, IndexedHash, MAX_REBUILDS};
 use lograft_storage::{Directory, HostOs, LogError, Meta, Summary};
 use lograft_types::LogIndex;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 
-use super::directory::{OpenDirectory, log_options, open};
-use super::ports::{Listeners, Ports, PortsTls};
-use super::routes::{repair_peer_router, unavailable_client_router};
+use super::directory::{OpenDirectory, in_background, log_options, open};
+use super::lifecycle::{Lifecycle, Phase};
+use super::routes::repair_peer_router;
 use super::{StartError, address, systemd};
 use crate::peer::Dialer;
 use crate::peer::repair::{Fetcher, Round};
@@ -36,6 +35,8 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 /// How long a node that knows no other member waits to be dialed by one. Members redial several times per second.
 const LISTEN_PERIOD: Duration = Duration::from_secs(2);
 
+const LOADING: &str = "reading the snapshot and the log";
+
 /// The most ranges of entries that a message names.
 const MAX_NAMED_RANGES: usize = 8;
 
@@ -43,15 +44,16 @@ const MAX_NAMED_RANGES: usize = 8;
 /// from before this start.
 pub(super) async fn open_repaired(
     config: &ServerConfig,
-    tls: &PortsTls,
-    directory: &mut Directory,
+    lifecycle: &mut Lifecycle,
+    mut directory: Directory,
     mut incidents: Incidents,
-) -> Result<OpenDirectory, StartError> {
+) -> Result<(Directory, OpenDirectory), StartError> {
+    lifecycle.enter(Phase::Loading, LOADING);
     let meta = directory.meta().expect("an initialized data directory should have metadata").clone();
     let (files, before) = (SnapshotFiles::new(directory.path(), meta.cluster_id), incidents.clone());
-    let startup = Startup { config, tls, meta, files };
+    let mut startup = Startup { config, lifecycle, meta, files };
     if incidents.is_recurring() {
-        return Err(startup.stay_out_of_service().await);
+        match startup.stay_out_of_service().await {}
     }
     let has_log = startup.meta.has_log;
     if has_log
@@ -61,14 +63,16 @@ pub(super) async fn open_repaired(
     }
     if has_log && let Some(path) = Directory::scrub(directory.path()) {
         incidents.detected(IncidentKind::Metadata, format!("{} is corrupt", path.display()), unix_time_ms());
-        if rewrite_meta(directory) {
+        if rewrite_meta(&mut directory) {
             incidents.repaired(IncidentKind::Metadata);
         }
     }
     if incidents.expected.is_some() {
         startup.repair(incidents.expected, "this node's state has differed from the majority's").await?;
     }
-    let mut opened = open(config, directory);
+    let options = log_options(config);
+    let load = move |directory: &mut Directory| open(options, directory);
+    let (mut directory, mut opened) = in_background(directory, load).await;
     if let Err(StartError::Log(error)) = &opened
         && let Some(corruption) = error.corruption()
     {
@@ -77,10 +81,10 @@ pub(super) async fn open_repaired(
         incidents.detected(kind, corruption.clone(), unix_time_ms());
         save(&incidents, directory.path());
         startup.repair(None, &corruption).await?;
-        opened = open(config, directory);
+        (directory, opened) = in_background(directory, load).await;
     }
     let mut opened = opened?;
-    if let Some(error) = opened.files.quarantine_skipped(&opened.start_state) {
+    if let Some(error) = &opened.skipped {
         incidents.detected(IncidentKind::Snapshot, error.to_string(), unix_time_ms());
     }
     incidents.restarted();
@@ -88,7 +92,7 @@ pub(super) async fn open_repaired(
         save(&incidents, directory.path());
     }
     opened.start_state.incidents = incidents;
-    Ok(opened)
+    Ok((directory, opened))
 }
 
 /// Rewrites both copies of `meta.json`. Returns whether it did.
@@ -113,35 +117,43 @@ fn save(incidents: &Incidents, dir: &Path) {
 
 struct Startup<'a> {
     config: &'a ServerConfig,
-    tls: &'a PortsTls,
+    lifecycle: &'a mut Lifecycle,
     meta: Meta,
     files: SnapshotFiles,
 }
 
 impl Startup<'_> {
-    async fn repair(&self, expected: Option<IndexedHash>, corruption: &str) -> Result<(), StartError> {
+    async fn repair(&mut self, expected: Option<IndexedHash>, corruption: &str) -> Result<(), StartError> {
         let (meta, path) = (&self.meta, self.files.dir().to_owned());
         let failed = |source| StartError::Repair {
             corruption: corruption.to_owned(),
             name: meta.name.clone(),
             source: Box::new(source),
         };
-        let mut repair =
-            Repair::open(HostOs, &path, meta.identity(), &meta.members, meta.added_index).map_err(failed)?;
-        expected.map_or(Ok(()), |expected| repair.expect(expected)).map_err(failed)?;
+        let (own, dir) = (meta.clone(), path.clone());
+        let scanned = blocking(move || {
+            let mut repair = Repair::open(HostOs, &dir, own.identity(), &own.members, own.added_index)?;
+            if let Some(expected) = expected {
+                repair.expect(expected)?;
+            }
+            Ok(repair)
+        });
+        let repair = scanned.await.map_err(failed)?;
         let (dialer, listed) = (
-            Dialer::new(self.tls.peers.clone(), Some(meta.cluster_id)),
+            Dialer::new(self.lifecycle.tls.peers.clone(), Some(meta.cluster_id)),
             address::listed_peers(self.config, meta),
         );
         let fetcher = Arc::new(Fetcher::new(repair, meta.clone(), dialer, self.files.clone(), listed));
-        let fetching = "repairing: this node's data is corrupt, and it is fetching what it has lost";
-        let state = watch::Sender::new(fetching.to_owned());
-        let (mut ports, _serves) = self.serve(state.subscribe(), Some(Arc::clone(&fetcher))).await?;
+        let fetching = "this node's data is corrupt, and it is fetching what it has lost";
+        let status = self.lifecycle.status();
+        let peers = repair_peer_router(status.clone(), Arc::clone(&fetcher), self.files.clone());
+        self.lifecycle.enter_with_peers(Phase::Repairing, fetching, peers);
+        systemd::ready(&status.borrow());
         let (begun, mut pause) = (Instant::now(), RETRY.0);
         let outcome = loop {
             match fetcher.round(log_options(self.config)).await {
                 Ok(Round::Done) => break Ok(()),
-                Ok(Round::Progress) => drop(state.send_replace(fetching.to_owned())),
+                Ok(Round::Progress) => drop(self.lifecycle.report(fetching)),
                 Ok(Round::Removed) => break Err(StartError::Removed { path }),
                 Ok(Round::Stalled { missing, peers: 0, .. }) if begun.elapsed() > LISTEN_PERIOD => {
                     break Err(StartError::LostEntries {
@@ -152,7 +164,8 @@ impl Startup<'_> {
                 }
                 Ok(Round::Stalled { missing, peers, failures }) => {
                     let text = stalled(&missing, &failures);
-                    if peers > 0 && state.send_replace(text.clone()) != text {
+                    if peers > 0 && !status.borrow().ends_with(&text) {
+                        let text = self.lifecycle.report(&text);
                         error!(?failures, "{text}");
                     }
                     sleep(pause).await;
@@ -161,41 +174,21 @@ impl Startup<'_> {
                 Err(error) => break Err(failed(error)),
             }
         };
-        // The ports are bound again when the node starts.
-        ports.shutdown().await;
+        self.lifecycle.enter(Phase::Loading, LOADING);
         outcome
     }
 
-    /// Returns only if the ports cannot be opened. Exiting instead would make a service manager restart the node.
-    async fn stay_out_of_service(&self) -> StartError {
+    /// Waits forever. Exiting instead would make a service manager restart the node.
+    async fn stay_out_of_service(&mut self) -> Infallible {
         let text = format!(
-            "out of service: this node's state was corrupt more than {MAX_REBUILDS} times within a day. Test the \
-             machine's memory; then remove {INCIDENTS_FILE} from the data directory, and restart the node"
+            "this node's state was corrupt more than {MAX_REBUILDS} times within a day. Test the machine's memory; \
+             then remove {INCIDENTS_FILE} from the data directory, and restart the node"
         );
-        error!("{text}");
-        match self.serve(watch::channel(text).1, None).await {
-            Ok(_ports) => std::future::pending().await,
-            Err(error) => error,
-        }
-    }
-
-    /// Opens the ports, which answer with `state` for as long as the result lives.
-    async fn serve(
-        &self,
-        state: watch::Receiver<String>,
-        fetcher: Option<Arc<Fetcher>>,
-    ) -> Result<(JoinSet<()>, watch::Sender<bool>), StartError> {
-        let (listeners, (serves, stopping)) =
-            (Listeners::bind(self.config, None).await?, watch::channel(false));
-        systemd::ready(&state.borrow());
-        let peers = repair_peer_router(state.clone(), fetcher, self.files.clone());
-        let clients = unavailable_client_router(false, move || {
-            Error::rejected(Reason::Repairing, state.borrow().clone())
-        });
-        Ok((
-            Ports::new(self.config, clients.clone(), clients, peers).serve(listeners, self.tls, &stopping),
-            serves,
-        ))
+        self.lifecycle.enter(Phase::OutOfService, &text);
+        let status = self.lifecycle.status().borrow().clone();
+        error!("{status}");
+        systemd::ready(&status);
+        std::future::pending().await
     }
 }
 
@@ -211,7 +204,7 @@ fn stalled(missing: &[RangeInclusive<LogIndex>], failures: &BTreeMap<String, Str
         false => format!("it waits for a copy from {}", names.join(" or ")),
     };
     format!(
-        "repairing: this node has lost {} to corruption, and {situation} (docs/guide/troubleshooting.md, \"A log is corrupt\")",
+        "this node has lost {} to corruption, and {situation} (docs/guide/troubleshooting.md, \"A log is corrupt\")",
         name_entries(missing)
     )
 }

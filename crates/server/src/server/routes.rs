@@ -1,4 +1,4 @@
-//! What the peer port serves, and what the other ports serve while the node is bootstrapping or being repaired.
+//! What the peer port serves, and what the other ports serve before the node does.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,28 +33,6 @@ use crate::port::Routes;
 /// The bytes before a gRPC message: its compression flag and its length.
 const GRPC_PREFIX_BYTES: usize = 5;
 
-/// The error that clients get while the node is bootstrapping. `missing` lists the members that have not responded yet,
-/// each with the reason in brackets if it is known.
-pub(super) fn bootstrapping(missing: &[String]) -> Error {
-    let names = match missing {
-        [] => {
-            return Error::rejected(
-                Reason::Bootstrapping,
-                "bootstrapping: this node is about to start; try again",
-            );
-        }
-        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
-        names => names.concat(),
-    };
-    let message = format!("bootstrapping: waiting for {names}; start all initial members");
-    Error::rejected(Reason::Bootstrapping, message)
-}
-
-/// The client port of a bootstrapping node: requests fail with the members still awaited.
-pub(crate) fn bootstrap_client_router(starts_as_etcd: bool, awaited: watch::Receiver<Vec<String>>) -> Routes {
-    unavailable_client_router(starts_as_etcd, move || bootstrapping(&awaited.borrow()))
-}
-
 /// The client port of a node that cannot serve yet: liveness probes succeed, and other requests fail with `error`.
 ///
 /// etcd answers nothing while it starts, so its clients survive that. A node that `starts_as_etcd` therefore slows down
@@ -79,16 +57,22 @@ pub(super) fn unavailable_client_router(
     }))
 }
 
+/// The peer port of a node that has nothing to offer. Every call fails with `status`.
+pub(super) fn unavailable_peer_router(status: watch::Receiver<String>) -> Routes {
+    let refuse = async move || Status::unavailable(status.borrow().as_str()).into_http::<Body>();
+    for_peers(Router::new().route("/{service}/{method}", post(refuse)).into())
+}
+
 /// The peer port of a corrupt node. Every Raft call fails with `state`, but a handshake shows where a member is.
 pub(crate) fn repair_peer_router(
     state: watch::Receiver<String>,
-    fetcher: Option<Arc<Fetcher>>,
+    fetcher: Arc<Fetcher>,
     files: SnapshotFiles,
 ) -> Routes {
-    let repair = fetcher.clone().map(|fetcher| RepairService::server(Source::Salvage(fetcher), files));
+    let repair = RepairService::server(Source::Salvage(Arc::clone(&fetcher)), files);
     let refuse = async move |request: Request| {
         let (head, body) = request.into_parts();
-        if let Some(fetcher) = fetcher.filter(|_| head.uri.path().ends_with("/Handshake"))
+        if head.uri.path().ends_with("/Handshake")
             && let Ok(body) = axum::body::to_bytes(body, MAX_UNAUTHENTICATED_BYTES).await
             && let Some(Ok(hello)) = body.get(GRPC_PREFIX_BYTES..).map(HandshakeRequest::decode)
         {
@@ -97,7 +81,7 @@ pub(crate) fn repair_peer_router(
         Status::unavailable(state.borrow().as_str()).into_http::<Body>()
     };
     let raft = Router::new().route(&format!("/{SERVICE_NAME}/{{method}}"), post(refuse));
-    for_peers(repair.into_iter().fold(raft.into(), tonic::service::Routes::add_service))
+    for_peers(tonic::service::Routes::from(raft).add_service(repair))
 }
 
 /// The peer port's routes while the node is bootstrapping. They accept only small unary requests, and no streams.
@@ -110,8 +94,8 @@ pub(crate) fn bootstrap_peer_router(
 }
 
 /// The peer port of a node that has not chosen its first state yet.
-pub(super) fn agreement_peer_router(repair: Option<RepairServer<RepairService>>) -> Routes {
-    for_peers(repair.map(tonic::service::Routes::new).unwrap_or_default())
+pub(super) fn agreement_peer_router(repair: RepairServer<RepairService>) -> Routes {
+    for_peers(tonic::service::Routes::new(repair))
 }
 
 /// The peer port: `raft` (the service `lograft.v1.Raft`), `repair`, health and reflection.

@@ -23,7 +23,7 @@ use lograft_types::{Member, NodeId, check_name, check_peer_urls};
 use tracing::{info, warn};
 
 use super::first_state::Stage;
-use super::ports::PortsTls;
+use super::lifecycle::{Lifecycle, Phase};
 use super::{StartError, new_meta};
 use crate::backup::etcd::EtcdError;
 use crate::backup::etcd::member::{self, MemberData};
@@ -37,7 +37,7 @@ const READY_DIR: &str = "takeover.ready";
 const PROGRESS_BYTES: u64 = 256 << 20;
 
 /// Takes over etcd's files, if the data directory has any. This can wait for other members indefinitely.
-pub(super) async fn take_over(config: &ServerConfig, tls: &PortsTls) -> Result<(), StartError> {
+pub(super) async fn take_over(config: &ServerConfig, lifecycle: &mut Lifecycle) -> Result<(), StartError> {
     let dir = &config.data_dir;
     let [snap, kept, ready] = [ETCD_SNAP_DIR, KEPT_DIR, READY_DIR].map(|name| dir.join(name));
     let io_error = |source| DirectoryError::Io { action: "take over", path: dir.clone(), source };
@@ -55,7 +55,7 @@ pub(super) async fn take_over(config: &ServerConfig, tls: &PortsTls) -> Result<(
         })?;
         let staging = Staging(dir.join(STAGING_DIR));
         remove(&staging.0).and_then(|()| remove(&ready)).map_err(io_error)?;
-        let chosen = choose(config, tls, Arc::clone(&database), &staging.0).await?;
+        let chosen = choose(config, lifecycle, Arc::clone(&database), &staging.0).await?;
         rename(&chosen, dir, READY_DIR).map_err(io_error)?;
         drop(staging);
         rename(&snap, dir, KEPT_DIR).map_err(io_error)?;
@@ -84,12 +84,12 @@ impl Drop for Staging {
 /// Returns a data directory in `staging` with the state on which the members have agreed.
 async fn choose(
     config: &ServerConfig,
-    tls: &PortsTls,
+    lifecycle: &mut Lifecycle,
     database: Arc<File>,
     staging: &Path,
 ) -> Result<PathBuf, StartError> {
     let (own_dir, copy_dir) = (staging.join("own"), staging.join("copy"));
-    let mut stage = Stage::open(config, tls, "taking over from etcd").await?;
+    let mut stage = Stage::open(config, lifecycle, Phase::TakingOver).await?;
     let (settings, target) = (config.clone(), own_dir.clone());
     let meta =
         blocking(move || convert(&settings, &database, &target)).await.map_err(|why| refusal(config, why))?;

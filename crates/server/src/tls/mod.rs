@@ -27,6 +27,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use axum::http;
 use lograft_net::tls::{self, EXPIRED};
 use lograft_os::clock::system_time;
 use lograft_types::ClusterId;
@@ -173,8 +174,13 @@ impl Tls {
         }
     }
 
-    /// Performs the server side of the TLS handshake, unless the connection is plaintext.
-    pub(crate) async fn accept(&self, mut stream: Stream) -> io::Result<AcceptedStream> {
+    /// Performs the server side of the TLS handshake, unless the connection is plaintext. A client that offers
+    /// both versions of HTTP gets the `preferred` one.
+    pub(crate) async fn accept(
+        &self,
+        mut stream: Stream,
+        preferred: http::Version,
+    ) -> io::Result<AcceptedStream> {
         let mut first = [0];
         let mut buffer = ReadBuf::new(&mut first);
         if poll_fn(|context| stream.poll_peek(context, &mut buffer)).await? == 0 {
@@ -184,10 +190,11 @@ impl Tls {
             return Ok(AcceptedStream::Plain(stream));
         }
         let loaded = self.loaded();
-        let stream = TlsAcceptor::from(Arc::clone(&loaded.server))
-            .accept(stream)
-            .await
-            .map_err(tls::explain_io_error)?;
+        let mut server = Arc::clone(&loaded.server);
+        if preferred < http::Version::HTTP_2 {
+            Arc::make_mut(&mut server).alpn_protocols.sort_by_key(|protocol| protocol == b"h2");
+        }
+        let stream = TlsAcceptor::from(server).accept(stream).await.map_err(tls::explain_io_error)?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let mut shown = PeerCertificate::read(chain, loaded.ca_roots.clone()).map_err(io::Error::other)?;
         if let Some(PeerCertificate { certificate, .. }) = &mut shown {

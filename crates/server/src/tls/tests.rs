@@ -206,7 +206,7 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
     let (from, to) = (load_port(from).unwrap(), load_port(to).unwrap());
     let accepting = async {
         let (stream, _) = listener.accept().await.unwrap();
-        match to.accept(Box::new(stream)).await {
+        match to.accept(Box::new(stream), http::Version::HTTP_2).await {
             Ok(AcceptedStream::Tls(mut stream, shown)) => {
                 // The connecting side may have disconnected.
                 let _ = stream.write_all(b"!").await;
@@ -374,7 +374,8 @@ async fn shown(port: &Arc<Tls>, client: PortTls) -> PeerCertificate {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let client = load_port(client).unwrap();
-    let accepting = async { port.accept(Box::new(listener.accept().await.unwrap().0)).await };
+    let accepting =
+        async { port.accept(Box::new(listener.accept().await.unwrap().0), http::Version::HTTP_2).await };
     let (accepted, _connected) = tokio::join!(accepting, client.connect(Box::new(stream), "node", "", None));
     let Ok(AcceptedStream::Tls(_, Some(shown))) = accepted else { panic!("it has a good certificate") };
     shown
@@ -471,7 +472,7 @@ async fn both_sides_enforce_their_versions_cipher_suites_and_allowed_names() {
         let dialed = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let accepted = listener.accept().await.unwrap().0;
         let (accepted, dialed) = tokio::join!(
-            server.accept(Box::new(accepted)),
+            server.accept(Box::new(accepted), http::Version::HTTP_2),
             client.connect(Box::new(dialed), "node", "", None)
         );
         accepted.is_ok() && dialed.is_ok()

@@ -145,7 +145,11 @@ impl PeerPort {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let port = Port::new(Audience::Peers, routes, 1000, Grace(TIMEOUT));
-        tokio::spawn(serve(listener, port.with_tls(Some(tls(dir.path(), "n1"))), std::future::pending()));
+        tokio::spawn(serve(
+            Box::new(listener),
+            port.with_tls(Some(tls(dir.path(), "n1"))),
+            std::future::pending(),
+        ));
         Self { dir, address }
     }
 
@@ -319,8 +323,7 @@ async fn only_a_member_can_fetch_data_from_a_running_or_a_repairing_node() {
     let files = SnapshotFiles::new(dir.path(), IDENTITY.cluster);
     let fetcher = Fetcher::new(repair, meta, Dialer::new(None, None), files.clone(), Vec::new());
     let repairing =
-        PeerPort::open(repair_peer_router(watch::channel(String::new()).1, Some(Arc::new(fetcher)), files))
-            .await;
+        PeerPort::open(repair_peer_router(watch::channel(String::new()).1, Arc::new(fetcher), files)).await;
     let (cluster_id, from, to) = (IDENTITY.cluster.get(), N2.get(), IDENTITY.node.get());
     let request =
         v1::FetchRequest { cluster_id, from, to, first_index: 1, last_index: 1, ..Default::default() }

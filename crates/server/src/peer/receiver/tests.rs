@@ -134,7 +134,11 @@ impl Bench {
         let actor = port;
         let port = Port::new(Audience::Peers, routes, 8, Grace(WAIT));
         let mut stopped = stopping;
-        tokio::spawn(serve(listener, port, async move { drop(stopped.wait_for(|stop| *stop).await) }));
+        tokio::spawn(serve(
+            Box::new(listener),
+            port,
+            async move { drop(stopped.wait_for(|stop| *stop).await) },
+        ));
         let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
         Self { client: RaftClient::new(channel), actor, lane, data, stop }
     }

@@ -53,7 +53,7 @@ async fn serve_for(
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let port = Port::new(Audience::Peers, peer_router(handle, service, None), 8, Grace(TIMEOUT));
-    let server = tokio::spawn(serve(listener, port, stop_after(stop.clone())));
+    let server = tokio::spawn(serve(Box::new(listener), port, stop_after(stop.clone())));
     let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
     (RaftClient::new(channel), stop, server)
 }

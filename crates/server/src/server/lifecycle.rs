@@ -1,0 +1,220 @@
+//! The life cycle of a node: its phases, the transitions between them, and what its ports answer in each.
+//!
+//! ```text
+//! TakingOver <-> Opening -> Agreeing -> Joining -> Loading <-> Repairing
+//!                   ^                               |   |
+//!                   +---------- Serving <-----------+   +----> OutOfService
+//! ```
+//!
+//! A start skips the phases that its data directory has completed. Only a serving node votes, acknowledges entries or
+//! returns data. In every other phase, liveness probes succeed, and all other requests of clients fail with the node's
+//! status, which names the phase and its progress.
+
+use std::time::Duration;
+
+use lograft_config::ServerConfig;
+use lograft_service::{Error, Reason};
+use lograft_storage::{MemberState, Meta};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::StartError;
+use super::ports::{GRACE, Ports, PortsTls};
+use super::routes::{unavailable_client_router, unavailable_peer_router};
+use crate::port::{Audience, Grace, Routes};
+
+/// How long a node that reads its files lets connections wait, because most starts are over by then.
+///
+/// 500 ms is half the default timeout of a Kubernetes probe.
+const READING_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Locks the data directory, and checks that it is this node's.
+    Opening,
+    /// Converts etcd's files, and agrees with the other members on the result.
+    TakingOver,
+    /// Agrees with the other members on one of the states that they have restored.
+    Agreeing,
+    /// Asks the other members whether to bootstrap the cluster or to join it.
+    Joining,
+    /// Loads the newest snapshot, and recovers and flushes the log.
+    Loading,
+    /// Fetches from the other members what corruption has destroyed.
+    Repairing,
+    /// Waits for an operator, because the state was corrupt too often.
+    OutOfService,
+    /// Runs the actor.
+    Serving,
+}
+
+impl Phase {
+    /// Returns the first phase that a data directory has not completed.
+    pub(super) fn next_for(meta: &Meta) -> Self {
+        match meta.member_state {
+            _ if meta.is_provisional => Self::Agreeing,
+            MemberState::Joining | MemberState::Restored => Self::Joining,
+            MemberState::Member | MemberState::Displaced | MemberState::Removed | MemberState::Outdated => {
+                Self::Loading
+            }
+        }
+    }
+
+    fn may_follow(self, previous: Self) -> bool {
+        match self {
+            Self::Opening => matches!(previous, Self::TakingOver | Self::Serving),
+            Self::TakingOver | Self::Agreeing => previous == Self::Opening,
+            Self::Joining => matches!(previous, Self::Opening | Self::Agreeing),
+            Self::Loading => matches!(previous, Self::Opening | Self::Joining | Self::Repairing),
+            Self::Repairing | Self::OutOfService | Self::Serving => previous == Self::Loading,
+        }
+    }
+
+    /// The words with which the node's status begins.
+    fn activity(self) -> &'static str {
+        match self {
+            Self::Opening | Self::Loading => "loading",
+            Self::TakingOver => "taking over from etcd",
+            Self::Agreeing | Self::Joining => "bootstrapping",
+            Self::Repairing => "repairing",
+            Self::OutOfService => "out of service",
+            Self::Serving => "serving",
+        }
+    }
+}
+
+/// Where the first state of a data directory came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The node began without data.
+    Empty,
+    /// A backup was restored as a new cluster.
+    Backup,
+    /// The node continues a member of etcd, with its ids and its revision.
+    Etcd,
+}
+
+impl Origin {
+    pub(super) fn of(meta: &Meta) -> Self {
+        if meta.continues_etcd {
+            Self::Etcd
+        } else if meta.restored_from.is_some() {
+            Self::Backup
+        } else {
+            Self::Empty
+        }
+    }
+}
+
+/// A node's phase, and the ports that it keeps through all phases.
+#[derive(Debug)]
+pub(super) struct Lifecycle {
+    phase: Phase,
+    status: watch::Sender<String>,
+    /// Read once, because a key can come from a pipe.
+    pub(super) tls: PortsTls,
+    /// `None` until the data directory is locked. A second process for one node is told about the lock, not the port.
+    ports: Option<Ports>,
+    /// Since when the node has been in phases that only read its files.
+    reading_since: Option<Instant>,
+    is_etcd: bool,
+}
+
+impl Lifecycle {
+    pub(super) fn new(config: &ServerConfig) -> Result<Self, StartError> {
+        Ok(Self {
+            phase: Phase::Opening,
+            status: watch::Sender::default(),
+            tls: PortsTls::open(config)?,
+            ports: None,
+            reading_since: None,
+            is_etcd: config.is_etcd,
+        })
+    }
+
+    /// Binds the ports, unless they are bound. The caller must hold the lock on the data directory.
+    pub(super) async fn bind(&mut self, config: &ServerConfig) -> Result<(), StartError> {
+        if self.ports.is_none() {
+            self.ports = Some(Ports::bind(config, &self.tls).await?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn ports(&mut self) -> &mut Ports {
+        self.ports.as_mut().expect("the ports should be bound before a phase uses them")
+    }
+
+    /// Enters a phase in which the node does not serve, and refuses its peers, too.
+    pub(super) fn enter(&mut self, phase: Phase, progress: &str) {
+        self.enter_with_peers(phase, progress, unavailable_peer_router(self.status()));
+    }
+
+    /// Enters a phase in which the node does not serve, but answers its peers with `peers`.
+    pub(super) fn enter_with_peers(&mut self, phase: Phase, progress: &str, peers: Routes) {
+        assert_ne!(phase, Phase::Serving, "a serving node has its own routes for clients");
+        self.transition(phase);
+        self.report(progress);
+
+        let is_corrupt = matches!(phase, Phase::Repairing | Phase::OutOfService);
+        let reason = if is_corrupt { Reason::Repairing } else { Reason::Bootstrapping };
+        let status = self.status();
+        let error = move || Error::rejected(reason, status.borrow().clone());
+        let routes = unavailable_client_router(self.is_etcd && !is_corrupt, error);
+
+        let reading_since = self.reading_since;
+        let ports = self.ports();
+        let mut clients = ports.port(Audience::Clients, routes.clone(), GRACE);
+        let observers = ports.port(Audience::Observers, routes, GRACE);
+        // What a node tells its peers is true for one phase only, so their connections end with it.
+        let peers = ports.port(Audience::Peers, peers, Grace(Duration::ZERO));
+        let mut delay = Duration::ZERO;
+        if let Some(since) = reading_since {
+            // gRPC balancers use every node that completes a handshake, and etcd's clients do not retry a failed write.
+            // An ordinary restart must not cause such failures.
+            clients = clients.without_http_2();
+            delay = READING_DELAY.saturating_sub(since.elapsed());
+        }
+        for port in [clients, observers, peers] {
+            ports.serve(&port, delay);
+        }
+    }
+
+    /// Enters [`Phase::Serving`]. Returns the ports, which the caller must serve.
+    pub(super) fn enter_serving(&mut self) -> &mut Ports {
+        self.transition(Phase::Serving);
+        self.ports()
+    }
+
+    fn transition(&mut self, phase: Phase) {
+        assert!(
+            phase == self.phase || phase.may_follow(self.phase),
+            "{phase:?} cannot follow {:?}",
+            self.phase
+        );
+        debug!(?phase, "entering a phase");
+        self.phase = phase;
+        if matches!(phase, Phase::Opening | Phase::Loading) {
+            self.reading_since.get_or_insert_with(Instant::now);
+        } else {
+            self.reading_since = None;
+        }
+        // The old connections close in the background.
+        drop(self.ports().pause());
+    }
+
+    /// Sets the progress of the current phase. Returns the node's new status.
+    pub(super) fn report(&self, progress: &str) -> String {
+        let status = format!("{}: {progress}", self.phase.activity());
+        self.status.send_replace(status.clone());
+        status
+    }
+
+    /// The phase and its progress, as in "bootstrapping: waiting for n2".
+    pub(super) fn status(&self) -> watch::Receiver<String> {
+        self.status.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests;
