@@ -6,15 +6,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Prefixes of paths that exist on one machine only, split up so that this file contains none.
-const MACHINE_PATHS: [&str; 6] = [
-    concat!("/ho", "me/"),
-    concat!("/Us", "ers/"),
-    concat!("/ro", "ot/"),
-    concat!("C:", "\\Users"),
-    concat!("/tmp/", "w/"),
-    concat!("/wo", "rk/"),
-];
 const MAX_DOC_COLUMNS: usize = 110;
 
 /// Directories to skip: generated files, and the binary fuzz corpora.
@@ -47,7 +38,14 @@ fn violations(texts: &[(String, String)], breaks: impl Fn(&str, &str) -> bool) -
 }
 
 fn names_a_machine(_: &str, line: &str) -> bool {
-    MACHINE_PATHS.iter().any(|path| line.contains(path))
+    line.contains('/') && local_directories().any(|local| line.contains(&*local.to_string_lossy()))
+}
+
+/// The checkout and the home directory of whoever runs the tests: these are the paths that get pasted by accident. A
+/// top-level directory, as in a container, is too common a word to prove anything.
+fn local_directories() -> impl Iterator<Item = PathBuf> {
+    let checkout = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    [checkout].into_iter().chain(std::env::home_dir()).filter(|path| path.components().count() > 2)
 }
 
 /// Whether a Markdown line is too long. Tables, links and program output are exempt, since they cannot be wrapped.
@@ -157,8 +155,11 @@ fn the_functions_named_in_the_code_tour_exist_at_their_links() {
 
 #[test]
 fn injected_violations_are_reported_with_their_line() {
-    let text = format!("fine\nsee {}alice\n{}", MACHINE_PATHS[0], "x".repeat(MAX_DOC_COLUMNS + 1));
-    let texts = [("a.md".to_owned(), text)];
-    assert_eq!(violations(&texts, names_a_machine), [format!("a.md:2: see {}alice", MACHINE_PATHS[0])]);
+    for local in local_directories() {
+        let line = format!("see `{}/notes`", local.display());
+        let texts = [("a.md".to_owned(), format!("see /var/lib/lograft\n{line}"))];
+        assert_eq!(violations(&texts, names_a_machine), [format!("a.md:2: {line}")]);
+    }
+    let texts = [("a.md".to_owned(), format!("fine\n{}", "x".repeat(MAX_DOC_COLUMNS + 1)))];
     assert_eq!(violations(&texts, is_too_wide).len(), 1);
 }
