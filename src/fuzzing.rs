@@ -1,7 +1,7 @@
 //! The fuzz targets of the program; [`lograft_fuzzing`] defines what a target is.
 
 #[cfg(fuzzing)]
-pub use lograft_server::fuzzing::{authority, etcd, etcd_log, etcd_snapshot, http, wire};
+pub use lograft_server::fuzzing::{authority, etcd, http, wire};
 
 pub use crate::cli::fuzzing::arguments;
 

@@ -10,8 +10,8 @@ use indicatif::ProgressBar;
 
 use lograft_client::v1;
 use lograft_config::ServerConfig;
+use lograft_etcd_files::{EtcdError, EtcdFacts};
 use lograft_server::backup::archive::ArchiveError;
-use lograft_server::backup::etcd::{EtcdError, EtcdFacts};
 use lograft_server::backup::receiver::{BackupError, IncomingBackup, PartSequence};
 use lograft_server::backup::recover::Recovery;
 use lograft_server::backup::restore::{self, RestoreError};

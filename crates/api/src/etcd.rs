@@ -5,7 +5,6 @@
 //!
 //! Names, field numbers and error texts follow etcd 3.5. `docs/reference/etcd-compatibility.md` lists the differences.
 
-pub mod access;
 pub(crate) mod auth;
 pub(crate) mod election;
 pub(crate) mod error;
@@ -18,15 +17,13 @@ pub(crate) mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod metrics;
-pub mod snapshot;
 pub(crate) mod watch;
 
 use axum::http::HeaderMap;
-use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use lograft_kv::{KeyRange, VersionedValue};
+use lograft_etcd_files::keys::{key_range, key_value};
 use lograft_node::Header;
-use lograft_proto::etcd::{etcdserverpb as pb, mvccpb};
+use lograft_proto::etcd::etcdserverpb as pb;
 use lograft_service::{Error, Reason, quote};
 
 use error::Failure;
@@ -66,24 +63,4 @@ fn header(header: Header) -> Option<pb::ResponseHeader> {
         revision: header.revision.get().cast_signed(),
         raft_term: header.term.get(),
     })
-}
-
-fn key_value(key: Bytes, stored: &VersionedValue) -> mvccpb::KeyValue {
-    mvccpb::KeyValue {
-        key,
-        create_revision: stored.create_revision.get().cast_signed(),
-        mod_revision: stored.mod_revision.get().cast_signed(),
-        version: stored.version.cast_signed(),
-        value: stored.value.clone(),
-        lease: stored.lease.get().cast_signed(),
-    }
-}
-
-/// Converts a key and a range end. An empty end means only the key, and a zero byte means no end.
-pub fn key_range(key: Bytes, range_end: Bytes) -> KeyRange {
-    match &range_end[..] {
-        [] => KeyRange::only(&key),
-        [0] => KeyRange { start: key, end: None },
-        _ => KeyRange { start: key, end: Some(range_end) },
-    }
 }

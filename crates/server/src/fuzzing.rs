@@ -5,7 +5,6 @@ use lograft_api::fuzzing::{delete, get, list, set, txn};
 pub use lograft_api::http::fuzzing::http;
 use prost::Message;
 
-pub use crate::backup::etcd::fuzzing::{etcd_log, etcd_snapshot};
 use crate::peer::fuzzing::{
     append, append_response, forward, forward_response, handshake, install_request, install_response,
     request_vote, timeout_now, timeout_now_response, vote_response,
@@ -53,16 +52,6 @@ mod corpora {
     fn authority_corpus() {
         let reaches = ["unchanged", "repaired", "repaired in Huffman code", "repaired, but rejected"];
         play("authority", super::authority, &reaches);
-    }
-
-    #[test]
-    fn etcd_log_corpus() {
-        play("etcd_log", super::etcd_log, &["replayed", "refused", "corrupt"]);
-    }
-
-    #[test]
-    fn etcd_snapshot_corpus() {
-        play("etcd_snapshot", super::etcd_snapshot, &["imported", "warned", "corrupt"]);
     }
 
     #[test]

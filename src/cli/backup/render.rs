@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use crate::cli::args::Format;
 use crate::cli::output::visible;
 use crate::cli::render::{line, table};
+use lograft_etcd_files::{EtcdError, EtcdFacts};
 use lograft_proto::json::id_text;
 use lograft_proto::v1;
-use lograft_server::backup::etcd::{EtcdError, EtcdFacts};
 use lograft_server::backup::restore::RestoreReport;
 use lograft_server::backup::verify::{EtcdFindings, FileFacts, FileFindings, Findings, LogFindings};
 

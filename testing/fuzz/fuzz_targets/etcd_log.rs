@@ -1,5 +1,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    lograft::fuzzing::etcd_log(bytes);
+    lograft_etcd_files::fuzzing::etcd_log(bytes);
 });

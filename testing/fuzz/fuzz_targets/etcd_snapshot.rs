@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| { lograft::fuzzing::etcd_snapshot(bytes); });
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| { lograft_etcd_files::fuzzing::etcd_snapshot(bytes); });

@@ -4,13 +4,14 @@ use std::borrow::Cow;
 
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
+use lograft_etcd_files::access;
 use lograft_kv::{AccessChange, ROOT, Refusal};
 use lograft_proto::etcd::{authpb, etcdserverpb as pb};
 use lograft_service::{Detail, Error, Reason, Reply};
 use tonic::Code;
 
 use super::error::{Failure, INVALID_MANAGEMENT};
-use super::{access, header};
+use super::header;
 use crate::call::Call;
 
 /// Returns the token of a request as the value of a standard `authorization` header. Clients send it as the metadata

@@ -98,7 +98,8 @@ pub(crate) async fn snapshot(
     const BLOB_BYTES: usize = 32 << 10;
     // As in etcd, this works without a majority. With one, the snapshot has every acknowledged write.
     let serializable = !call.service().has_majority().await;
-    let options = BackupOptions { serializable, stamped: false, encoder: Some(super::snapshot::encode) };
+    let options =
+        BackupOptions { serializable, stamped: false, encoder: Some(lograft_etcd_files::snapshot::encode) };
     let backup = call.service().backup(&call.context, options).await?;
     let blobs = backup.chunks.err_into::<Failure>().map_ok(|chunk| {
         let blobs: Vec<_> = chunk.chunks(BLOB_BYTES).map(|blob| Ok(chunk.slice_ref(blob))).collect();

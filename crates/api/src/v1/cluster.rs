@@ -108,7 +108,7 @@ impl Call {
         let options = BackupOptions {
             serializable,
             stamped,
-            encoder: etcd_format.then_some(crate::etcd::snapshot::encode),
+            encoder: etcd_format.then_some(lograft_etcd_files::snapshot::encode),
         };
         let backup = self.service().backup(&self.context, options).await?;
         let (header, size_bytes, mut sent_bytes) = (header(backup.header), backup.size_bytes, 0);

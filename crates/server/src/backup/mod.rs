@@ -2,7 +2,6 @@
 //! running node produces backups in [`lograft_service::Service::backup`].
 
 pub mod archive;
-pub mod etcd;
 pub mod receiver;
 pub mod recover;
 pub mod restore;

@@ -208,7 +208,8 @@ impl IncomingBackup {
     /// See [`Self::finish`].
     pub fn finish_etcd(self) -> Result<(), BackupError> {
         self.install(|path| {
-            super::etcd::check_sha256(path).map_err(|error| BackupError::Broken { reason: error.to_string() })
+            lograft_etcd_files::check_sha256(path)
+                .map_err(|error| BackupError::Broken { reason: error.to_string() })
         })
     }
 

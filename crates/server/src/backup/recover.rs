@@ -217,7 +217,7 @@ impl Recovery {
     /// Fails if the members cannot be encoded.
     pub fn backup(&self, is_for_etcd: bool) -> Result<Encoded, snapshot::SnapshotError> {
         if is_for_etcd {
-            return Ok(lograft_api::etcd::snapshot::encode(&self.store));
+            return Ok(lograft_etcd_files::snapshot::encode(&self.store));
         }
         let header = snapshot::SnapshotHeader {
             cluster: self.meta.replaces.unwrap_or(self.meta.cluster_id),

@@ -23,6 +23,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use lograft_backup::{Goal, State};
+use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts, IMPORT_ENTRY};
 use lograft_kv::Store;
 use lograft_storage::snapshot::{
     self, BackupStamp, Lines, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId,
@@ -30,7 +31,6 @@ use lograft_storage::snapshot::{
 use lograft_storage::{Directory, DirectoryError, HostOs, MemberState, Meta};
 use lograft_types::{ClusterId, EntryId, LogIndex, Membership, MembershipError, Revision};
 
-use crate::backup::etcd::{self, EtcdError, EtcdFacts, IMPORT_ENTRY};
 use crate::backup::receiver::parent_of;
 use crate::backup::source::{STDIN, Source, SourceError};
 use crate::server::new_meta;

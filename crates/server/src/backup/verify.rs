@@ -13,6 +13,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use lograft_etcd_files::{self as etcd, EtcdError, EtcdFacts};
 use lograft_node::Limits;
 use lograft_storage::inspect::{InspectedRecord, Problem, records};
 use lograft_storage::snapshot::{
@@ -21,7 +22,6 @@ use lograft_storage::snapshot::{
 use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind, Summary};
 use lograft_types::{EntryId, LogIndex};
 
-use crate::backup::etcd::{self, EtcdError, EtcdFacts};
 use crate::backup::source::{Source, SourceError};
 use crate::server::{StartError, check_backup, check_member_state};
 use lograft_actor::snapshot_files::load_threads;

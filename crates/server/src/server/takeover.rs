@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use lograft_actor::tasks::blocking;
 use lograft_config::ServerConfig;
+use lograft_etcd_files::EtcdError;
+use lograft_etcd_files::member::{self, MemberData};
 use lograft_os::Os as _;
 use lograft_service::quote;
 use lograft_storage::{Directory, DirectoryError, ETCD_SNAP_DIR, HostOs, MemberState, Meta};
@@ -25,8 +26,6 @@ use tracing::{info, warn};
 use super::first_state::Stage;
 use super::lifecycle::{Lifecycle, Phase};
 use super::{StartError, new_meta};
-use crate::backup::etcd::EtcdError;
-use crate::backup::etcd::member::{self, MemberData};
 use crate::backup::restore::{Backup, write_directory};
 
 const KEPT_DIR: &str = "snap.etcd";
@@ -46,16 +45,15 @@ pub(super) async fn take_over(config: &ServerConfig, lifecycle: &mut Lifecycle) 
             return Err(refusal(config, "it also has files from an earlier takeover, which may be newer"));
         }
         // etcd locks the same file.
-        let database = Arc::new(
-            File::open(snap.join("db")).map_err(|error| refusal(config, format!("snap/db: {error}")))?,
-        );
+        let database =
+            File::open(snap.join("db")).map_err(|error| refusal(config, format!("snap/db: {error}")))?;
         database.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => DirectoryError::InUse { path: dir.clone() },
             TryLockError::Error(source) => io_error(source),
         })?;
         let staging = Staging(dir.join(STAGING_DIR));
         remove(&staging.0).and_then(|()| remove(&ready)).map_err(io_error)?;
-        let chosen = choose(config, lifecycle, Arc::clone(&database), &staging.0).await?;
+        let chosen = choose(config, lifecycle, &staging.0).await?;
         rename(&chosen, dir, READY_DIR).map_err(io_error)?;
         drop(staging);
         rename(&snap, dir, KEPT_DIR).map_err(io_error)?;
@@ -85,14 +83,12 @@ impl Drop for Staging {
 async fn choose(
     config: &ServerConfig,
     lifecycle: &mut Lifecycle,
-    database: Arc<File>,
     staging: &Path,
 ) -> Result<PathBuf, StartError> {
     let (own_dir, copy_dir) = (staging.join("own"), staging.join("copy"));
     let mut stage = Stage::open(config, lifecycle, Phase::TakingOver).await?;
     let (settings, target) = (config.clone(), own_dir.clone());
-    let meta =
-        blocking(move || convert(&settings, &database, &target)).await.map_err(|why| refusal(config, why))?;
+    let meta = blocking(move || convert(&settings, &target)).await.map_err(|why| refusal(config, why))?;
     let mut copy = Directory::open_for_restore(&copy_dir)?;
     let advice = "Lograft cannot join a running etcd cluster: stop etcd on every member, and start Lograft there. \
                   Until then, etcd can still use this data directory. If a member has lost its data, remove it in \
@@ -106,16 +102,15 @@ async fn choose(
 }
 
 /// Writes a data directory with this member's own state.
-fn convert(config: &ServerConfig, database: &File, target: &Path) -> Result<Meta, String> {
+fn convert(config: &ServerConfig, target: &Path) -> Result<Meta, String> {
     let wal_dir = config.etcd_wal_dir.clone().unwrap_or_else(|| config.data_dir.join("wal"));
     let read = member::read(
-        database,
         &config.data_dir.join(ETCD_SNAP_DIR),
         &wal_dir,
         &config.limits,
         &mut progress("reading etcd's database"),
     );
-    let MemberData { identity, mut members, last, replayed, store, warnings } =
+    let MemberData { identity, mut members, last, replayed, store, warnings, .. } =
         read.map_err(|error| match error {
             EtcdError::Io(error) => error.to_string(),
             EtcdError::Corrupt(why) => why,

@@ -251,3 +251,26 @@ fn blocks_without_keys_are_restored_like_others() {
         assert_eq!(lograft_node::load(&restored, 1).unwrap(), store, "{keys} keys");
     }
 }
+
+#[test]
+fn the_cluster_id_follows_the_state_in_a_snapshot_of_etcd() {
+    const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/etcd-3.5.30");
+    let dir = tempfile::tempdir().unwrap();
+    let restore = |fixture: &str, name: &str| {
+        let data_dir = dir.path().join(name).display().to_string();
+        let members =
+            "n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380,n4=http://10.0.0.4:2380";
+        let flags = [("name", name), ("data-dir", &data_dir), ("initial-cluster", members)];
+        let flags = flags.map(|(flag, value)| (flag.to_owned(), value.to_owned()));
+        let config = ServerConfig::for_restore(&Layers::load(&flags, &|_| None).unwrap()).unwrap();
+        restore(&Path::new(FIXTURES).join(fixture), &config, |_, _| {})
+    };
+    let [one, two] = ["n1", "n2"].map(|name| restore("keys.db", name).unwrap());
+    assert_eq!(one.meta.cluster_id, two.meta.cluster_id);
+    assert_eq!(fs::read(one.path).unwrap(), fs::read(two.path).unwrap());
+    for (fixture, name) in [("auth.db", "n3"), ("empty.db", "n4")] {
+        assert_ne!(restore(fixture, name).unwrap().meta.cluster_id, one.meta.cluster_id);
+        let findings = verify(&dir.path().join(name)).unwrap();
+        assert!(findings.count().1 == 0 && findings.refusal.is_none(), "{findings:?}");
+    }
+}

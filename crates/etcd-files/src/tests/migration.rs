@@ -2,12 +2,12 @@
 
 use std::process::Command;
 
-use lograft_api::etcd::snapshot::encode;
 use lograft_kv::{AccessChange, Command as Write, KeyPermission, KeyRange, Role};
 
-use super::super::fuzzing::assert_loads;
-use super::super::wal::Wal;
 use super::*;
+use crate::fuzzing::assert_loads;
+use crate::snapshot::encode;
+use crate::wal::Wal;
 
 /// Returns the database and the log of a member whose database is far behind.
 fn member_files() -> [Vec<u8>; 2] {
@@ -20,8 +20,9 @@ fn member_files() -> [Vec<u8>; 2] {
     })
 }
 
-fn state(database: &Vec<u8>) -> State {
-    State::read(&mut Database::open(database, &mut |_, _| {}).unwrap(), usize::MAX).unwrap()
+fn state(database: &[u8]) -> State {
+    State::read(&mut Database::open(&InMemory(database.to_vec()), &mut |_, _| {}).unwrap(), usize::MAX)
+        .unwrap()
 }
 
 fn replayed(state: State, log: &[u8]) -> Result<member::MemberData, EtcdError> {

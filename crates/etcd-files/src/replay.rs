@@ -5,8 +5,6 @@
 //! replay fails instead of guessing.
 
 use bytes::Bytes;
-use lograft_api::etcd::snapshot::LeaseRecord;
-use lograft_api::etcd::{access, key_range};
 use lograft_kv::{AccessChange, Key, KeyRange, Privilege, ROOT, VersionedValue};
 use lograft_proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use lograft_proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -15,9 +13,11 @@ use lograft_proto::etcd::{authpb, etcdserverpb as pb};
 use lograft_types::{LeaseId, MAX_COUNTER, Revision};
 use prost::{Message, Oneof};
 
+use super::keys::key_range;
+use super::snapshot::LeaseRecord;
 use super::state::{MAX_TTL_S, State, decode};
 use super::wal::{Entry, MEMBER_CHANGE};
-use super::{EtcdError, corrupt};
+use super::{EtcdError, access, corrupt};
 
 /// The TTL to which etcd raises a shorter one, with its default timing.
 const MIN_TTL_S: i64 = 2;

@@ -44,7 +44,7 @@ impl LiveFile {
         put(page, 16, &[0xED0C_DAED, 2, self.page_bytes as u32].map(u32::to_le_bytes).concat());
         // etcd does not store the list of free pages.
         put(page, 32, &[root, 0, u64::MAX, root + 1, self.transaction].map(u64::to_le_bytes).concat());
-        bolt::seal_meta_page(page);
+        seal_meta_page(page);
         at
     }
 }

@@ -1,9 +1,9 @@
 //! Tests with files that etcd wrote, and with hand-built files that are corrupt, hostile or beyond the limits.
 
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the fixtures are real files")]
+
 use std::fs;
 
-use lograft_api::etcd::snapshot::LeaseRecord;
-use lograft_config::{Layers, ServerConfig};
 use lograft_kv::MAX_LEASE_KEYS;
 use lograft_node::limits::LARGEST_KEY_BYTES;
 use lograft_proto::etcd::mvccpb::KeyValue;
@@ -11,9 +11,11 @@ use lograft_types::LeaseId;
 use prost::Message;
 
 use super::*;
-use crate::backup::restore::restore;
-use crate::backup::verify::verify;
+use crate::bolt::reader::seal_meta_page;
+use crate::fuzzing::InMemory;
+use crate::snapshot::LeaseRecord;
 
+mod directory;
 mod live_copy;
 mod migration;
 
@@ -24,8 +26,8 @@ fn fixture(name: &str) -> Vec<u8> {
     fs::read(Path::new(FIXTURES).join(name)).unwrap()
 }
 
-fn imported(file: &Vec<u8>) -> Result<(Store, EtcdFacts), EtcdError> {
-    read(file, &Limits::default(), &mut |_, _| {})
+fn imported(file: &[u8]) -> Result<(Store, EtcdFacts), EtcdError> {
+    read(&InMemory(file.to_vec()), &Limits::default(), &mut |_, _| {})
 }
 
 #[track_caller]
@@ -75,7 +77,7 @@ fn file(leases: &[(i64, i64)], nodes: &[Vec<u8>]) -> Vec<u8> {
     let pages = (file.len() / PAGE) as u64;
     put(&mut file, 16, &[0xED0C_DAED, 2, PAGE as u32].map(u32::to_le_bytes).concat());
     put(&mut file, 32, &[2, 0, 0, pages, 1].map(u64::to_le_bytes).concat());
-    bolt::seal_meta_page(&mut file);
+    seal_meta_page(&mut file);
     file
 }
 
@@ -141,7 +143,7 @@ fn the_revision_counts_a_compacted_deletion_and_an_empty_record() {
 #[test]
 fn the_sha256_is_optional_but_must_match() {
     let whole = fixture("keys.db");
-    let (store, facts) = imported(&whole[..whole.len() - 32].to_vec()).unwrap();
+    let (store, facts) = imported(&whole[..whole.len() - 32]).unwrap();
     assert_eq!((store, facts.has_sha256), (imported(&whole).unwrap().0, false));
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
@@ -235,7 +237,7 @@ fn exceeding_a_setting_warns_and_does_not_change_the_state() {
         max_leases: 1,
         ..Limits::default()
     };
-    let (store, facts) = read(&fixture("keys.db"), &limits, &mut |_, _| {}).unwrap();
+    let (store, facts) = read(&InMemory(fixture("keys.db")), &limits, &mut |_, _| {}).unwrap();
     assert_eq!(store, imported(&fixture("keys.db")).unwrap().0);
     let expected = [
         "than 7 bytes: \"greeting\" (8 bytes)",
@@ -267,28 +269,6 @@ fn exceeding_a_fixed_limit_fails_unless_the_key_was_deleted() {
     let root = branch(&[4, 4 + left.len().div_ceil(PAGE) as u64]);
     let error = imported(&file(&[(7, 5)], &[root, left, right])).unwrap_err();
     assert!(matches!(&error, EtcdError::TooLarge(found) if found.contains("7 (100001 keys)")), "{error}");
-}
-
-#[test]
-fn the_cluster_id_follows_the_state() {
-    let dir = tempfile::tempdir().unwrap();
-    let restore = |fixture: &str, name: &str| {
-        let data_dir = dir.path().join(name).display().to_string();
-        let members =
-            "n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380,n4=http://10.0.0.4:2380";
-        let flags = [("name", name), ("data-dir", &data_dir), ("initial-cluster", members)];
-        let flags = flags.map(|(flag, value)| (flag.to_owned(), value.to_owned()));
-        let config = ServerConfig::for_restore(&Layers::load(&flags, &|_| None).unwrap()).unwrap();
-        restore(&Path::new(FIXTURES).join(fixture), &config, |_, _| {})
-    };
-    let [one, two] = ["n1", "n2"].map(|name| restore("keys.db", name).unwrap());
-    assert_eq!(one.meta.cluster_id, two.meta.cluster_id);
-    assert_eq!(fs::read(one.path).unwrap(), fs::read(two.path).unwrap());
-    for (fixture, name) in [("auth.db", "n3"), ("empty.db", "n4")] {
-        assert_ne!(restore(fixture, name).unwrap().meta.cluster_id, one.meta.cluster_id);
-        let findings = verify(&dir.path().join(name)).unwrap();
-        assert!(findings.count().1 == 0 && findings.refusal.is_none(), "{findings:?}");
-    }
 }
 
 #[test]

@@ -4,25 +4,35 @@ use std::io;
 
 use lograft_kv::{KeyRange, Store, StoreBlock};
 use lograft_node::Limits;
+use lograft_os::ReadFile;
 use prost::Message;
 
-use super::bolt::{Database, Input, MIN_PAGE_BYTES, seal_meta_page};
+use super::bolt::reader::{Database, MIN_PAGE_BYTES, seal_meta_page};
 use super::roster::Roster;
 use super::wal::{Record, Wal};
 use super::{EtcdError, State, convert, member, read};
 
 const HISTORY_BYTES: usize = 4096;
 
-impl Input for Vec<u8> {
+#[derive(Debug)]
+pub(super) struct InMemory(pub(super) Vec<u8>);
+
+impl ReadFile for InMemory {
     fn size_bytes(&self) -> io::Result<u64> {
-        Ok(self.len() as u64)
+        Ok(self.0.len() as u64)
     }
 
     /// Panics instead of failing, because the reader must check each offset before it reads.
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        buffer.copy_from_slice(&self[offset as usize..][..buffer.len()]);
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        buffer.copy_from_slice(&self.0[offset as usize..][..buffer.len()]);
         Ok(())
     }
+
+    fn sync_and_drop_cache(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn read_ahead(&self) {}
 }
 
 /// A snapshot of etcd. The checksums of its meta pages are repaired first, assuming the smallest page size, so that
@@ -30,8 +40,8 @@ impl Input for Vec<u8> {
 ///
 /// The reader stays within the file, and an accepted file yields a store that a node can write and load again.
 pub fn etcd_snapshot(bytes: &[u8]) -> &'static str {
-    let mut file = bytes.to_vec();
-    file.chunks_mut(MIN_PAGE_BYTES as usize).take(2).for_each(seal_meta_page);
+    let mut file = InMemory(bytes.to_vec());
+    file.0.chunks_mut(MIN_PAGE_BYTES as usize).take(2).for_each(seal_meta_page);
     let (store, facts) = match read(&file, &Limits::default(), &mut |done, total| assert!(done <= total)) {
         Ok(imported) => imported,
         Err(EtcdError::Corrupt(_)) => return "corrupt",
@@ -82,4 +92,19 @@ pub(super) fn assert_loads(store: &Store) {
     let block = StoreBlock::parse(&text).expect("the lines of an imported store are valid");
     let loaded = Store::assemble([block], store.applied(), store.revision());
     assert_eq!(loaded.expect("an imported store is consistent"), *store);
+}
+
+#[cfg(test)]
+mod corpora {
+    use lograft_fuzzing::play;
+
+    #[test]
+    fn etcd_log_corpus() {
+        play("etcd_log", super::etcd_log, &["replayed", "refused", "corrupt"]);
+    }
+
+    #[test]
+    fn etcd_snapshot_corpus() {
+        play("etcd_snapshot", super::etcd_snapshot, &["imported", "warned", "corrupt"]);
+    }
 }

@@ -1,8 +1,4 @@
-//! The layout of bbolt, the B+ tree file in which etcd stores its state, and a writer for it.
-//!
-//! The file is a sequence of pages, and all numbers are little-endian. A tree node occupies one page and its overflow
-//! pages: a header, a table of elements, then the keys and values to which the elements point. Pages 0 and 1 are meta
-//! pages, which locate the root bucket. The values of the root bucket locate the named buckets.
+//! A writer for bbolt, which produces a whole file as a stream.
 //!
 //! The meta pages come first, but depend on the size of everything else. So the writer produces each record twice: to
 //! assign it to a page, and again when that page is due.
@@ -10,22 +6,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The first field of a meta page.
-pub const MAGIC: u32 = 0xED0C_DAED;
-/// The second field of a meta page.
-pub const FORMAT_VERSION: u32 = 2;
-/// A node begins with its page id, type, number of elements and number of overflow pages.
-pub const HEADER_BYTES: usize = 16;
-/// The size of an element, in a leaf or a branch.
-pub const ELEMENT_BYTES: usize = 16;
-/// The checksum of a meta page begins at this offset, and covers everything between the header and itself.
-pub const META_CHECKSUM_AT: usize = 72;
-/// The type of an inner node.
-pub const BRANCH_PAGE: u16 = 1;
-/// The type of a node with values.
-pub const LEAF_PAGE: u16 = 2;
-const META_PAGE: u16 = 4;
-const FREELIST_PAGE: u16 = 16;
+use super::{
+    BRANCH_PAGE, ELEMENT_BYTES, FORMAT_VERSION, FREELIST_PAGE, HEADER_BYTES, LEAF_PAGE, MAGIC, META_PAGE,
+    meta_checksum,
+};
 
 const PAGE_BYTES: usize = 4096;
 const FREELIST_AT: u64 = 2;
@@ -38,23 +22,23 @@ type Record = (Vec<u8>, Vec<u8>);
 
 /// Records in strictly ascending order of their keys.
 #[derive(Clone)]
-pub(super) struct Bucket {
+pub(crate) struct Bucket {
     len: usize,
     record: Arc<dyn Fn(usize) -> Record + Send + Sync>,
 }
 
 impl Bucket {
-    pub(super) fn new(len: usize, record: impl Fn(usize) -> Record + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(len: usize, record: impl Fn(usize) -> Record + Send + Sync + 'static) -> Self {
         Self { len, record: Arc::new(record) }
     }
 
-    pub(super) fn listed(records: impl IntoIterator<Item = (impl AsRef<[u8]>, Vec<u8>)>) -> Self {
+    pub(crate) fn listed(records: impl IntoIterator<Item = (impl AsRef<[u8]>, Vec<u8>)>) -> Self {
         let records: Vec<Record> =
             records.into_iter().map(|(key, value)| (key.as_ref().to_vec(), value)).collect();
         Self::new(records.len(), move |number| records[number].clone())
     }
 
-    pub(super) fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         Self::listed(Vec::<Record>::new())
     }
 }
@@ -76,7 +60,7 @@ struct Node {
 }
 
 /// Returns the size of a file with these buckets, which must be sorted by name, and its contents in chunks.
-pub(super) fn write(buckets: Vec<(&str, Bucket)>) -> (u64, impl Iterator<Item = Vec<u8>> + use<>) {
+pub(crate) fn write(buckets: Vec<(&str, Bucket)>) -> (u64, impl Iterator<Item = Vec<u8>> + use<>) {
     let mut nodes = Vec::new();
     let roots = buckets.into_iter().map(|(name, bucket)| {
         (name, [lay_out(Kind::Leaf, &bucket, &mut nodes), 0].map(u64::to_le_bytes).concat())
@@ -171,12 +155,6 @@ fn meta_page(id: u64, root: u64, pages: u64) -> Vec<u8> {
     page.extend([root, 0, FREELIST_AT, pages, id].map(u64::to_le_bytes).concat());
     page.extend(meta_checksum(&page).to_le_bytes());
     padded(page)
-}
-
-/// The 64-bit FNV-1a hash of a meta page's fields.
-pub fn meta_checksum(page: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    page[HEADER_BYTES..META_CHECKSUM_AT].iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
 fn padded(mut node: Vec<u8>) -> Vec<u8> {

@@ -5,8 +5,6 @@
 //!
 //! Caveat: etcd orders keys by revision, so a sorted list of references to all keys is kept in memory.
 
-pub mod bolt;
-
 use bytes::Bytes;
 use lograft_kv::{ChangePosition, Key, KeyRange, Store, StoredValue};
 use lograft_proto::etcd::mvccpb::KeyValue;
@@ -15,19 +13,20 @@ use lograft_types::{LeaseId, Revision};
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
-use super::{access, key_value};
-use bolt::Bucket;
+use crate::access;
+use crate::bolt::writer::{self, Bucket};
+use crate::keys::key_value;
 
 /// A value of the bucket `lease`. Its third field, the remaining TTL, is left out: the holders cannot renew their leases
 /// during a migration, so each lease starts with its full TTL.
 #[derive(Message)]
-pub struct LeaseRecord {
+pub(crate) struct LeaseRecord {
     /// The lease id.
     #[prost(int64, tag = "1")]
-    pub id: i64,
+    pub(crate) id: i64,
     /// The TTL in seconds.
     #[prost(int64, tag = "2")]
-    pub ttl_s: i64,
+    pub(crate) ttl_s: i64,
 }
 
 /// Encodes `store`. The last chunk is the SHA-256.
@@ -42,7 +41,7 @@ pub fn encode(store: &Store) -> Encoded {
             LeaseRecord { id: id.get().cast_signed(), ttl_s: lease.ttl_ms.div_ceil(1000).cast_signed() };
         (id.get().to_be_bytes(), record.encode_to_vec())
     });
-    let (size_bytes, mut pages) = bolt::write(vec![
+    let (size_bytes, mut pages) = writer::write(vec![
         ("alarm", Bucket::empty()),
         ("auth", Bucket::listed(auth)),
         ("authRoles", Bucket::listed(roles.iter().map(|role| (&role.name, role.encode_to_vec())))),

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lograft_api::etcd::access::parse_permission;
-use lograft_api::etcd::snapshot::LeaseRecord;
 use lograft_kv::{Import, ImportedChange, Key, Lease, MAX_TOUCHED_KEYS, User, VersionedValue};
 use lograft_node::limits::{LARGEST_KEY_BYTES, LARGEST_VALUE_BYTES};
 use lograft_proto::etcd::authpb;
@@ -14,7 +12,9 @@ use lograft_types::{LeaseId, MAX_COUNTER, Revision};
 use prost::Message;
 use serde::Deserialize;
 
-use super::bolt::{Bucket, Database};
+use super::access::parse_permission;
+use super::bolt::reader::{Bucket, Database};
+use super::snapshot::LeaseRecord;
 use super::{EtcdError, IMPORT_ENTRY, corrupt};
 
 /// The longest TTL that etcd grants, in seconds.
@@ -47,14 +47,17 @@ pub(super) struct State {
 /// A value of the bucket `members`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Member {
-    pub(crate) id: u64,
+pub struct Member {
+    /// The member id.
+    pub id: u64,
     /// Empty until the member has started.
-    pub(crate) name: String,
+    pub name: String,
+    /// `None` in the request that promotes a learner.
     #[serde(rename = "peerURLs")]
-    pub(crate) peer_urls: Option<Vec<String>>,
+    pub peer_urls: Option<Vec<String>>,
+    /// Whether the member has no vote.
     #[serde(rename = "isLearner")]
-    pub(crate) is_learner: bool,
+    pub is_learner: bool,
 }
 
 impl Member {

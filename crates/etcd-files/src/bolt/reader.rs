@@ -1,27 +1,24 @@
 //! A reader for bbolt, the B+ tree file in which etcd stores its state. It can only scan a bucket from start to end.
 //!
-//! [`lograft_api::etcd::snapshot::bolt`] describes the layout.
+//! [`super`] describes the layout.
 //!
 //! The file is untrusted. Work is linear in its size, because a reader reads no more pages than the file has, and the
 //! elements of a node cover no more bytes than the node has. One node per level of the tree is in memory at a time.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
+use lograft_os::ReadFile;
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
-use lograft_api::etcd::snapshot::bolt::{
+use super::{
     BRANCH_PAGE, ELEMENT_BYTES, FORMAT_VERSION, HEADER_BYTES, LEAF_PAGE, MAGIC, META_CHECKSUM_AT,
     meta_checksum,
 };
-use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
-
-use super::{EtcdError, corrupt};
+use crate::{EtcdError, corrupt};
 
 /// A bucket's value begins with its root page and a sequence number.
 const BUCKET_BYTES: usize = 16;
 
 /// The smallest page size. The size of a database is a multiple of it, which reveals whether a SHA-256 follows.
-pub(super) const MIN_PAGE_BYTES: u64 = 512;
+pub(crate) const MIN_PAGE_BYTES: u64 = 512;
 /// bbolt uses the page size of the operating system, which is at most 64 KiB.
 const MAX_PAGE_BYTES: u64 = 64 << 10;
 /// The largest node. bbolt splits a large node that has more than four values, and Lograft's have at most 256 MiB.
@@ -29,30 +26,14 @@ const MAX_NODE_BYTES: u64 = 1 << 30;
 /// A branch has at least two children, so no real tree is this deep.
 const MAX_DEPTH: usize = 48;
 
-/// Random access to the bytes of a file.
-pub(super) trait Input {
-    fn size_bytes(&self) -> io::Result<u64>;
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-}
-
-impl Input for File {
-    fn size_bytes(&self) -> io::Result<u64> {
-        Ok(self.metadata()?.len())
-    }
-
-    fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.read_exact_at(buffer, offset)
-    }
-}
-
 /// Whether these bytes look like the beginning of a bbolt file.
-pub(super) fn has_magic(head: &[u8]) -> bool {
+pub(crate) fn has_magic(head: &[u8]) -> bool {
     field(head, HEADER_BYTES).is_ok_and(|magic| u32::from_le_bytes(magic) == MAGIC)
 }
 
 /// The location of a bucket's tree.
 #[derive(Debug)]
-pub(super) enum Bucket {
+pub(crate) enum Bucket {
     /// The id of the root page.
     Paged(u64),
     /// The only node of a small bucket, which is stored in the bucket's value.
@@ -61,7 +42,7 @@ pub(super) enum Bucket {
 
 impl Bucket {
     /// Decodes a value of the root bucket.
-    pub(super) fn decode(value: &[u8]) -> Result<Self, EtcdError> {
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, EtcdError> {
         Ok(match u64::from_le_bytes(field(value, 0)?) {
             0 => Self::Inline(value.get(BUCKET_BYTES..).unwrap_or_default().to_vec()),
             page => Self::Paged(page),
@@ -80,12 +61,12 @@ struct MetaPage {
 
 impl MetaPage {
     /// Reads the meta page at `offset`; `None` if there is no valid one.
-    fn read(input: &dyn Input, offset: u64) -> Result<Option<Self>, EtcdError> {
+    fn read(input: &dyn ReadFile, offset: u64) -> Result<Option<Self>, EtcdError> {
         let mut page = [0; META_CHECKSUM_AT + 8];
         if offset + page.len() as u64 > input.size_bytes()? {
             return Ok(None);
         }
-        input.fill(&mut page, offset)?;
+        input.read_at(offset, &mut page)?;
         let long = |at| field(&page, at).map(u64::from_le_bytes);
         let short = |at| field(&page, at).map(u32::from_le_bytes);
         let page_bytes = u64::from(short(24)?);
@@ -98,7 +79,7 @@ impl MetaPage {
     }
 
     /// Returns the valid meta page of the latest transaction.
-    fn newest(input: &dyn Input) -> Result<Self, EtcdError> {
+    fn newest(input: &dyn ReadFile) -> Result<Self, EtcdError> {
         let first = Self::read(input, 0)?;
         let mut found = Vec::from_iter(first);
         // Without a valid first page, the page size, and so the position of the second page, is unknown.
@@ -115,7 +96,7 @@ fn page_sizes() -> impl Iterator<Item = u64> {
 
 /// Makes the checksum of a meta page match its fields.
 #[cfg(any(test, fuzzing))]
-pub(super) fn seal_meta_page(page: &mut [u8]) {
+pub(crate) fn seal_meta_page(page: &mut [u8]) {
     if page.len() >= META_CHECKSUM_AT + 8 {
         let checksum = meta_checksum(page);
         page[META_CHECKSUM_AT..][..8].copy_from_slice(&checksum.to_le_bytes());
@@ -126,11 +107,11 @@ pub(super) fn seal_meta_page(page: &mut [u8]) {
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), EtcdError> + 'a;
 
 /// An open bbolt file. Each bucket may be scanned once.
-pub(super) struct Database<'a> {
-    input: &'a dyn Input,
+pub(crate) struct Database<'a> {
+    input: &'a dyn ReadFile,
     meta: MetaPage,
     /// Whether the file ends with a SHA-256, which has been verified.
-    pub(super) has_sha256: bool,
+    pub(crate) has_sha256: bool,
     /// Exceeds the number of pages only if the trees have a cycle or share a page.
     pages_read: u64,
     progress: &'a mut dyn FnMut(u64, u64),
@@ -139,8 +120,8 @@ pub(super) struct Database<'a> {
 impl<'a> Database<'a> {
     /// Verifies the SHA-256, if there is one, and finds the root. This and each scan call `progress` with the bytes
     /// that they have read, and an upper bound.
-    pub(super) fn open(
-        input: &'a dyn Input,
+    pub(crate) fn open(
+        input: &'a dyn ReadFile,
         progress: &'a mut dyn FnMut(u64, u64),
     ) -> Result<Self, EtcdError> {
         let size_bytes = input.size_bytes()?;
@@ -161,12 +142,12 @@ impl<'a> Database<'a> {
     }
 
     /// The bucket whose keys are the names of the other buckets.
-    pub(super) const fn root(&self) -> Bucket {
+    pub(crate) const fn root(&self) -> Bucket {
         Bucket::Paged(self.meta.root)
     }
 
     /// Calls `visit` for each key of a bucket, in strictly ascending order.
-    pub(super) fn scan(&mut self, bucket: Bucket, visit: &mut Visit<'_>) -> Result<(), EtcdError> {
+    pub(crate) fn scan(&mut self, bucket: Bucket, visit: &mut Visit<'_>) -> Result<(), EtcdError> {
         // bbolt has no empty keys.
         let mut previous = Vec::new();
         let mut in_order = |key: &[u8], value: &[u8]| {
@@ -203,7 +184,7 @@ impl<'a> Database<'a> {
             return Err(corrupt(format!("a tree refers to page {page}, which is not a data page")));
         }
         let mut node = vec![0; page_bytes as usize];
-        self.input.fill(&mut node, page * page_bytes)?;
+        self.input.read_at(page * page_bytes, &mut node)?;
         if u64::from_le_bytes(field(&node, 0)?) != page {
             return Err(corrupt(format!("page {page} has the header of another page")));
         }
@@ -216,7 +197,7 @@ impl<'a> Database<'a> {
             return Err(corrupt("a page is used more than once"));
         }
         node.resize((length * page_bytes) as usize, 0);
-        self.input.fill(&mut node[page_bytes as usize..], (page + 1) * page_bytes)?;
+        self.input.read_at((page + 1) * page_bytes, &mut node[page_bytes as usize..])?;
         (self.progress)(self.pages_read * page_bytes, pages * page_bytes);
         Ok(node)
     }
@@ -257,7 +238,7 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N], EtcdError> 
 }
 
 fn verify_sha256(
-    input: &dyn Input,
+    input: &dyn ReadFile,
     data_bytes: u64,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(), EtcdError> {
@@ -265,11 +246,11 @@ fn verify_sha256(
     let (mut hash, mut chunk) = (Context::new(&SHA256), Vec::new());
     for offset in (0..data_bytes).step_by(CHUNK_BYTES as usize) {
         chunk.resize(CHUNK_BYTES.min(data_bytes - offset) as usize, 0);
-        input.fill(&mut chunk, offset)?;
+        input.read_at(offset, &mut chunk)?;
         hash.update(&chunk);
         progress(offset + chunk.len() as u64, data_bytes);
     }
     let mut expected = [0; SHA256_OUTPUT_LEN];
-    input.fill(&mut expected, data_bytes)?;
+    input.read_at(data_bytes, &mut expected)?;
     if hash.finish().as_ref() == expected { Ok(()) } else { Err(corrupt("its SHA-256 does not match")) }
 }

@@ -1,4 +1,8 @@
-//! Converts a snapshot of etcd into a store: a file from `etcdctl snapshot save`, or a copy of `member/snap/db`.
+//! etcd's file formats. All files are read through [`Os`], and none is changed.
+//!
+//! - [`import`] converts a snapshot into a store: a file from `etcdctl snapshot save`, or a copy of `member/snap/db`.
+//! - [`member::read`] converts a member's data directory.
+//! - [`snapshot::encode`] converts a store into a snapshot.
 //!
 //! The store gets the live keys with their revisions, versions and leases, the leases with their ids and TTLs, and the
 //! users, roles and passwords. It depends only on the file, not on settings, so every node that restores the file gets
@@ -7,29 +11,32 @@
 //! Caveats: the file is read a page at a time, but the live keys are held in memory, as they are in a node. Without
 //! the SHA-256 that `etcdctl` appends, a corrupt value cannot be detected.
 
+pub mod access;
 mod bolt;
 #[cfg(any(test, fuzzing))]
-pub(crate) mod fuzzing;
+pub mod fuzzing;
+pub mod keys;
 mod limits;
-pub(crate) mod member;
+pub mod member;
 mod replay;
 mod roster;
+pub mod snapshot;
 mod state;
 mod wal;
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use lograft_kv::Store;
 use lograft_node::Limits;
+use lograft_os::{HostOs, Os, ReadFile};
 use lograft_types::{EntryId, LogIndex, Revision, Term};
 
-use bolt::{Database, Input};
+use bolt::reader::{Database, has_magic};
 use state::State;
 
 /// The log entry that an imported state is attributed to. etcd's own Raft log is not continued.
-pub(crate) const IMPORT_ENTRY: EntryId = EntryId::new(Term::new(1), LogIndex::new(1));
+pub const IMPORT_ENTRY: EntryId = EntryId::new(Term::new(1), LogIndex::new(1));
 
 /// Why a snapshot of etcd cannot be imported.
 #[derive(Debug, thiserror::Error)]
@@ -71,29 +78,29 @@ pub struct EtcdFacts {
 }
 
 /// Whether the file can be read, and begins like a snapshot of etcd.
-pub(crate) fn is_snapshot(path: &Path) -> bool {
+pub fn is_snapshot(path: &Path) -> bool {
     let mut head = [0; 32];
-    File::open(path).and_then(|file| file.fill(&mut head, 0)).is_ok() && bolt::has_magic(&head)
+    HostOs.open(path).and_then(|file| file.read_at(0, &mut head)).is_ok() && has_magic(&head)
 }
 
 /// Checks the SHA-256 at the end of a snapshot, in constant memory.
-pub(crate) fn check_sha256(path: &Path) -> Result<(), EtcdError> {
-    let is_verified = Database::open(&File::open(path)?, &mut |_, _| {})?.has_sha256;
+pub fn check_sha256(path: &Path) -> Result<(), EtcdError> {
+    let is_verified = Database::open(&HostOs.open(path)?, &mut |_, _| {})?.has_sha256;
     if is_verified { Ok(()) } else { Err(corrupt("it does not end with a SHA-256")) }
 }
 
 /// Reads a snapshot of etcd. What exceeds `limits` is imported too, with a warning. `progress` receives the bytes read
 /// and their approximate total, once for the checksum and again for the contents.
-pub(crate) fn import(
+pub fn import(
     path: &Path,
     limits: &Limits,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(Store, EtcdFacts), EtcdError> {
-    read(&File::open(path)?, limits, progress)
+    read(&HostOs.open(path)?, limits, progress)
 }
 
 fn read(
-    input: &dyn Input,
+    input: &dyn ReadFile,
     limits: &Limits,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(Store, EtcdFacts), EtcdError> {

@@ -10,7 +10,7 @@ use lograft_proto::etcd::authpb::permission::Type;
 use lograft_proto::etcd::authpb::{self, Permission};
 use lograft_service::parse_password_hash;
 
-use super::key_range;
+use crate::keys::key_range;
 
 /// As a key, the smallest one. As the end of a range, no end.
 const ZERO: Bytes = Bytes::from_static(&[0]);
@@ -34,7 +34,7 @@ pub fn parse_hashed_password(base64: &str, max_cost: u32) -> Option<String> {
 }
 
 /// Returns a role's permissions by key, without the one that etcd implies for `root`.
-pub(super) fn permissions(name: &str, role: &Role) -> Vec<Permission> {
+pub fn permissions(name: &str, role: &Role) -> Vec<Permission> {
     let is_root = name == ROOT && role.allows_everything();
     let explicit = role.keys.iter().filter(|keys| !is_root || keys.range != KeyRange::default());
     let mut permissions: Vec<_> = explicit.filter_map(permission).collect();

@@ -1,0 +1,147 @@
+//! Reads the data directory of a stopped etcd member: its database, and the rest of its log.
+//!
+//! The whole log is applied, because an entry may have been acknowledged although this member does not know it to be
+//! committed.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use lograft_kv::{MIN_RECENT_HISTORY_BYTES, Store};
+use lograft_node::Limits;
+use lograft_os::{HostOs, Os, ReadFile};
+use lograft_proto::etcd::etcdserverpb::AlarmType;
+use lograft_types::{ClusterId, EntryId, Identity, LogIndex, MAX_COUNTER, NodeId, Term};
+
+use super::bolt::reader::Database;
+use super::roster::Roster;
+pub use super::state::Member;
+use super::state::State;
+use super::wal::Wal;
+use super::{EtcdError, convert, corrupt};
+
+/// etcd begins a new segment after 64 MB.
+const MAX_FILE_BYTES: u64 = 1 << 30;
+
+/// The term of the entries that list the initial members. Every leader has a later one, and begins it with an entry.
+const INITIAL_TERM: u64 = 1;
+
+/// What an etcd member has stored.
+#[derive(Debug)]
+pub struct MemberData {
+    /// The ids of the cluster and of this member.
+    pub identity: Identity,
+    /// The members after the last entry.
+    pub members: Vec<Member>,
+    /// The last entry of the log.
+    pub last: EntryId,
+    /// The number of entries that the database lacked.
+    pub replayed: usize,
+    /// The state after the last entry.
+    pub store: Store,
+    /// What the operator should know before using the state, one sentence each.
+    pub warnings: Vec<String>,
+    /// Whether the directory comes from `etcdutl snapshot restore`, and has received nothing from a leader since. The
+    /// other members may have run without this one.
+    pub is_unused: bool,
+}
+
+/// Reads a member's files. `progress` receives the bytes read of the database, and their approximate total.
+///
+/// The caller must keep etcd from running, by locking the file `db` in `snap_dir`.
+pub fn read(
+    snap_dir: &Path,
+    wal_dir: &Path,
+    limits: &Limits,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<MemberData, EtcdError> {
+    read_from(&HostOs, snap_dir, wal_dir, limits, progress)
+}
+
+pub(super) fn read_from(
+    os: &impl Os,
+    snap_dir: &Path,
+    wal_dir: &Path,
+    limits: &Limits,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<MemberData, EtcdError> {
+    let segments = numbered_files(os, wal_dir, ".wal")?;
+    let database = os.open(&snap_dir.join("db"))?;
+    let mut state =
+        State::read(&mut Database::open(&database, progress)?, MIN_RECENT_HISTORY_BYTES as usize)?;
+    let roster = match numbered_files(os, snap_dir, ".snap")?.iter().rfind(|(_, index)| *index <= state.index)
+    {
+        Some((path, index)) => Roster::decode(&read_file(os, path)?, *index)?,
+        None => Roster::default(),
+    };
+    let first = segments.iter().rposition(|(_, index)| *index <= roster.index);
+    let first =
+        first.ok_or_else(|| corrupt(format!("the start of the log is not in {}", wal_dir.display())))?;
+    let mut wal = Wal::after(state.index);
+    for (number, (path, _)) in segments.iter().enumerate().skip(first) {
+        wal.read(&read_file(os, path)?, number + 1 == segments.len())?;
+        state.data.time_ms = written_ms(path);
+    }
+    replay(state, roster, wal, limits)
+}
+
+pub(super) fn replay(
+    mut state: State,
+    roster: Roster,
+    mut wal: Wal,
+    limits: &Limits,
+) -> Result<MemberData, EtcdError> {
+    let applied_term = wal.applied_term;
+    // A snapshot from the leader has replaced these entries.
+    wal.tail.retain(|entry| entry.term >= applied_term);
+    let (term, index) = wal.tail.last().map_or((applied_term, state.index), |last| (last.term, last.index));
+    if wal.hard_state.commit > index || index != state.index + wal.tail.len() as u64 {
+        return Err(corrupt("neither the database nor the log has the last committed entries"));
+    }
+    if [wal.metadata.cluster, wal.metadata.node, term, index].contains(&0)
+        || term.max(index) >= MAX_COUNTER / 2
+    {
+        return Err(corrupt("the log lacks the member's id, or a valid last entry"));
+    }
+    wal.tail.iter().try_for_each(|entry| state.replay(entry))?;
+    if state.alarms.iter().any(|(alarm, _)| *alarm == AlarmType::Corrupt as i32) {
+        return Err(corrupt("etcd has raised the alarm CORRUPT"));
+    }
+    let identity =
+        Identity { cluster: ClusterId::new(wal.metadata.cluster), node: NodeId::new(wal.metadata.node) };
+    // Unlike a bootstrap, a restore ends the initial entries with a Raft snapshot.
+    let is_unused = term == INITIAL_TERM && roster.index == index;
+    let members = roster.after(&wal.member_changes, &state)?;
+    let last = EntryId::new(Term::new(term), LogIndex::new(index));
+    let (store, warnings) = convert(state, last.index, limits)?;
+    Ok(MemberData { identity, members, last, replayed: wal.tail.len(), store, warnings, is_unused })
+}
+
+/// Returns when a file was last written, because etcd records no times; 0 on a simulated disk, which has none. With
+/// whole minutes, members that stopped together usually get the same state.
+fn written_ms(path: &Path) -> u64 {
+    if lograft_os::host::is_simulated() {
+        return 0;
+    }
+    let seconds = path.metadata().map_or(0, |file| file.mtime());
+    let minutes = seconds.max(0).cast_unsigned() / 60;
+    minutes.saturating_mul(60_000).min(lograft_os::clock::unix_time_ms())
+}
+
+fn read_file(os: &impl Os, path: &Path) -> Result<Vec<u8>, EtcdError> {
+    if os.open(path)?.size_bytes()? > MAX_FILE_BYTES {
+        return Err(corrupt(format!("{} is too large", path.display())));
+    }
+    Ok(os.read_file(path, MAX_FILE_BYTES as usize)?)
+}
+
+/// Returns the segments or snapshots in order, each with the log index in its name.
+fn numbered_files(os: &impl Os, dir: &Path, suffix: &str) -> Result<Vec<(PathBuf, u64)>, EtcdError> {
+    let index = |name: &str| {
+        let (_, index) = name.strip_suffix(suffix)?.split_once('-')?;
+        u64::from_str_radix(index, 16).ok()
+    };
+    let names = os.list(dir).map_err(|error| corrupt(format!("cannot read {}: {error}", dir.display())))?;
+    let mut files: Vec<_> = names.iter().filter_map(|name| Some((dir.join(name), index(name)?))).collect();
+    files.sort();
+    Ok(files)
+}
