@@ -10,20 +10,20 @@ use lograft_kv::{MIN_RECENT_HISTORY_BYTES, Store};
 use lograft_node::Limits;
 use lograft_os::{HostOs, Os, ReadFile};
 use lograft_proto::etcd::etcdserverpb::AlarmType;
-use lograft_types::{ClusterId, EntryId, Identity, LogIndex, MAX_COUNTER, NodeId, Term};
+use lograft_types::{EntryId, Identity, Term};
 
 use super::bolt::reader::Database;
 use super::roster::Roster;
 pub use super::state::Member;
 use super::state::State;
-use super::wal::Wal;
+use super::wal::{Log, Wal};
 use super::{EtcdError, convert, corrupt};
 
 /// etcd begins a new segment after 64 MB.
 const MAX_FILE_BYTES: u64 = 1 << 30;
 
 /// The term of the entries that list the initial members. Every leader has a later one, and begins it with an entry.
-const INITIAL_TERM: u64 = 1;
+const INITIAL_TERM: Term = Term::new(1);
 
 /// What an etcd member has stored.
 #[derive(Debug)]
@@ -87,33 +87,24 @@ pub(super) fn read_from(
 pub(super) fn replay(
     mut state: State,
     roster: Roster,
-    mut wal: Wal,
+    wal: Wal,
     limits: &Limits,
 ) -> Result<MemberData, EtcdError> {
-    let applied_term = wal.applied_term;
-    // A snapshot from the leader has replaced these entries.
-    wal.tail.retain(|entry| entry.term >= applied_term);
-    let (term, index) = wal.tail.last().map_or((applied_term, state.index), |last| (last.term, last.index));
-    if wal.hard_state.commit > index || index != state.index + wal.tail.len() as u64 {
-        return Err(corrupt("neither the database nor the log has the last committed entries"));
+    let Log { identity, last, tail, member_changes } = wal.finish()?;
+    assert_eq!(state.index + tail.len() as u64, last.index.get(), "the log should continue the database");
+
+    for entry in &tail {
+        state.replay(entry)?;
     }
-    if [wal.metadata.cluster, wal.metadata.node, term, index].contains(&0)
-        || term.max(index) >= MAX_COUNTER / 2
-    {
-        return Err(corrupt("the log lacks the member's id, or a valid last entry"));
-    }
-    wal.tail.iter().try_for_each(|entry| state.replay(entry))?;
     if state.alarms.iter().any(|(alarm, _)| *alarm == AlarmType::Corrupt as i32) {
         return Err(corrupt("etcd has raised the alarm CORRUPT"));
     }
-    let identity =
-        Identity { cluster: ClusterId::new(wal.metadata.cluster), node: NodeId::new(wal.metadata.node) };
+
     // Unlike a bootstrap, a restore ends the initial entries with a Raft snapshot.
-    let is_unused = term == INITIAL_TERM && roster.index == index;
-    let members = roster.after(&wal.member_changes, &state)?;
-    let last = EntryId::new(Term::new(term), LogIndex::new(index));
+    let is_unused = last.term == INITIAL_TERM && roster.index == last.index.get();
+    let members = roster.after(&member_changes, &state)?;
     let (store, warnings) = convert(state, last.index, limits)?;
-    Ok(MemberData { identity, members, last, replayed: wal.tail.len(), store, warnings, is_unused })
+    Ok(MemberData { identity, members, last, replayed: tail.len(), store, warnings, is_unused })
 }
 
 /// Returns when a file was last written, because etcd records no times; 0 on a simulated disk, which has none. With

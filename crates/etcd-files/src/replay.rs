@@ -385,3 +385,6 @@ fn holds(compare: &pb::Compare, stored: &VersionedValue) -> bool {
         Err(_) => true,
     }
 }
+
+#[cfg(test)]
+mod tests;

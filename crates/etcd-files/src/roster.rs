@@ -111,6 +111,21 @@ impl Roster {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::assert_refused;
+
+    #[test]
+    fn malformed_changes_and_too_many_members_are_refused() {
+        let after = |data: Vec<Vec<u8>>| {
+            let entries: Vec<_> =
+                data.into_iter().map(|data| Entry { index: 1, data, ..Entry::default() }).collect();
+            Roster::default().after(&entries, &State::new(0))
+        };
+        let add = |id, member: &str| Change { kind: 0, id, member: member.into() }.encode_to_vec();
+        assert_refused(after(vec![vec![0xff]]), "a member change");
+        assert_refused(after(vec![add(1, "{")]), "a member is invalid");
+        let many = (1..).take(2 * MAX_MEMBERS).map(|id| add(id, r#"{"peerURLs":[]}"#));
+        assert!(matches!(after(many.collect()), Err(EtcdError::TooLarge(_))));
+    }
 
     #[test]
     fn neither_rejected_changes_nor_leftovers_in_the_database_count() {

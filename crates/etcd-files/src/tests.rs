@@ -32,7 +32,12 @@ fn imported(file: &[u8]) -> Result<(Store, EtcdFacts), EtcdError> {
 
 #[track_caller]
 fn assert_corrupt(file: Vec<u8>, reason: &str) {
-    let error = imported(&file).unwrap_err();
+    assert_refused(imported(&file), reason);
+}
+
+#[track_caller]
+pub(crate) fn assert_refused<T>(result: Result<T, EtcdError>, reason: &str) {
+    let Err(error) = result else { panic!("expected a refusal with {reason:?}") };
     assert!(matches!(&error, EtcdError::Corrupt(found) if found.contains(reason)), "{error}");
 }
 

@@ -3,9 +3,12 @@
 //! A segment is a sequence of frames, followed by zeros. A frame is a length of 7 bytes, a byte with the amount of
 //! padding, a record, and padding to a multiple of 8 bytes. Each record has the CRC-32C of the data of all so far.
 //!
+//! A crash can tear only the last write, which etcd has not acknowledged. That write is dropped. Any other invalid frame
+//! fails the read, because acknowledged entries may be in it or follow it.
+//!
 //! The files are untrusted. Work is linear in their size.
 
-use lograft_types::MAX_COUNTER;
+use lograft_types::{ClusterId, EntryId, Identity, LogIndex, MAX_COUNTER, NodeId, Term};
 use prost::Message;
 
 use super::state::decode;
@@ -13,6 +16,9 @@ use super::{EtcdError, corrupt};
 
 const LENGTH_BYTES: usize = 8;
 const SECTOR_BYTES: usize = 512;
+
+/// The last term and index must be below this, so that the log can continue.
+const COUNTER_LIMIT: u64 = MAX_COUNTER / 2;
 
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
@@ -34,12 +40,12 @@ pub(super) struct Record {
     pub(super) data: Vec<u8>,
 }
 
-#[derive(Message)]
-pub(super) struct Metadata {
+#[derive(PartialEq, Message)]
+struct Metadata {
     #[prost(uint64, tag = "1")]
-    pub(super) node: u64,
+    node: u64,
     #[prost(uint64, tag = "2")]
-    pub(super) cluster: u64,
+    cluster: u64,
 }
 
 #[derive(Clone, Message)]
@@ -55,9 +61,9 @@ pub(super) struct Entry {
 }
 
 #[derive(Message)]
-pub(super) struct HardState {
+struct HardState {
     #[prost(uint64, tag = "3")]
-    pub(super) commit: u64,
+    commit: u64,
 }
 
 #[derive(Message)]
@@ -68,63 +74,77 @@ struct Snapshot {
     term: u64,
 }
 
+/// A log that continues its database, and has every entry that the member knew to be committed.
+#[derive(Debug)]
+pub(super) struct Log {
+    pub(super) identity: Identity,
+    /// The last entry of `tail`, or else the last one that the database includes.
+    pub(super) last: EntryId,
+    /// The entries that the database lacks, without gaps.
+    pub(super) tail: Vec<Entry>,
+    /// All changes of the members, applied or not.
+    pub(super) member_changes: Vec<Entry>,
+}
+
 /// What has been read of a log.
+///
+/// # Invariants
+/// - The indexes in `tail` are consecutive from `applied + 1`, and its terms never decrease.
+/// - The indexes in `member_changes` ascend, and none is beyond the last entry.
+/// - Neither has an entry that a later record has replaced.
 #[derive(Debug, Default)]
 pub(super) struct Wal {
-    pub(super) metadata: Metadata,
+    metadata: Option<Metadata>,
     /// The index of the last entry that the database includes.
     applied: u64,
     /// The term of that entry, or of the log's last one if it ends earlier. The database has a term too, but etcd 3.4
     /// leaves that of a restored snapshot there.
-    pub(super) applied_term: u64,
-    /// The entries after it, without gaps.
-    pub(super) tail: Vec<Entry>,
-    /// All changes of the members, applied or not.
-    pub(super) member_changes: Vec<Entry>,
-    pub(super) hard_state: HardState,
+    applied_term: u64,
+    tail: Vec<Entry>,
+    member_changes: Vec<Entry>,
+    hard_state: HardState,
+    /// The checksum of the last record; `None` before the first.
     crc: Option<u32>,
 }
 
 impl Wal {
+    /// Starts to read the log of a database that includes the entries up to `applied`.
     pub(super) fn after(applied: u64) -> Self {
+        assert!(applied < MAX_COUNTER, "the database reader should have checked the index");
         Self { applied, ..Self::default() }
     }
 
     /// Reads the next segment. Only the last one may end with a torn write.
     pub(super) fn read(&mut self, segment: &[u8], is_last: bool) -> Result<(), EtcdError> {
-        let mut at = 0;
-        while let Some((head, rest)) = segment[at..].split_first_chunk::<LENGTH_BYTES>() {
-            let length = usize::try_from(u64::from_le_bytes(*head) << 8 >> 8).unwrap_or(usize::MAX);
-            let end = (at + LENGTH_BYTES).saturating_add(length).saturating_add(usize::from(head[7] & 7));
-            let record = rest
-                .get(..length)
-                .filter(|_| length > 0 && end <= segment.len())
-                .and_then(|bytes| Record::decode(bytes).ok());
-            let Some(record) = record.filter(|record| record.crc == self.expected_crc(record)) else {
-                let last_sector = segment.get(((end - 1) / SECTOR_BYTES * SECTOR_BYTES).max(at)..end);
-                let is_unwritten = last_sector.unwrap_or_default().iter().all(|byte| *byte == 0);
-                if is_unwritten && (is_last || length == 0) && !has_frame(rest) {
-                    return Ok(());
-                }
-                return Err(corrupt(format!("the log has an invalid record at offset {at}")));
+        let mut offset = 0;
+        while let Some(frame) = Frame::at(segment, offset) {
+            let Some(record) = frame.record(self.crc) else {
+                return match frame.diagnose() {
+                    InvalidFrame::Unused => Ok(()),
+                    InvalidFrame::Torn if is_last => Ok(()),
+                    InvalidFrame::Torn | InvalidFrame::Corrupt => {
+                        Err(corrupt(format!("the log has an invalid record at offset {offset}")))
+                    }
+                };
             };
-            (self.crc, at) = (Some(record.crc), end);
             self.add(&record)?;
+            self.crc = Some(record.crc);
+            offset = frame.end;
         }
         Ok(())
     }
 
-    fn expected_crc(&self, record: &Record) -> u32 {
-        if record.kind == CHECKSUM {
-            self.crc.unwrap_or(record.crc)
-        } else {
-            crc32c::crc32c_append(self.crc.unwrap_or(0), &record.data)
-        }
-    }
-
-    pub(super) fn add(&mut self, Record { kind, data, .. }: &Record) -> Result<(), EtcdError> {
-        match *kind {
-            METADATA => self.metadata = decode("the log's metadata", data)?,
+    /// Adds the next record, without checking its checksum.
+    pub(super) fn add(&mut self, record: &Record) -> Result<(), EtcdError> {
+        let data = &record.data;
+        match record.kind {
+            METADATA => {
+                let metadata = decode("the log's metadata", data)?;
+                if self.metadata.as_ref().is_some_and(|earlier| *earlier != metadata) {
+                    return Err(corrupt("the segments of the log belong to different members"));
+                }
+                self.metadata = Some(metadata);
+            }
             ENTRY => self.append(decode("a log entry", data)?)?,
             HARD_STATE => self.hard_state = decode("the log's state", data)?,
             SNAPSHOT => {
@@ -134,33 +154,175 @@ impl Wal {
                 }
             }
             CHECKSUM => {}
-            _ => return Err(corrupt(format!("the log has a record of the unknown type {kind}"))),
+            kind => return Err(corrupt(format!("the log has a record of the unknown type {kind}"))),
         }
         Ok(())
     }
 
     /// An entry replaces those from its index on (Raft §5.3).
     fn append(&mut self, entry: Entry) -> Result<(), EtcdError> {
-        let next = self.applied + 1 + self.tail.len() as u64;
-        if entry.index > next.min(MAX_COUNTER) {
+        let next = self.last_index() + 1;
+        if entry.index > next {
             return Err(corrupt(format!("neither the database nor the log has entry {next}")));
         }
-        while self.member_changes.pop_if(|change| change.index >= entry.index).is_some() {}
-        self.member_changes.extend((entry.kind == MEMBER_CHANGE).then(|| entry.clone()));
-        self.tail.truncate(entry.index.saturating_sub(self.applied + 1) as usize);
+
+        self.truncate_from(entry.index);
+        if self.tail.last().is_some_and(|previous| previous.term > entry.term) {
+            return Err(corrupt(format!("the term decreases at entry {} of the log", entry.index)));
+        }
+
+        if entry.kind == MEMBER_CHANGE {
+            self.member_changes.push(entry.clone());
+        }
         if entry.index <= self.applied {
             self.applied_term = entry.term;
+        } else {
+            self.tail.push(entry);
         }
-        self.tail.extend((entry.index > self.applied).then_some(entry));
         Ok(())
+    }
+
+    fn truncate_from(&mut self, index: u64) {
+        for entries in [&mut self.tail, &mut self.member_changes] {
+            let kept = entries.partition_point(|entry| entry.index < index);
+            entries.truncate(kept);
+        }
+    }
+
+    fn last_index(&self) -> u64 {
+        self.applied + self.tail.len() as u64
+    }
+
+    fn last_term(&self) -> u64 {
+        self.tail.last().map_or(self.applied_term, |last| last.term)
+    }
+
+    /// Returns the log, once all segments have been read.
+    pub(super) fn finish(mut self) -> Result<Log, EtcdError> {
+        // A snapshot from the leader replaces the whole log, but the old entries stay in the file.
+        if self.last_term() < self.applied_term {
+            self.truncate_from(self.applied + 1);
+        }
+        self.assert_invariants();
+
+        let index = self.last_index();
+        let term = self.last_term();
+        let Metadata { node, cluster } = self.metadata.unwrap_or_default();
+        if self.tail.first().is_some_and(|first| first.term < self.applied_term) {
+            return Err(corrupt("the log continues entries that a snapshot has replaced"));
+        }
+        if self.hard_state.commit > index {
+            return Err(corrupt("neither the database nor the log has the last committed entries"));
+        }
+        if node == 0 || cluster == 0 {
+            return Err(corrupt("the log lacks the member's id"));
+        }
+        if !(1..COUNTER_LIMIT).contains(&term) || !(1..COUNTER_LIMIT).contains(&index) {
+            return Err(corrupt("the log lacks a valid last entry"));
+        }
+
+        Ok(Log {
+            identity: Identity { cluster: ClusterId::new(cluster), node: NodeId::new(node) },
+            last: EntryId::new(Term::new(term), LogIndex::new(index)),
+            tail: self.tail,
+            member_changes: self.member_changes,
+        })
+    }
+
+    fn assert_invariants(&self) {
+        let indexes = self.tail.iter().map(|entry| entry.index);
+        assert!(indexes.eq(self.applied + 1..=self.last_index()), "the tail has a gap");
+        assert!(self.tail.is_sorted_by_key(|entry| entry.term), "a term in the tail decreases");
+
+        let changes = &self.member_changes;
+        assert!(changes.is_sorted_by(|one, next| one.index < next.index), "a replaced member change remains");
+        assert!(
+            changes.iter().all(|change| change.index <= self.last_index()),
+            "a member change follows the last entry"
+        );
     }
 }
 
-/// Whether the frame of an entry or a hard state begins somewhere in `bytes`. What precedes it was no torn write.
-fn has_frame(bytes: &[u8]) -> bool {
-    const ZEROS: [u8; 4096] = [0; 4096];
-    let unused: usize = bytes.rchunks(ZEROS.len()).take_while(|block| *block == ZEROS).map(<[u8]>::len).sum();
-    (0..bytes.len() - unused)
-        .step_by(LENGTH_BYTES)
-        .any(|at| matches!(bytes[at..], [_, _, _, _, 0, 0, 0, 0 | 0x81..=0x87, 8, 2 | 3, 16, ..]))
+/// A frame as its length field describes it. It may extend beyond its segment.
+struct Frame<'a> {
+    segment: &'a [u8],
+    start: usize,
+    record_bytes: usize,
+    /// The offset after the padding.
+    end: usize,
 }
+
+/// Why a frame has no valid record.
+enum InvalidFrame {
+    /// It is the preallocated space after the last record.
+    Unused,
+    /// Its end has not reached the disk, and no later frame has.
+    Torn,
+    /// It was written in full, or a later frame was.
+    Corrupt,
+}
+
+impl<'a> Frame<'a> {
+    /// Returns `None` at the end of the segment.
+    fn at(segment: &'a [u8], start: usize) -> Option<Self> {
+        let field = segment[start..].first_chunk::<LENGTH_BYTES>()?;
+        let length = u64::from_le_bytes(*field) & 0x00ff_ffff_ffff_ffff;
+        let record_bytes = usize::try_from(length).unwrap_or(usize::MAX);
+        let padding_bytes = usize::from(field[7] & 0b111);
+        let end = (start + LENGTH_BYTES + padding_bytes).saturating_add(record_bytes);
+        Some(Self { segment, start, record_bytes, end })
+    }
+
+    /// Returns the record, if it is complete and its checksum continues that of the previous one.
+    fn record(&self, previous_crc: Option<u32>) -> Option<Record> {
+        if self.record_bytes == 0 {
+            return None;
+        }
+        let padded = self.segment.get(self.start + LENGTH_BYTES..self.end)?;
+        let record = Record::decode(&padded[..self.record_bytes]).ok()?;
+
+        let expected_crc = if record.kind == CHECKSUM {
+            // The first segment that is read need not be the first that was written.
+            previous_crc.unwrap_or(record.crc)
+        } else {
+            crc32c::crc32c_append(previous_crc.unwrap_or(0), &record.data)
+        };
+        if record.crc == expected_crc { Some(record) } else { None }
+    }
+
+    /// Decides why [`Self::record`] has found none.
+    fn diagnose(&self) -> InvalidFrame {
+        let last_sector = (self.end - 1) / SECTOR_BYTES * SECTOR_BYTES;
+        let last_part = self.segment.get(last_sector.max(self.start)..self.end);
+        let is_end_written = last_part.is_some_and(|part| part.iter().any(|byte| *byte != 0));
+
+        if is_end_written || has_frame(&self.segment[self.start + LENGTH_BYTES..]) {
+            InvalidFrame::Corrupt
+        } else if self.record_bytes == 0 {
+            InvalidFrame::Unused
+        } else {
+            InvalidFrame::Torn
+        }
+    }
+}
+
+/// Whether the frame of an entry or a hard state begins somewhere in `bytes`.
+fn has_frame(mut bytes: &[u8]) -> bool {
+    // Most of the last segment is preallocated space, which is much faster to skip in blocks.
+    while let Some(used) = bytes.strip_suffix(&[0; 4096]) {
+        bytes = used;
+    }
+    (0..bytes.len()).step_by(LENGTH_BYTES).any(|offset| starts_like_frame(&bytes[offset..]))
+}
+
+/// A checksum cannot be verified after an invalid record, so this checks only the bytes that are predictable.
+fn starts_like_frame(bytes: &[u8]) -> bool {
+    const KIND_TAG: u8 = 0x08;
+    const CRC_TAG: u8 = 0x10;
+    // No record has 4 GiB, so the three high bytes of the length are zero.
+    let [_, _, _, _, 0, 0, 0, padding, KIND_TAG, kind, CRC_TAG, ..] = *bytes else { return false };
+    matches!(padding, 0 | 0x81..=0x87) && matches!(i64::from(kind), ENTRY | HARD_STATE)
+}
+
+#[cfg(test)]
+mod tests;

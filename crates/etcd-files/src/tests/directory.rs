@@ -41,3 +41,25 @@ fn only_a_restored_directory_that_never_had_a_leader_is_unused() {
         assert_eq!(read_member(&unpack(name)).unwrap().is_unused, is_unused, "{name}");
     }
 }
+
+#[test]
+fn a_directory_without_the_start_of_its_log_is_refused() {
+    let os = unpack("restored");
+    let wal = Path::new("/member/wal");
+    let later = wal.join("0000000000000001-0000000000000004.wal");
+    os.rename(&wal.join("0000000000000000-0000000000000000.wal"), &later).unwrap();
+    assert_refused(read_member(&os), "the start of the log is not in /member/wal");
+    os.remove(&later).unwrap();
+    os.remove_dir(wal).unwrap();
+    assert_refused(read_member(&os), "/member/wal");
+}
+
+#[test]
+fn a_corrupt_raft_snapshot_is_refused() {
+    let os = unpack("restored");
+    let path = Path::new("/member/snap/0000000000000001-0000000000000003.snap");
+    let mut bytes = os.read_file(path, usize::MAX).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    os.write_file(path, &bytes).unwrap();
+    assert_refused(read_member(&os), ".snap file is invalid");
+}

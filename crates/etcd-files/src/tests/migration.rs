@@ -80,6 +80,15 @@ fn only_a_torn_end_of_the_log_is_dropped() {
 }
 
 #[test]
+fn a_member_with_the_alarm_corrupt_is_refused() {
+    let [database, log] = member_files();
+    let mut alarmed = state(&database);
+    alarmed.index = replayed(state(&database), &log).unwrap().last.index.get();
+    alarmed.alarms.insert((lograft_proto::etcd::etcdserverpb::AlarmType::Corrupt.into(), 1));
+    assert_refused(replayed(alarmed, &log), "alarm CORRUPT");
+}
+
+#[test]
 fn an_exported_store_is_imported_unchanged() {
     for name in ["empty.db", "keys.db", "auth.db", "members.db"] {
         let (store, _) = imported(&fixture(name)).unwrap();
