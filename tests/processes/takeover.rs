@@ -76,6 +76,34 @@ async fn the_members_wait_for_each_other_and_continue_the_most_advanced_log() {
 }
 
 #[tokio::test]
+async fn a_watch_from_the_revision_of_a_compaction_gets_its_events() {
+    const COMPACTED: i64 = 5;
+    let mut cluster = unpack();
+    let node = &mut cluster.nodes[0];
+    node.add_flags(&[("force-new-cluster", "true")]);
+    node.start_as_etcd();
+    let etcd = root(node).await;
+    let first_response = async |start_revision| {
+        let create = pb::WatchCreateRequest {
+            key: bytes("\0"),
+            range_end: bytes("\0"),
+            start_revision,
+            prev_kv: true,
+            ..Default::default()
+        };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut watch = etcd.server_stream::<pb::WatchResponse>("Watch/Watch", request).await.unwrap();
+        assert!(next(&mut watch).await.unwrap().created);
+        next(&mut watch).await.unwrap()
+    };
+
+    assert_eq!(first_response(COMPACTED - 1).await.compact_revision, COMPACTED);
+    let event = first_response(COMPACTED).await.events.remove(0);
+    assert_eq!(event.kv.unwrap().mod_revision, COMPACTED);
+    assert_eq!(event.prev_kv, None);
+}
+
+#[tokio::test]
 async fn a_corrupt_log_a_running_etcd_and_another_name_are_refused() {
     let mut cluster = unpack();
     let mut log = fs::read(cluster.nodes[0].data_dir.join(SEGMENT)).unwrap();

@@ -105,7 +105,13 @@ fn read(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<(Store, EtcdFacts), EtcdError> {
     let mut database = Database::open(input, progress)?;
-    let (store, warnings) = convert(State::read(&mut database, 0)?, IMPORT_ENTRY.index, limits)?;
+    let mut state = State::read(&mut database, 0)?;
+    // The first leader raises the revision, which ends every watch from this one. The cluster id depends on both fields.
+    state.data.compacted = Revision::default();
+    if state.data.revision > Revision::EMPTY_STORE {
+        state.data.restored = state.data.revision;
+    }
+    let (store, warnings) = convert(state, IMPORT_ENTRY.index, limits)?;
     let facts = EtcdFacts {
         revision: store.revision(),
         keys: store.len() as u64,

@@ -158,7 +158,7 @@ impl State {
         }
         let (mut ops, next) = (Vec::new(), self.data.revision.next());
         self.select(request, &mut ops);
-        let readable = self.compacted.get()..next.get();
+        let readable = self.data.compacted.get()..next.get();
         for op in &ops {
             match op {
                 Op::RequestPut(put) if !self.accepts(put) => return Ok(()),

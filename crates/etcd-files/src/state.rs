@@ -26,7 +26,6 @@ pub(super) struct State {
     pub(super) data: Import,
     /// The keys of each lease.
     pub(super) attached: BTreeSet<(LeaseId, Key)>,
-    pub(super) compacted: Revision,
     /// The index of the last log entry that the database includes.
     pub(super) index: u64,
     /// Counts the changes of users and roles.
@@ -109,6 +108,10 @@ impl State {
                 database.scan(bucket, &mut |key, value| add(&mut state, key, value))?;
             }
         }
+        // Older versions of etcd also compact the deletions at the revision of the compaction.
+        if state.data.revision < state.data.compacted {
+            state.skip_to(state.data.compacted);
+        }
         Ok(state)
     }
 
@@ -155,7 +158,6 @@ impl State {
 
     fn add_meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), EtcdError> {
         match key {
-            // A compaction may have removed the latest change, if that was a deletion. Its revision still counts.
             b"finishedCompactRev" | b"scheduledCompactRev" => self.compact(decode_revision(value)?.0),
             b"consistent_index" => self.index = decode_counter(value)?,
 
@@ -186,6 +188,7 @@ impl State {
 
         // `etcdutl snapshot restore --bump-revision` raises the revision with an empty record.
         if value.is_empty() {
+            self.data.restored = revision;
             self.skip_to(revision);
             return Ok(());
         }
@@ -226,7 +229,10 @@ impl State {
             self.data.revision = revision;
             self.changed.clear();
         }
-        let before = self.data.pairs.remove(&key);
+        let mut before = self.data.pairs.remove(&key);
+        if before.is_none() && revision == self.data.compacted {
+            before = compacted_version(revision, after.as_ref());
+        }
         let expected =
             before.as_ref().map_or((revision, 1), |before| (before.create_revision, before.version + 1));
         let follows = after.as_ref().map_or(before.is_some(), |after| {
@@ -257,9 +263,10 @@ impl State {
         }
     }
 
+    /// Drops the history before a revision. That revision can still be watched.
     pub(super) fn compact(&mut self, revision: Revision) {
-        self.compacted = self.compacted.max(revision);
-        self.skip_to(revision);
+        self.data.compacted = self.data.compacted.max(revision);
+        self.skip_to(Revision::new(revision.get().saturating_sub(1)));
     }
 
     /// Drops the history up to a revision, which the state has then reached.
@@ -269,6 +276,19 @@ impl State {
             self.history_bytes -= change_bytes(&change);
         }
     }
+}
+
+/// Returns a placeholder for the version that a change at the revision of a compaction has replaced, if there was one.
+/// etcd has discarded that version, but a store records an update or a deletion only of a key that exists. The import
+/// drops its value, and no earlier revision can be read.
+fn compacted_version(revision: Revision, after: Option<&VersionedValue>) -> Option<VersionedValue> {
+    let mod_revision = Revision::new(revision.get().checked_sub(1)?);
+    let create_revision = after.map_or(mod_revision, |after| after.create_revision);
+    let version = after.map_or(1, |after| after.version - 1);
+    if version == 0 || create_revision <= Revision::EMPTY_STORE || create_revision > mod_revision {
+        return None;
+    }
+    Some(VersionedValue { create_revision, mod_revision, version, ..VersionedValue::default() })
 }
 
 fn change_bytes(change: &ImportedChange) -> usize {

@@ -3,6 +3,8 @@
 
 use super::*;
 
+mod history;
+
 /// Where a meta page has its transaction id.
 const TRANSACTION_AT: usize = 64;
 

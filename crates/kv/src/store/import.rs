@@ -32,6 +32,10 @@ pub struct Import {
     pub history: VecDeque<ImportedChange>,
     /// The time to record for those changes, in milliseconds since the Unix epoch.
     pub time_ms: u64,
+    /// The revision of the last explicit compaction, or 0. The values that it replaced are dropped from `history`.
+    pub compacted: Revision,
+    /// The revision of the last restore, or 0. It precedes `history`, and a watch assumes that it has no events.
+    pub restored: Revision,
 }
 
 /// One change in [`Import::history`].
@@ -49,9 +53,9 @@ impl Store {
     /// Returns a store with an imported state. What precedes its history counts as compacted.
     ///
     /// # Panics
-    /// Panics if a key is attached to a missing lease.
+    /// Panics if a key is attached to a missing lease, or if `compacted` or `restored` is too late.
     pub fn import(applied: LogIndex, import: Import) -> Self {
-        let Import { revision, mut pairs, leases, access, history, time_ms } = import;
+        let Import { revision, mut pairs, leases, access, history, time_ms, compacted, restored } = import;
         // Undo the history, and then redo it in the store.
         let base = history.front().map_or(revision, |first| Revision::new(first.revision.get() - 1));
         let undo = |ImportedChange { revision, key, before }| {
@@ -68,10 +72,15 @@ impl Store {
             .map(|versioned| versioned.lease);
         let ended: BTreeSet<_> = used.filter(|id| *id != LeaseId::NONE && !leases.contains_key(id)).collect();
 
-        let restored = if base > Revision::EMPTY_STORE { base } else { Revision::default() };
+        assert!(restored <= base, "the history should begin after the restore");
+        assert!(compacted <= revision, "a future revision cannot be compacted");
         let history = History::new(HistoryLine { restored, time_ms, ..HistoryLine::default() }, base);
         let mut store =
             Self { applied, revision: base, history, auth: AuthState::new(access), ..Self::new() };
+        // As after an eviction, the deletions up to the floor are unknown.
+        if base > restored.max(Revision::EMPTY_STORE) {
+            store.tombstones.set_compacted_through(base);
+        }
         for (id, lease) in leases.into_iter().chain(ended.iter().map(|id| (*id, Lease::default()))) {
             store.leases.put(id, lease);
         }
@@ -94,6 +103,7 @@ impl Store {
             store.record_changes(None, before, (0, 0));
         }
         ended.into_iter().for_each(|id| store.leases.remove(id));
+        store.history.compact(compacted);
         store
     }
 }
