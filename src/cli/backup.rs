@@ -134,6 +134,12 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         }
     };
     bar.finish_and_clear();
+    if etcd_format {
+        print_stderr(
+            "note: give `etcdutl snapshot restore` an --initial-cluster-token that this cluster has never had: \
+             the Raft term starts over, and clients such as Patroni refuse a known cluster id with a lower term",
+        );
+    }
     output::print(&report)
 }
 

@@ -135,7 +135,9 @@ async fn a_lone_survivor_is_taken_over_once_and_backed_up_for_etcd() {
     assert_eq!((blobs[0].len(), blobs.last().unwrap().len()), (32 << 10, 32));
     let mut backup = Command::new(program());
     backup.args(["backup", "-", "--format=etcd", "--username=root", "--endpoints", &node.endpoint()]);
-    assert!(backup.env("LOGRAFT_PASSWORD", "root").output().unwrap().stdout == blobs.concat());
+    let output = backup.env("LOGRAFT_PASSWORD", "root").output().unwrap();
+    assert!(output.stdout == blobs.concat());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("--initial-cluster-token"));
     node.kill();
     let dir = node.data_dir.to_str().unwrap();
     for format in ["etcd", "lograft"] {
