@@ -22,6 +22,7 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -245,7 +246,7 @@ def check_kubernetes(sandbox, cluster, tools):
 class PatroniMember:
     """Patroni with its PostgreSQL server."""
 
-    def __init__(self, sandbox, name, endpoints, tools):
+    def __init__(self, sandbox, name, tools, **etcd3):
         self.sandbox, self.name, self.port = sandbox, name, sandbox.port()
         self.api = f"127.0.0.1:{sandbox.port()}"
         self.bin = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
@@ -258,14 +259,14 @@ class PatroniMember:
         shutil.copytree(tools / "patroni", self.home / "python", symlinks=True)
         self.python, self.config = self.home / "python/bin/python3", self.home / "patroni.yml"
         sandbox.callback(self.stop_postgres)
-        self.start(endpoints)
+        self.start(etcd3)
 
-    def start(self, endpoints):
+    def start(self, etcd3):
         address = f"127.0.0.1:{self.port}"
         self.config.write_text(json.dumps({
             "scope": "test",
             "name": self.name,
-            "etcd3": {"hosts": endpoints, "username": "patroni", "password": "secret"},
+            "etcd3": etcd3,
             "restapi": {"listen": self.api, "connect_address": self.api},
             "bootstrap": {"dcs": {"loop_wait": 2}, "initdb": ["no-sync", {"auth": "trust"}, {"locale": "C"}]},
             "postgresql": {
@@ -302,10 +303,11 @@ def check_patroni(sandbox, endpoints, tools):
         "role grant-permission patroni readwrite /service/ --prefix", "user grant-role root root", "auth enable",
     ):
         run(tools / "etcd/usr/bin/etcdctl", "--endpoints", endpoints[0], *words.split())
-    first = PatroniMember(sandbox, "first", endpoints, tools)
+    etcd3 = {"hosts": endpoints, "username": "patroni", "password": "secret"}
+    first = PatroniMember(sandbox, "first", tools, **etcd3)
     first.wait_for_role("primary")
     first.sql("create table writers as select 'first' as name")
-    second = PatroniMember(sandbox, "second", endpoints, tools)
+    second = PatroniMember(sandbox, "second", tools, **etcd3)
 
     def streaming_roles():
         members = json.loads(first.patronictl("list", "--format=json"))
@@ -465,6 +467,8 @@ def grow_and_shrink(hosts, lograft, tools):
 class MovingCluster:
     """Three members with TLS and authentication, whose flags stay the same whichever server runs."""
 
+    WITH_WAL_DIR = "n3"
+
     def __init__(self, sandbox, tools):
         self.sandbox, self.bin, self.pki = sandbox, tools / "etcd/usr/bin", sandbox.directory
         self.peers = {name: f"https://127.0.0.1:{sandbox.port()}" for name in ("n1", "n2", "n3")}
@@ -479,9 +483,10 @@ class MovingCluster:
 
     def identity(self, name):
         members = ",".join(f"{other}={url}" for other, url in self.peers.items())
+        wal_dir = [f"--wal-dir={self.sandbox.directory / name}.wal"] if name == self.WITH_WAL_DIR else []
         return [
             f"--name={name}", f"--data-dir={self.sandbox.directory / name}", f"--initial-cluster={members}",
-            f"--initial-advertise-peer-urls={self.peers[name]}",
+            f"--initial-advertise-peer-urls={self.peers[name]}", *wal_dir,
         ]
 
     def start(self, *server):
@@ -500,6 +505,21 @@ class MovingCluster:
             node.send_signal(number)
         for node in self.nodes:
             node.wait(STEP_LIMIT_S)
+
+    def go_back(self, lograft):
+        """Follows "Go back to etcd" in the guide, once Lograft has stopped."""
+        snapshot = self.sandbox.directory / "back.db"
+        directories = [self.sandbox.directory / name for name in self.peers]
+        run(lograft, "backup", "--format=etcd", snapshot, *(f"--data-dir={path}" for path in directories))
+        run(self.bin / "etcdutl", "snapshot", "status", snapshot)
+        token = f"--initial-cluster-token={uuid.uuid4()}"
+        for path in directories:
+            shutil.rmtree(path)
+            if path.name == self.WITH_WAL_DIR:
+                shutil.rmtree(path.with_suffix(".wal"), ignore_errors=True)
+            run(self.bin / "etcdutl", "snapshot", "restore", snapshot, token, *self.identity(path.name))
+        snapshot.unlink()
+        self.start(self.bin / "etcd")
 
     def ctl(self, words, user="root:secret"):
         tls = [f"--cacert={self.pki}/ca.crt", f"--cert={self.pki}/member.crt", f"--key={self.pki}/member.key"]
@@ -534,7 +554,9 @@ def check_migration(sandbox, lograft, tools):
                 create()
 
     def settings():
-        listed = [cluster.ctl(words) for words in ("member list", "user list", "user get ann", "role get reader")]
+        listed = [cluster.ctl(words) for words in ("user list", "user get ann", "role get reader")]
+        # The way back changes the ids.
+        listed += sorted(line.partition(",")[2] for line in cluster.ctl("member list").splitlines())
         return [*listed, cluster.ctl("get leased", "ann:ann"), cluster.ctl(f"lease timetolive --keys {lease}").split()[-1]]
 
     def move(what, number, start):
@@ -558,16 +580,9 @@ def check_migration(sandbox, lograft, tools):
         wait_for("the same members, users, roles and lease", lambda: settings() == before)
 
     def back_to_etcd():
-        snapshot, directories = sandbox.directory / "back.db", [sandbox.directory / name for name in cluster.peers]
         cluster.start(cluster.bin / "etcd")
         expect("etcd refuses Lograft's directories", [node.wait(STEP_LIMIT_S) > 0 for node in cluster.nodes], [True] * 3)
-        run(lograft, "backup", "--format=etcd", snapshot, *(f"--data-dir={path}" for path in directories))
-        run(cluster.bin / "etcdutl", "snapshot", "status", snapshot)
-        for path in directories:
-            shutil.rmtree(path)
-            run(cluster.bin / "etcdutl", "snapshot", "restore", snapshot, *cluster.identity(path.name))
-        snapshot.unlink()
-        cluster.start(cluster.bin / "etcd")
+        cluster.go_back(lograft)
 
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda _: wait_for("an object", create), range(10_000)))
@@ -577,6 +592,33 @@ def check_migration(sandbox, lograft, tools):
     for number in (signal.SIGTERM, signal.SIGKILL):
         move(f"takeover after {number.name}", number, lambda: cluster.start(lograft, "etcd"))
         move("back to etcd", signal.SIGTERM, back_to_etcd)
+
+
+def check_patroni_migration(sandbox, lograft, tools):
+    """Moves a running Patroni from etcd to Lograft and back. It refuses a known cluster id with a lower Raft term."""
+    cluster = MovingCluster(sandbox, tools)
+    cluster.start(cluster.bin / "etcd")
+    wait_for("etcd", lambda: cluster.ctl("put probe 1"))
+    (cluster.pki / "member.key").chmod(0o644)
+    tls = {"protocol": "https", "cacert": "ca.crt", "cert": "member.crt", "key": "member.key"}
+    primary = PatroniMember(sandbox, "primary", tools, hosts=cluster.endpoints, **tls)
+    primary.wait_for_role("primary")
+    primary.sql("create table moves (name text primary key)")
+
+    def renewals():
+        return sandbox.output("primary").count("the leader with the lock")
+
+    def move(name, start):
+        cluster.stop(signal.SIGTERM)
+        start()
+        wait_for("a write", lambda: cluster.ctl("put probe 1"))
+        # A primary that has lost etcd still accepts writes for some seconds.
+        before = renewals()
+        wait_for(f"Patroni to renew its lock after the way {name}", lambda: renewals() >= before + 3)
+        expect(f"PostgreSQL is writable after the way {name}", primary.sql(f"insert into moves values ('{name}')"), "INSERT 0 1")
+
+    move("there", lambda: cluster.start(lograft, "etcd"))
+    move("back", lambda: cluster.go_back(lograft))
 
 
 def interrupt(number, _frame):
@@ -601,6 +643,7 @@ def main(lograft, tools, *programs):
         "alerts": lambda sandbox: check_alerts(sandbox, Cluster(sandbox, lograft, [lograft, "etcd"]), tools),
         "kubeadm": lambda sandbox: check_kubeadm(sandbox, lograft, tools),
         "migration": lambda sandbox: check_migration(sandbox, lograft, tools),
+        "patroni-migration": lambda sandbox: check_patroni_migration(sandbox, lograft, tools),
     }
     isolate()
     work = Path(tempfile.mkdtemp(prefix="etcd-programs-"))
