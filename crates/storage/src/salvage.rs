@@ -1,7 +1,8 @@
 //! Reads what is left of a log that recovery has refused.
 //!
 //! Records are found by their checksums, wherever they are. The [summary](crate::summary) says which ids belong to the
-//! log, so an entry that was replaced is left out even if the record that replaced it is lost. Nothing is changed.
+//! log, so an entry that was replaced is left out even if the record that replaced it is lost. The summary itself may be
+//! old, so it is first checked against the records after it: see [`mod@reconcile`]. Nothing is changed.
 //!
 //! Caveat: all intact entries are held in memory.
 
@@ -13,10 +14,19 @@ use lograft_os::{Os, PAGE_BYTES, ReadFile, is_unreadable};
 use lograft_types::{Entry, EntryId, Identity, LogIndex};
 
 use crate::error::LogError;
-use crate::record::{ALIGNMENT, Record, RecordKind, RecordRead};
+use crate::record::{
+    ALIGNMENT, HEADER_BYTES, Record, RecordKind, RecordRead, SegmentStart, decode_hard_state,
+};
 use crate::recovery::{corrupt, segment_ids};
-use crate::segment::{FIRST_RECORD, MAX_SEGMENT_BYTES, seed, segment_path};
+use crate::segment::{FIRST_RECORD, MAX_SEGMENT_BYTES, SegmentHeader, seed, segment_path};
 use crate::summary::{Copies, Position, Summary, summary_path};
+
+mod reconcile;
+
+use reconcile::{End, Fact, reconcile};
+
+/// What the first segment of a [rewritten](crate::Log::rewrite) log has in place of the previous segment's checksum.
+pub(crate) const REWRITE_CRC: u32 = 0;
 
 /// What a log has held, and which of its entries are intact.
 #[derive(Clone, Debug)]
@@ -29,64 +39,56 @@ pub struct Salvage {
     pub(crate) corrupt_segment: Option<PathBuf>,
 }
 
+/// The contents of the segment files, by id.
+type Segments = BTreeMap<u64, Bytes>;
+
 /// An intact record.
-struct Found {
+struct Found<'a> {
     start: Position,
-    /// Where the next record begins.
-    next: Position,
-    /// The log was durable up to here when the record was written.
-    durable: Position,
-    kind: RecordKind,
-    id: EntryId,
-    payload: Bytes,
+    record: Record<'a>,
+    crc: u32,
 }
 
 impl Salvage {
     /// Reads the log in `dir`.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if both copies of the summary are lost, because the vote is then unknown, or if a newer
-    /// version wrote a record. Any I/O error other than unreadable data.
+    /// [`LogError::Corrupt`] if the vote or the entries' ids are unknown, because the summary is lost or older than lost
+    /// records, or if a newer version wrote a record. Any I/O error other than unreadable data.
     pub fn read<O: Os>(os: &O, dir: &Path, identity: Identity) -> Result<Self, LogError> {
         let copies = Copies::read(dir, identity, |path| os.open(path))?;
-        let Some(mut summary) = copies.newest().cloned() else {
+        let Some(stored) = copies.newest() else {
             let reason = "both copies of the log's summary are lost, so the term and the vote are unknown";
             return Err(corrupt(summary_path(dir), 0, LogIndex::ZERO, reason));
         };
-        let mut records = Vec::new();
-        for segment in segment_ids(os, dir)? {
-            find_records(os, &segment_path(dir, segment), segment, seed(identity, segment), &mut records)?;
+        let mut segments = Segments::new();
+        for id in segment_ids(os, dir)? {
+            let path = segment_path(dir, id);
+            let bytes = read_around_bad_sectors(os, &path).map_err(LogError::io("read", &path))?;
+            segments.insert(id, bytes);
         }
-        let durable = records.iter().map(|record| record.durable).fold(summary.end, Position::max);
-        let (mut entries, mut first_gap) = (BTreeMap::new(), None);
-        let mut expected = Position {
-            segment: records.first().map_or(0, |first| first.start.segment),
-            offset: FIRST_RECORD,
-        };
-        for record in records {
-            if record.start != expected {
-                if expected >= durable {
-                    // A torn write: nothing from here on was acknowledged.
-                    break;
-                }
-                first_gap.get_or_insert(expected);
-            }
-            expected = record.next;
-            // After a power failure the summary may lag, but only by entries of its last term.
-            if let Some(last) = record
-                .last_entry()
-                .filter(|last| record.start >= summary.end && Some(last.term) == summary.last_term())
-            {
-                summary.last_index = summary.last_index.max(last.index);
-            }
-            if let Found { kind: RecordKind::Entry(kind), id, payload, .. } = record
+        let mut records = Vec::new();
+        for (&id, bytes) in &segments {
+            find_records(bytes, &segment_path(dir, id), id, seed(identity, id), &mut records)?;
+        }
+
+        let (facts, end) = facts_after(stored.end, &records, &segments);
+        let mut summary = reconcile(stored, &facts, classify_end(end, &segments))
+            .map_err(|doubt| corrupt(summary_path(dir), 0, stored.last_index, &doubt.to_string()))?;
+        summary.end = end;
+
+        let mut entries = BTreeMap::new();
+        for Found { start, record, .. } in &records {
+            let id = record.id();
+            if let RecordKind::Entry(kind) = record.kind
                 && summary.id_at(id.index) == Some(id)
             {
+                let payload = segments[&start.segment].slice_ref(record.payload);
                 entries.insert(id.index, Entry { id, kind, payload });
             }
         }
-        let first_gap = first_gap.or((expected < durable).then_some(expected));
-        Ok(Self { summary, entries, corrupt_segment: first_gap.map(|gap| segment_path(dir, gap.segment)) })
+        let corrupt_segment = first_gap(&records, end).map(|gap| segment_path(dir, gap.segment));
+        Ok(Self { summary, entries, corrupt_segment })
     }
 
     /// Drops the entry at `first`, which must be above 0, and all later ones.
@@ -98,39 +100,129 @@ impl Salvage {
     }
 }
 
-impl Found {
-    /// The log's last entry after this record, if the record shows it.
-    fn last_entry(&self) -> Option<EntryId> {
-        match self.kind {
-            RecordKind::Entry(_) | RecordKind::Reset | RecordKind::SyncMarker => Some(self.id),
-            RecordKind::SegmentStart => Some(EntryId::new(self.id.term, self.id.index.prev()?)),
-            RecordKind::HardState | RecordKind::SegmentEnd => None,
+impl Found<'_> {
+    /// Where the next record begins.
+    fn next(&self) -> Position {
+        if self.record.kind == RecordKind::SegmentEnd {
+            return Position { segment: self.start.segment + 1, offset: FIRST_RECORD };
+        }
+        Position { offset: self.start.offset + self.record.size_bytes(), ..self.start }
+    }
+
+    /// The log was durable up to here when the record was written.
+    fn durable(&self) -> Position {
+        Position { offset: self.record.durable, ..self.start }
+    }
+
+    fn segment_start(&self) -> Option<SegmentStart> {
+        if self.record.kind != RecordKind::SegmentStart {
+            return None;
+        }
+        SegmentStart::decode(self.record.payload)
+    }
+
+    /// The checksum of the record that was written before this one.
+    fn prev_crc(&self) -> u32 {
+        self.segment_start().map_or(self.record.prev_crc, |start| start.prev_segment_crc)
+    }
+
+    /// Whether this record begins a rewritten log, and the old one still exists. No node has used such a log.
+    fn begins_unfinished_rewrite(&self, segments: &Segments) -> bool {
+        let Some(start) = self.segment_start() else { return false };
+        let older = segments.range(..self.start.segment).next_back();
+        start.prev_segment_crc == REWRITE_CRC && older.is_some_and(|(id, _)| *id < start.prev_segment)
+    }
+
+    /// Appends what the record shows. A malformed record counts as lost.
+    fn add_facts(&self, facts: &mut Vec<Fact>) {
+        let id = self.record.id();
+        match self.record.kind {
+            RecordKind::Entry(_) => facts.push(Fact::Entry(id)),
+            RecordKind::Reset => facts.push(Fact::Reset(id)),
+            RecordKind::SyncMarker => facts.push(Fact::Last(id)),
+            RecordKind::HardState => {
+                facts.push(decode_hard_state(&self.record).map_or(Fact::Gap, Fact::Vote))
+            }
+            RecordKind::SegmentStart => match self.segment_start().zip(id.index.prev()) {
+                Some((start, last_index)) => {
+                    facts.push(Fact::Vote(start.hard_state));
+                    facts.push(Fact::Last(EntryId::new(id.term, last_index)));
+                }
+                None => facts.push(Fact::Gap),
+            },
+            RecordKind::SegmentEnd => {}
         }
     }
 }
 
-fn find_records<O: Os>(
-    os: &O,
+/// Lists what the records from `start` on show, up to a torn write. Also returns the position after them.
+fn facts_after(start: Position, records: &[Found<'_>], segments: &Segments) -> (Vec<Fact>, Position) {
+    let later = records.iter().filter(|found| found.start >= start);
+    let later = later.take_while(|found| !found.begins_unfinished_rewrite(segments));
+    let durable = later.clone().map(Found::durable).fold(start, Position::max);
+
+    let mut facts = Vec::new();
+    let mut next = start;
+    let mut last_crc = records.iter().rfind(|found| found.next() == start).map(|found| found.crc);
+    for found in later {
+        let continues = found.start == next && last_crc.is_none_or(|crc| crc == found.prev_crc());
+        if !continues {
+            if next >= durable {
+                break;
+            }
+            facts.push(Fact::Gap);
+        }
+        // A roll flushes only the segment, not the summary.
+        if found.durable() == found.start && found.record.kind != RecordKind::SegmentStart {
+            facts.push(Fact::Flushed);
+        }
+        found.add_facts(&mut facts);
+        next = found.next();
+        last_crc = Some(found.crc);
+    }
+    (facts, next)
+}
+
+fn classify_end(end: Position, segments: &Segments) -> End {
+    let Some(bytes) = segments.get(&end.segment) else { return End::Lost };
+    let rest = bytes.get(end.offset as usize..).unwrap_or_default();
+    let is_truncated =
+        SegmentHeader::decode(bytes).is_ok_and(|header| header.size_bytes > bytes.len() as u64);
+
+    if rest.len() >= HEADER_BYTES && rest.iter().all(|byte| *byte == 0) {
+        End::Clean
+    } else if is_truncated || rest.is_empty() {
+        End::Lost
+    } else {
+        End::Broken
+    }
+}
+
+/// The first position before `end` at which a record is lost.
+fn first_gap(records: &[Found<'_>], end: Position) -> Option<Position> {
+    let mut next = Position { segment: records.first()?.start.segment, offset: FIRST_RECORD };
+    for found in records {
+        if found.start != next {
+            break;
+        }
+        next = found.next();
+    }
+    (next < end).then_some(next)
+}
+
+fn find_records<'a>(
+    bytes: &'a [u8],
     path: &Path,
     segment: u64,
     seed: u32,
-    records: &mut Vec<Found>,
+    records: &mut Vec<Found<'a>>,
 ) -> Result<(), LogError> {
-    let bytes = read_around_bad_sectors(os, path).map_err(LogError::io("read", path))?;
-    let (at, mut offset) = (|offset| Position { segment, offset }, FIRST_RECORD);
+    let mut offset = FIRST_RECORD;
     while let Some(rest) = bytes.get(offset as usize..) {
         match Record::decode(rest, offset, seed) {
-            RecordRead::Record { record, .. } => {
-                let start = at(offset);
+            RecordRead::Record { record, crc } => {
+                records.push(Found { start: Position { segment, offset }, record, crc });
                 offset += record.size_bytes();
-                let is_last = record.kind == RecordKind::SegmentEnd;
-                let next = if is_last {
-                    Position { segment: segment + 1, offset: FIRST_RECORD }
-                } else {
-                    at(offset)
-                };
-                let (kind, id, payload) = (record.kind, record.id(), bytes.slice_ref(record.payload));
-                records.push(Found { start, next, durable: at(record.durable), kind, id, payload });
             }
             RecordRead::UnknownKind { .. } => {
                 return Err(corrupt(

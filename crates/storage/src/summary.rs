@@ -82,6 +82,32 @@ impl Summary {
         self.terms.last().map(|first| first.term)
     }
 
+    /// Whether an entry with this id continues the log, or replaces entries that are not committed.
+    pub(super) fn may_put(&self, id: EntryId) -> bool {
+        let previous = id.index.prev().and_then(|index| self.id_at(index));
+        let is_in_range = self.committed < id.index && id.index <= self.last_index.next();
+        is_in_range && previous.is_none_or(|previous| previous.term <= id.term)
+    }
+
+    /// Adds an entry, and drops any at or after its index. It must have passed [`Self::may_put`].
+    pub(super) fn put(&mut self, id: EntryId) {
+        self.terms.retain(|first| first.index < id.index);
+        if self.last_term() != Some(id.term) {
+            self.terms.push(id);
+        }
+        self.last_index = id.index;
+    }
+
+    /// Makes the log end with `log_start`, which a snapshot covers.
+    pub(super) fn reset(&mut self, log_start: EntryId) {
+        // Within one term, the earlier ids stay the same.
+        if self.last_term() != Some(log_start.term) {
+            self.terms.clear();
+        }
+        self.put(log_start);
+        self.committed = log_start.index;
+    }
+
     /// Describes `state`, whose records are durable up to `end`. Returns whether the change must be flushed.
     pub(super) fn update(&mut self, state: &State, end: Position) -> bool {
         // By the Log Matching Property, the term of the last entry determines where all terms begin.

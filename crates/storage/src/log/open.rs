@@ -14,7 +14,7 @@ use crate::evidence::Evidence;
 use crate::reader::Index;
 use crate::record::RecordKind;
 use crate::recovery::{self, Repair, Scan, Tail, ZEROS};
-use crate::salvage::Salvage;
+use crate::salvage::{REWRITE_CRC, Salvage};
 use crate::segment::{Preparation, PreparedSegment, SegmentSize, is_temporary, segment_path};
 use crate::state::State;
 use crate::summary::{Copies, SummaryFile, summary_path};
@@ -100,10 +100,15 @@ impl<O: Os> Log<O> {
             committed: summary.committed,
             ..LogWrite::default()
         };
-        log.start_segment(file, id - 1, 0)?;
+        log.start_segment(file, id - 1, REWRITE_CRC)?;
+        // This record tells the new log from the old one, so no later record may exist without it.
+        log.flush()?;
         if let Err(error) = log.append_write(&write) {
             // Repeated attempts must not fill the disk. The first error is the one to report.
-            let _ = (id..=log.last_segment().id).try_for_each(|id| os.remove(&segment_path(dir, id)));
+            let _ = (id..=log.last_segment().id).rev().try_for_each(|id| {
+                os.remove(&segment_path(dir, id))?;
+                os.sync_dir(dir)
+            });
             return Err(error);
         }
         log.write_sync_marker()?;

@@ -73,6 +73,31 @@ fn later_records_extend_a_summary_that_lags_but_a_torn_write_does_not() {
 }
 
 #[test]
+fn a_summary_of_an_earlier_term_and_any_broken_record_cost_no_vote_and_no_id() {
+    let (original, _) = sample();
+    let (mut log, _) = open(&original);
+    let stale = original.contents(&summary_path(dir())).unwrap();
+    log.append_write(&write(1, Some(hard_state(6, 2)), entries(69..=75, 6))).unwrap();
+    log.write_sync_marker().unwrap();
+    let live = all(&log, EntryId::ORIGIN);
+    let end = salvage(&original).summary.end;
+    original.put(&summary_path(dir()), stale);
+
+    let mut refused = 0;
+    for offset in (FIRST_RECORD..end.offset).step_by(ALIGNMENT) {
+        let os = original.kill();
+        os.flip_bit(&segment_path(dir(), end.segment), 8 * offset);
+        let Ok(Salvage { summary, .. }) = Salvage::read(&os, dir(), IDENTITY) else {
+            refused += 1;
+            continue;
+        };
+        assert_eq!(summary.hard_state, hard_state(6, 2));
+        assert!(live.iter().all(|entry| summary.id_at(entry.id.index) == Some(entry.id)), "at {offset}");
+    }
+    assert!((1..100).contains(&refused), "{refused}");
+}
+
+#[test]
 fn a_vote_is_not_guessed_without_a_summary() {
     let (os, _) = sample();
     os.overwrite(&summary_path(dir()), 0, &[0; 16384]);
