@@ -23,8 +23,10 @@ use super::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 
 mod corruption;
+mod lost_writes;
 mod snapshots;
 
+use lost_writes::Versions;
 pub(super) use snapshots::Step;
 use snapshots::{Files, Opened};
 
@@ -66,6 +68,7 @@ pub(super) struct Disk {
     dropped: LogIndex,
     /// The bytes that were corrupted.
     corrupted: Vec<(PathBuf, Range<usize>)>,
+    versions: Versions,
     is_suspect: bool,
     /// A repair may have replaced the log since it was last opened.
     is_rewritten: bool,
@@ -93,6 +96,7 @@ impl Disk {
             has_rolled: false,
             dropped: LogIndex::ZERO,
             corrupted: Vec::new(),
+            versions: Versions::default(),
             is_suspect: false,
             is_rewritten: false,
         }
@@ -172,6 +176,7 @@ impl Disk {
             ));
         }
         self.cache_survived = false;
+        self.versions.needed_summary = None;
         self.handed_in = found.clone();
         self.ledger.recovered(found);
         self.ledger.recommitted(recovered.committed);
@@ -317,6 +322,7 @@ impl Disk {
         let kept = self.ledger.durable().without_entries();
         self.os = MemOs::new();
         self.corrupted.clear();
+        self.versions = Versions::default();
         self.ledger = Ledger::default();
         self.files = Files::default();
         self.open()?;

@@ -137,6 +137,8 @@ pub struct Scenario {
     pub fault_gap_us: u64,
     /// The longest time from one corruption to the next; 0, the default: nothing is corrupted, and no node may report any.
     pub corruption_gap_us: u64,
+    /// The share of the corruptions of files in which the node crashes, and its disk loses flushed writes.
+    pub lost_write_percent: u64,
     /// The longest time that a node is down after a crash.
     pub downtime_us: u64,
     /// The share of elections after which the winner is cut off or loses power at once.
@@ -255,6 +257,7 @@ impl Scenario {
             faults: Fault::ALL.to_vec(),
             fault_gap_us: 150_000,
             corruption_gap_us: 0,
+            lost_write_percent: 0,
             downtime_us: 150_000,
             ambush_percent: 10,
             loss_percent: 2,

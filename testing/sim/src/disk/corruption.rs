@@ -22,7 +22,7 @@ impl Disk {
         self.is_suspect
     }
 
-    fn paths(&self, extension: &str) -> Vec<PathBuf> {
+    pub(super) fn paths(&self, extension: &str) -> Vec<PathBuf> {
         let names = self.os.list(Path::new(DIR)).unwrap_or_default();
         names.iter().filter(|name| name.ends_with(extension)).map(|name| Path::new(DIR).join(name)).collect()
     }
@@ -35,13 +35,10 @@ impl Disk {
             let bytes = self.os.contents(&path)?;
             let (step, _) =
                 bytes.windows(HEADER_BYTES + length).step_by(8).enumerate().find(|(step, record)| {
-                    let is_touched = |(file, at): &(PathBuf, Range<usize>)| {
-                        *file == path && at.start < 8 * step + record.len() && 8 * step < at.end
-                    };
                     record[16..32] == *id.as_flattened()
                         && record[8..12] == length.to_le_bytes()[..4]
                         && record[HEADER_BYTES..] == entry.payload
-                        && !self.corrupted.iter().any(is_touched)
+                        && !self.is_touched(&path, 8 * step..8 * step + record.len())
                 })?;
             Some((path, 8 * step..8 * step + HEADER_BYTES + length))
         })

@@ -39,6 +39,7 @@ numbers!(
     duration_us,
     fault_gap_us,
     corruption_gap_us,
+    lost_write_percent,
     downtime_us,
     ambush_percent,
     loss_percent,

@@ -50,6 +50,11 @@ impl World<'_> {
             // Data decays long after the kernel has written the summary back.
             let report = self.machines[at].disk.write_sync_marker();
             self.report_later(at, report);
+            if self.mischief.percent(self.scenario.lost_write_percent) {
+                self.lose_writes(at);
+                continue;
+            }
+            self.machines[at].disk.keep_version();
             let hit = self.machines[at].disk.corrupt(&mut self.mischief);
             self.corruptions += u64::from(hit.is_some());
             self.note(|| format!("n{} is corrupted: {hit:?}", at + 1));
@@ -58,6 +63,26 @@ impl World<'_> {
                 self.crash(at, crash);
             }
         }
+    }
+
+    /// Crashes a node whose log is flushed. Its disk loses writes, and may be corrupted as well.
+    fn lose_writes(&mut self, at: usize) {
+        let crash = self.mischief.pick(&[Crash::Kill, Crash::PowerCut]);
+        self.crash(at, crash);
+
+        let disk = &mut self.machines[at].disk;
+        let mut faults = Vec::new();
+        if self.mischief.percent(50) {
+            faults.extend(disk.corrupt(&mut self.mischief).map(|hit| format!("{hit:?} is corrupted")));
+        }
+        if self.mischief.percent(50) {
+            faults.extend(disk.lose_data_writes(&mut self.mischief));
+        }
+        if self.mischief.percent(70) {
+            faults.extend(disk.lose_summary_writes(&mut self.mischief));
+        }
+        self.corruptions += faults.len() as u64;
+        self.note(|| format!("n{} loses writes: {faults:?}", at + 1));
     }
 
     /// Changes a value that no client reads, because a node answers wrongly until it notices. Each machine has its own
@@ -100,6 +125,13 @@ impl World<'_> {
     pub(super) fn begin_repair(&mut self, at: usize) -> Result<bool, Violation> {
         let machine = &mut self.machines[at];
         let opened = machine.disk.open_repair(machine.added_index, machine.incidents.expected);
+        if let Err(error) = &opened
+            && machine.disk.restore_needed_summary()
+        {
+            // An operator would replace the member. With its summary, the run can still check that nothing was changed.
+            self.note(|| format!("n{} refuses to start, and gets its summary back: {error}", at + 1));
+            return self.begin_repair(at);
+        }
         let Some(repair) =
             opened.map_err(|error| Violation::new(format!("n{} cannot begin a repair: {error}", at + 1)))?
         else {

@@ -218,6 +218,9 @@ impl World<'_> {
         if disk.quarantine_snapshots(&snapshot.files) {
             incidents.detected(IncidentKind::Snapshot, String::new(), 0);
         }
+        if self.scenario.lost_write_percent > 0 {
+            disk.keep_version();
+        }
         incidents.restarted();
         snapshot.incidents = incidents.clone();
         if self.mischief.percent(self.scenario.bit_flip_percent) && !report.disk_full {

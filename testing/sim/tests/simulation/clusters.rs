@@ -85,8 +85,18 @@ fn clusters_of_all_sizes_stay_safe_and_recover_each_from_its_own_faults() {
 
 #[test]
 fn corrupt_nodes_recover_whenever_an_intact_copy_exists() {
+    assert_repairs(0);
+}
+
+#[test]
+fn a_disk_that_loses_writes_costs_no_vote_and_no_committed_entry() {
+    assert_repairs(50);
+}
+
+fn assert_repairs(lost_write_percent: u64) {
     let play = |seed| {
-        let scenario = Scenario { corruption_gap_us: 400_000, ..Scenario::from_seed(seed) };
+        let scenario =
+            Scenario { corruption_gap_us: 400_000, lost_write_percent, ..Scenario::from_seed(seed) };
         run(&scenario, &mut Trace::hashed()).unwrap_or_else(|what| panic!("seed {seed}: {what}"))
     };
     let recovered =
