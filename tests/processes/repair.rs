@@ -8,7 +8,7 @@ use lograft_harness::etcd::assert_fails;
 use lograft_harness::process::{Cluster, Node, run};
 use lograft_harness::until;
 use lograft_storage::incidents::{INCIDENTS_FILE, MAX_REBUILDS};
-use lograft_storage::{Directory, Log, LogOptions, RealOs, Salvage};
+use lograft_storage::{Directory, Log, LogOptions, Meta, RealOs, Salvage};
 use lograft_types::EntryId;
 use tonic::Code;
 
@@ -134,6 +134,28 @@ async fn a_node_neither_votes_nor_serves_until_the_only_other_copy_returns() {
 
     cluster.nodes[0].start();
     cluster.nodes[1].eventually_gets("last", |value| value == Some("on-two-nodes")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_lost_the_removal_of_a_member_does_not_wait_for_it() {
+    let mut cluster = filled(3).await;
+    let removal = run(&["member", "remove", "n3", "--endpoints", &cluster.nodes[0].endpoint()]);
+    assert_eq!(removal.0, 0, "{removal:?}");
+    cluster.nodes[2].wait();
+    let meta = cluster.nodes[0].data_dir.join("meta.json");
+    until("n1 has recorded its only peer", async || {
+        let meta: Meta = serde_json::from_slice(&fs::read(&meta).unwrap()).unwrap();
+        meta.peers.is_some_and(|peers| peers.len() == 1)
+    })
+    .await;
+    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+
+    let (segment, _) = find(&cluster.nodes[0], VALUES[0]);
+    fs::remove_file(segment).unwrap();
+    cluster.nodes[0].start();
+    cluster.nodes[0].eventually_logs("waits for a copy from n2 (").await;
+    cluster.nodes[1].start();
+    assert_intact(&cluster.nodes[0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

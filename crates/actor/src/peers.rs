@@ -140,6 +140,11 @@ impl PeerHandle {
         self.known.clone()
     }
 
+    /// Subscribes to the node's peers, which are `None` until the actor first publishes them.
+    pub fn watch_members(&self) -> watch::Receiver<Option<Arc<[Member]>>> {
+        self.known.subscribe()
+    }
+
     /// Returns the channel on which the actor publishes the feature level of the committed configuration.
     pub const fn feature_level(&self) -> &watch::Sender<u32> {
         &self.feature_level

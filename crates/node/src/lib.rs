@@ -100,7 +100,7 @@ pub use peer::{
     Refusal,
 };
 pub use peers::{HandshakeInfo, MAX_HANDSHAKE_BYTES, Process};
-pub use repair::{Offer, Repair, RepairError};
+pub use repair::{NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round};
 pub use request::{
     ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, MemberStatus, RequestError,
     ResponseBody, Status,

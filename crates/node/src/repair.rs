@@ -12,7 +12,8 @@
 //! - Or no voter leads, and too few voters hold it. The voters of the configuration before the entry decide, because
 //!   whichever configuration first commits the entry needs a majority of them.
 //!
-//! Otherwise the node waits. This module does file I/O, but leaves the network and all timing to its caller.
+//! Otherwise the node waits. This module does file I/O, but has no network and no clock. [`RepairRounds`]
+//! decides whom to ask.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -21,55 +22,22 @@ use std::path::{Path, PathBuf};
 use lograft_kv::Store;
 use lograft_storage::incidents::IndexedHash;
 use lograft_storage::snapshot::{self, SnapshotError, SnapshotFile};
-use lograft_storage::{Evidence, Log, LogError, LogOptions, LogReader, Os, ReadError, Salvage};
-use lograft_types::{Entry, EntryId, EntryKind, Identity, LogIndex, Member, Membership, NodeId, Term};
+use lograft_storage::{Evidence, Log, LogError, LogOptions, Os, Salvage};
+use lograft_types::{Entry, EntryId, EntryKind, Identity, LogIndex, Member, Membership, NodeId};
 use tracing::warn;
 
-use crate::event::Event;
-use crate::limits::MIB;
 use crate::peer::check_payload;
 use crate::snapshot_file::{SnapshotInfo, load, verify};
 
-/// The most bytes of entries in an offer. A single larger entry is sent alone.
-const MAX_OFFER_BYTES: usize = MIB;
+mod offer;
+mod rounds;
+mod verdict;
 
-/// What a member has for a node that has lost a range of entries.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offer {
-    /// Intact entries of the member's log within the range, in order.
-    pub entries: Vec<Entry>,
-    /// The term of the member's entry at the start of the range, intact or not; `None` if its log has none there.
-    pub first_term: Option<Term>,
-    /// The last entry that the member knows to be committed.
-    pub committed: EntryId,
-    /// Whether the member is the leader.
-    pub leads: bool,
-    /// The member's newest snapshot, if that covers the start of the range.
-    pub snapshot: Option<SnapshotInfo>,
-    /// The members that it knows.
-    pub membership: Membership,
-}
+pub use offer::Offer;
+pub use rounds::{NoOffer, RepairRounds, RepairStep, Round};
 
-impl Offer {
-    /// Reads the entries in `range` from a running node's log. Returns the event for that node if one is corrupt.
-    pub fn read_entries<O: Os>(
-        &mut self,
-        reader: &LogReader<O>,
-        range: RangeInclusive<LogIndex>,
-    ) -> Option<Event> {
-        let first = *range.start();
-        let read =
-            |last| if first <= last { reader.read(first, last, MAX_OFFER_BYTES) } else { Ok(Vec::new()) };
-        let error = read(*range.end()).map(|entries| self.entries = entries).err()?;
-        let index = match error {
-            ReadError::Corrupt { index, .. } => index,
-            ReadError::Io { .. } => first,
-            ReadError::Gone { .. } | ReadError::PastEnd { .. } | ReadError::Replaced { .. } => return None,
-        };
-        self.entries = read(index.prev()?.max(first)).unwrap_or_default();
-        Some(Event::EntryCorrupt { index, reason: error.to_string() })
-    }
-}
+use offer::MAX_OFFER_BYTES;
+use verdict::{Verdict, judge};
 
 /// Why a repair cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -86,11 +54,19 @@ pub enum RepairError {
 }
 
 /// A repair in progress. See the [module](self).
+///
+/// # Invariants
+/// - The term and the vote are those that the node has last made durable.
+/// - No entry that the node knows to be committed is dropped, unless a snapshot or a copy must take its place.
+/// - A copy fills a gap: it has the id that the summary gives for its index, and never extends the log.
+/// - The log on disk does not change until every entry after the snapshot is present.
 #[derive(Debug)]
 pub struct Repair<O: Os> {
     os: O,
     dir: PathBuf,
     identity: Identity,
+    /// The index of the entry that added the node; 0 for an initial member.
+    added_index: LogIndex,
     salvage: Salvage,
     /// The newest intact snapshot.
     snapshot: Option<SnapshotFile<O>>,
@@ -109,7 +85,7 @@ impl<O: Os> Repair<O> {
     /// `added_index` is the index of the entry that added it.
     ///
     /// # Errors
-    /// Fails if the term and the vote are lost, if a newer version wrote a file, or on an I/O error.
+    /// Fails if the vote or the entries' ids are unknown, if a newer version wrote a file, or on an I/O error.
     pub fn open(
         os: O,
         dir: &Path,
@@ -117,14 +93,18 @@ impl<O: Os> Repair<O> {
         members: &[Member],
         added_index: LogIndex,
     ) -> Result<Self, RepairError> {
-        let (salvage, first) = (Salvage::read(&os, dir, identity)?, Membership::first(members));
+        let salvage = Salvage::read(&os, dir, identity)?;
+        let first = Membership::first(members);
+        let initial = if added_index == LogIndex::ZERO { Some(first.clone()) } else { None };
+
         let mut repair = Self {
             os,
             dir: dir.to_owned(),
             identity,
+            added_index,
             salvage,
             snapshot: None,
-            initial: (added_index == LogIndex::ZERO).then(|| first.clone()),
+            initial,
             newest: Membership { index: added_index, ..first },
             expected: None,
             was_leaderless: false,
@@ -141,7 +121,9 @@ impl<O: Os> Repair<O> {
             return Err(error);
         }
         self.snapshot = None;
-        newest.found.into_iter().for_each(|(file, ())| self.use_snapshot(file));
+        if let Some((file, ())) = newest.found {
+            self.use_snapshot(file);
+        }
         Ok(())
     }
 
@@ -155,12 +137,16 @@ impl<O: Os> Repair<O> {
     }
 
     fn quarantine_snapshots(&mut self, first: LogIndex) -> Result<(), SnapshotError> {
-        for index in snapshot::list(&self.os, &self.dir)?.into_iter().rev().filter(|index| *index >= first) {
+        let indexes = snapshot::list(&self.os, &self.dir)?;
+        for index in indexes.into_iter().rev().filter(|index| *index >= first) {
             let path = snapshot::snapshot_path(&self.dir, index);
             let moved = Evidence::Snapshot.quarantine(&self.os, &self.dir, &path);
             moved.map_err(|source| SnapshotError::Io { action: "remove", path, source })?;
         }
-        if self.base().index >= first { self.find_snapshot() } else { Ok(()) }
+        if self.base().index >= first {
+            self.find_snapshot()?;
+        }
+        Ok(())
     }
 
     /// The newest intact snapshot.
@@ -172,8 +158,10 @@ impl<O: Os> Repair<O> {
     pub fn use_snapshot(&mut self, file: SnapshotFile<O>) {
         self.drop_conflicts_with(file.header().last);
         self.snapshot = Some(file);
+        self.update_newest();
     }
 
+    /// The last entry that the snapshot covers.
     fn base(&self) -> EntryId {
         self.snapshot.as_ref().map_or(EntryId::ORIGIN, |file| file.header().last)
     }
@@ -181,7 +169,10 @@ impl<O: Os> Repair<O> {
     /// The last entry of the log, intact or not.
     pub fn last(&self) -> EntryId {
         let summary = &self.salvage.summary;
-        summary.id_at(summary.last_index).filter(|last| last.index > self.base().index).unwrap_or(self.base())
+        match summary.id_at(summary.last_index) {
+            Some(last) if last.index > self.base().index => last,
+            Some(_) | None => self.base(),
+        }
     }
 
     /// The last entry that the node knows to be committed.
@@ -192,129 +183,158 @@ impl<O: Os> Repair<O> {
 
     /// The ranges of the entries that the node needs and lacks, in order.
     pub fn missing(&self) -> impl Iterator<Item = RangeInclusive<LogIndex>> {
-        let (mut next, end) = (self.base().index.next(), self.salvage.summary.last_index.next());
+        let mut next = self.base().index.next();
         let intact = self.salvage.entries.range(next..).map(|(index, _)| *index);
+        let end = self.salvage.summary.last_index.next();
         intact.chain([end]).filter_map(move |index| {
-            let first = std::mem::replace(&mut next, index.next());
-            (first < index).then_some(first..=index.prev()?)
+            let gap = next..=index.prev()?;
+            next = index.next();
+            if gap.is_empty() { None } else { Some(gap) }
         })
     }
 
     /// The last configuration before `index` that is intact.
     fn membership_before(&self, index: LogIndex) -> Option<Membership> {
-        let entries =
-            self.salvage.entries.range(..index).rev().take_while(|(index, _)| **index > self.base().index);
-        let mut configurations =
-            entries.map(|(_, entry)| entry).filter(|entry| entry.kind == EntryKind::Configuration);
-        let in_log = configurations.find_map(|entry| Membership::decode(&entry.payload).ok());
-        in_log.or_else(|| {
-            self.snapshot.as_ref().map(|file| &file.header().configuration).or(self.initial.as_ref()).cloned()
-        })
+        for (_, entry) in self.salvage.entries.range(..index).rev() {
+            if entry.id.index <= self.base().index {
+                break;
+            }
+            if entry.kind == EntryKind::Configuration
+                && let Ok(membership) = Membership::decode(&entry.payload)
+            {
+                return Some(membership);
+            }
+        }
+        match &self.snapshot {
+            Some(file) => Some(file.header().configuration.clone()),
+            None => self.initial.clone(),
+        }
     }
 
     fn update_newest(&mut self) {
-        if let Some(last) =
-            self.membership_before(self.last().index.next()).filter(|last| last.index > self.newest.index)
-        {
-            self.newest = last;
+        if let Some(last) = self.membership_before(self.last().index.next()) {
+            self.learn(&last);
         }
+    }
+
+    fn learn(&mut self, membership: &Membership) {
+        if membership.index > self.newest.index {
+            self.newest = membership.clone();
+        }
+    }
+
+    /// The index of the first missing entry, unless that entry is known to be committed.
+    fn first_undecided(&self) -> Option<LogIndex> {
+        let first = *self.missing().next()?.start();
+        (first > self.committed().index).then_some(first)
+    }
+
+    /// The configuration that decides on the first missing entry. It is certain, because all earlier entries are intact.
+    fn deciding(&self) -> Option<Membership> {
+        self.membership_before(self.first_undecided()?)
     }
 
     /// The members, including this node: those of the newest configuration, and those that may have to decide on a lost
     /// entry.
     pub fn members(&self) -> Vec<Member> {
-        let first = self.missing().next().map(|range| *range.start());
-        let deciding = first
-            .filter(|first| *first > self.committed().index)
-            .and_then(|first| self.membership_before(first));
-        let members = deciding.iter().chain([&self.newest]).flat_map(|membership| &membership.members);
-        let members = members.map(|member| {
-            (
-                member.id,
-                Member { id: member.id, name: member.name.clone(), peer_urls: member.peer_urls.clone() },
-            )
-        });
-        members.collect::<BTreeMap<_, _>>().into_values().collect()
+        let deciding = self.deciding();
+        let mut members = BTreeMap::new();
+        for membership in deciding.iter().chain([&self.newest]) {
+            for listed in &membership.members {
+                let member =
+                    Member { id: listed.id, name: listed.name.clone(), peer_urls: listed.peer_urls.clone() };
+                members.insert(member.id, member);
+            }
+        }
+        members.into_values().collect()
     }
 
     /// What this node has for a peer that lacks `range`, which must not be empty.
     pub fn offer(&self, range: RangeInclusive<LogIndex>) -> Offer {
-        let (first, mut size_bytes) = (*range.start(), 0);
-        let entries = self.salvage.entries.range(range).map(|(_, entry)| entry).take_while(|entry| {
-            let is_first = size_bytes == 0;
+        let first = *range.start();
+        let mut entries = Vec::new();
+        let mut size_bytes = 0;
+        for (_, entry) in self.salvage.entries.range(range) {
             size_bytes += crate::cache::weight(entry);
-            is_first || size_bytes <= MAX_OFFER_BYTES
-        });
-        let snapshot =
-            self.snapshot.as_ref().filter(|_| self.expected.is_none() && self.base().index >= first);
+            if size_bytes > MAX_OFFER_BYTES && !entries.is_empty() {
+                break;
+            }
+            entries.push(entry.clone());
+        }
+
+        // After a divergence, the snapshot may hold the wrong state.
+        let offers_snapshot = self.expected.is_none() && self.base().index >= first;
         Offer {
-            entries: entries.cloned().collect(),
+            entries,
             first_term: self.salvage.summary.id_at(first).map(|id| id.term),
             committed: self.committed(),
             leads: false,
-            snapshot: snapshot.map(SnapshotInfo::from),
+            snapshot: if offers_snapshot { self.snapshot().map(SnapshotInfo::from) } else { None },
             membership: self.newest.clone(),
         }
     }
 
-    /// Takes the entries of a peer's offer. Returns whether fewer entries are missing now.
+    /// Takes the entries of a peer's offer. Returns whether the first missing range has changed.
     pub fn accept(&mut self, offer: &Offer) -> bool {
         let before = self.missing().next();
-        if offer.membership.index > self.newest.index {
-            self.newest = offer.membership.clone();
-        }
+        self.learn(&offer.membership);
         self.drop_conflicts_with(offer.committed);
+
         // Two logs that share an entry share all earlier ones (Raft §5.3).
-        let shared = offer.entries.iter().rfind(|entry| self.salvage.summary.has_held(entry.id));
+        let last_shared = offer.entries.iter().rfind(|entry| self.salvage.summary.has_held(entry.id));
         for entry in offer.entries.iter().filter(|entry| check_payload(entry).is_ok()) {
             let is_committed = entry.id.index <= offer.committed.index;
+            let is_shared = last_shared.is_some_and(|shared| entry.id.index <= shared.id.index);
             if is_committed {
                 self.drop_conflicts_with(entry.id);
             }
-            let summary = &self.salvage.summary;
-            if entry.id.index <= summary.last_index
-                && (is_committed || shared.is_some_and(|shared| entry.id.index <= shared.id.index))
-            {
-                self.salvage.entries.entry(entry.id.index).or_insert_with(|| entry.clone());
+            if is_committed || is_shared {
+                self.fill(entry);
             }
         }
+        self.update_newest();
         self.missing().next() != before
+    }
+
+    /// Takes a copy of an entry, if the log has a gap for it. A copy that contradicts the summary is of another history.
+    fn fill(&mut self, copy: &Entry) {
+        let summary = &self.salvage.summary;
+        let contradicts = summary.id_at(copy.id.index).is_some_and(|own| own != copy.id);
+        if copy.id.index <= summary.last_index && !contradicts {
+            self.salvage.entries.entry(copy.id.index).or_insert_with(|| copy.clone());
+        }
     }
 
     /// Drops the entry that a committed one has replaced, if any, and all later ones (Raft §5.3).
     fn drop_conflicts_with(&mut self, committed: EntryId) {
         let summary = &self.salvage.summary;
-        if committed.index > summary.committed
-            && summary.id_at(committed.index).is_some_and(|own| own != committed)
-        {
-            self.salvage.truncate(committed.index);
+        let conflicts = summary.id_at(committed.index).is_some_and(|own| own != committed);
+        if conflicts && committed.index > summary.committed {
+            self.drop_from(committed.index);
         }
+    }
+
+    fn drop_from(&mut self, first: LogIndex) {
+        assert!(first > self.salvage.summary.committed, "a repair must not drop a committed entry");
+        self.salvage.truncate(first);
     }
 
     /// Ends a round in which no peer could supply the first missing entry. Drops it, and all later entries, if `offers`
     /// prove that it is not committed. Returns whether it did.
-    pub fn drop_uncommitted(&mut self, offers: &BTreeMap<NodeId, Offer>) -> bool {
-        let Some(lost) = self.missing().next().and_then(|range| self.salvage.summary.id_at(*range.start()))
-        else {
-            return false;
-        };
-        let Some(Membership { voters, outgoing, .. }) = self.membership_before(lost.index) else {
-            return false;
-        };
-        let is_leaderless = voters
-            .iter()
-            .chain(&outgoing)
-            .all(|voter| *voter == self.identity.node || offers.contains_key(voter))
-            && offers.values().all(|offer| !offer.leads);
+    fn drop_uncommitted(&mut self, offers: &BTreeMap<NodeId, Offer>) -> bool {
+        let Some(index) = self.first_undecided() else { return false };
+        let Some(lost) = self.salvage.summary.id_at(index) else { return false };
+        let Some(deciding) = self.deciding() else { return false };
+
         // Offers are not simultaneous. But after a whole round without a leader, none is left that could count this
         // node's acknowledgement, so a voter that lacks the entry now has not helped to commit it and never will.
-        let is_final = std::mem::replace(&mut self.was_leaderless, is_leaderless) && is_leaderless;
-        let lacks = |offer: &Offer| offer.committed.index < lost.index && offer.first_term != Some(lost.term);
-        let holders = voters.iter().filter(|voter| !offers.get(voter).is_some_and(lacks)).count();
-        let is_uncommitted = is_final && 2 * holders <= voters.len() && lost.index > self.committed().index;
+        let verdict = judge(lost, self.identity.node, &deciding, offers);
+        let is_uncommitted = verdict == Verdict::LacksMajority && self.was_leaderless;
+        self.was_leaderless = verdict != Verdict::MayHaveLeader;
+
         if is_uncommitted {
             warn!(entry = %lost, "dropping a corrupt entry and all later ones: they were never committed");
-            self.salvage.truncate(lost.index);
+            self.drop_from(lost.index);
         }
         is_uncommitted
     }
@@ -325,17 +345,21 @@ impl<O: Os> Repair<O> {
     /// # Errors
     /// Fails if the snapshot cannot be loaded, or an entry cannot be applied.
     pub fn replay(&self, last: LogIndex) -> Result<(Store, EntryId), RepairError> {
-        let mut store = self.snapshot.as_ref().map(|file| load(file, 1)).transpose()?.unwrap_or_default();
+        let mut store = match &self.snapshot {
+            Some(file) => load(file, 1)?,
+            None => Store::default(),
+        };
         let mut applied = self.base();
-        while let Some(Entry { id, kind, payload }) =
-            self.salvage.entries.get(&applied.index.next()).filter(|_| applied.index < last)
-        {
+        while applied.index < last {
+            let Some(Entry { id, kind, payload }) = self.salvage.entries.get(&applied.index.next()) else {
+                break;
+            };
             match kind {
-                EntryKind::Normal => drop(
-                    store
-                        .apply(id.index, payload)
-                        .map_err(|error| RepairError::UnknownCommand(*id, error.to_string()))?,
-                ),
+                EntryKind::Normal => {
+                    if let Err(error) = store.apply(id.index, payload) {
+                        return Err(RepairError::UnknownCommand(*id, error.to_string()));
+                    }
+                }
                 EntryKind::NoOp | EntryKind::Configuration => store.skip(id.index),
             }
             applied = *id;
@@ -354,26 +378,50 @@ impl<O: Os> Repair<O> {
         if self.missing().next().is_some() {
             return Ok(false);
         }
-        if let Some(IndexedHash { index, hash }) = self.expected.take() {
-            // A snapshot after the index has come from a peer. What it covers cannot be checked, and is not needed.
-            let is_covered = self.base().index > index;
-            if is_covered || self.replay(index)?.0.state_hash() != hash {
-                self.salvage.entries = self.salvage.entries.split_off(&index.next());
-                if !is_covered {
-                    warn!(%index, "this node's files do not produce the majority's state; fetching it from a peer");
-                    self.quarantine_snapshots(LogIndex::ZERO)?;
-                    return Ok(false);
-                }
+        if let Some(expected) = self.expected.take() {
+            let is_usable = self.discard_diverged(expected)?;
+            if !is_usable {
+                return Ok(false);
             }
         }
-        // Keep the intact entries before the snapshot, for slow peers and for the older snapshot.
-        let mut log_start = self.base();
-        while self.salvage.entries.contains_key(&log_start.index)
-            && let Some(before) = log_start.index.prev().and_then(|index| self.salvage.summary.id_at(index))
-        {
-            log_start = before;
-        }
+
+        let log_start = self.log_start();
+        let kept = self.salvage.entries.range(log_start.index.next()..).count() as u64;
+        assert_eq!(
+            log_start.index.get() + kept,
+            self.salvage.summary.last_index.max(self.base().index).get(),
+            "a repaired log must have every entry up to its last one"
+        );
         Log::rewrite(&self.os, &self.dir, self.identity, options, &self.salvage, log_start)?;
         Ok(true)
+    }
+
+    /// Discards whatever does not provably lead to the majority's hash. Returns whether the rest still gives a state.
+    fn discard_diverged(&mut self, IndexedHash { index, hash }: IndexedHash) -> Result<bool, RepairError> {
+        // A snapshot after the index has come from a peer. What it covers cannot be checked, and is not needed.
+        if self.base().index > index {
+            self.salvage.entries.retain(|held, _| *held > index);
+            return Ok(true);
+        }
+        let (store, _) = self.replay(index)?;
+        if store.state_hash() == hash {
+            return Ok(true);
+        }
+
+        warn!(%index, "this node's files do not produce the majority's state; fetching it from a peer");
+        self.salvage.entries.retain(|held, _| *held > index);
+        self.quarantine_snapshots(LogIndex::ZERO)?;
+        Ok(false)
+    }
+
+    /// Where the new log begins. It keeps the intact entries before the snapshot, for slow peers and the older snapshot.
+    fn log_start(&self) -> EntryId {
+        let mut log_start = self.base();
+        while self.salvage.entries.contains_key(&log_start.index) {
+            let before = log_start.index.prev().and_then(|index| self.salvage.summary.id_at(index));
+            let Some(before) = before else { break };
+            log_start = before;
+        }
+        log_start
     }
 }

@@ -78,6 +78,10 @@ pub struct Meta {
     pub added_index: LogIndex,
     /// The members as configured at the first start. For a joined node: the other members, as reported when it joined.
     pub members: Vec<Member>,
+    /// The other members when the node last ran, if they ever differed from `members`. Only a repair uses them, because
+    /// the configuration may be among the lost entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peers: Option<Vec<Member>>,
     /// The initial members' identities, exchanged at bootstrap so that no other data directory can impersonate one of
     /// them. For a joined node: those of the other members, as reported when it joined.
     #[serde(rename = "founders", default, skip_serializing_if = "Vec::is_empty")]

@@ -336,6 +336,7 @@ mod tests {
             has_log: false,
             bootstrapped_alone_s: None,
             replaces: None,
+            peers: None,
             peer_url: None,
             reached_at: None,
             restored_from: None,

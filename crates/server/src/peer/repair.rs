@@ -25,7 +25,8 @@ use tonic::{Request, Response, Status};
 use super::service::{gone, refused};
 use super::wire::repair::{offer_to_wire, snapshot_to_wire};
 use super::{MAX_UNAUTHENTICATED_BYTES, RaftService, wire};
-pub(crate) use fetch::{Fetcher, Round};
+pub(crate) use fetch::Fetcher;
+pub(crate) use lograft_node::Round;
 
 /// The rate limit for sending a snapshot, which keeps it from delaying the log's flushes.
 const BYTES_PER_SECOND: u64 = 96 << 20;

@@ -342,6 +342,7 @@ pub(crate) fn new_meta(name: &str) -> Meta {
         has_log: false,
         bootstrapped_alone_s: None,
         replaces: None,
+        peers: None,
         peer_url: None,
         reached_at: None,
         restored_from: None,

@@ -1,10 +1,12 @@
 //! The only writer of `meta.json` while a node runs. A write blocks the actor's thread, so it happens only on a change.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_service::RewriteMeta;
 use lograft_storage::Directory;
+use lograft_types::Member;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -13,7 +15,7 @@ use tracing::{info, warn};
 use super::address;
 use super::repair::rewrite_meta;
 
-/// The pause after a failure to record the feature level, for example on a full disk.
+/// The pause after a failure to record the feature level or the peers, for example on a full disk.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The sources of changes to the metadata.
@@ -27,6 +29,8 @@ pub(super) struct MetaWriter {
     pub(super) rewrites: mpsc::Receiver<RewriteMeta>,
     /// The feature level of the committed configuration.
     pub(super) feature_level: watch::Receiver<u32>,
+    /// The other members.
+    pub(super) known_peers: watch::Receiver<Option<Arc<[Member]>>>,
 }
 
 impl MetaWriter {
@@ -34,6 +38,7 @@ impl MetaWriter {
         let mut reached = None;
         loop {
             let is_level_recorded = self.record_level(directory);
+            let are_peers_recorded = self.record_peers(directory);
             let before =
                 directory.meta().expect("an initialized data directory should have metadata").clone();
             let mut meta = before.clone();
@@ -46,7 +51,8 @@ impl MetaWriter {
                 Ok(()) = self.reached_at.changed(), if reached.is_none() => reached.clone_from(&self.reached_at.borrow()),
                 Some(reply) = self.rewrites.recv() => drop(reply.send(rewrite_meta(directory))),
                 Ok(()) = self.feature_level.changed() => {}
-                () = sleep(RETRY_PAUSE), if !is_level_recorded => {}
+                Ok(()) = self.known_peers.changed() => {}
+                () = sleep(RETRY_PAUSE), if !is_level_recorded || !are_peers_recorded => {}
                 else => std::future::pending().await,
             }
 
@@ -59,6 +65,24 @@ impl MetaWriter {
                 warn!(%error, "cannot record this member's peer URL in the data directory");
             }
         }
+    }
+
+    /// Records the peers for a repair that has lost the configuration. Returns whether that succeeded.
+    fn record_peers(&self, directory: &mut Directory) -> bool {
+        let Some(peers) = self.known_peers.borrow().clone() else { return true };
+        let mut meta = directory.meta().expect("an initialized data directory should have metadata").clone();
+        let mut recorded = meta.peers.as_ref().unwrap_or(&meta.members).clone();
+        recorded.retain(|member| member.id != meta.node_id);
+        if recorded.len() == peers.len() && peers.iter().all(|peer| recorded.contains(peer)) {
+            return true;
+        }
+
+        meta.peers = Some(peers.to_vec());
+        if let Err(error) = directory.update(meta) {
+            warn!(%error, "cannot record the members in the data directory");
+            return false;
+        }
+        true
     }
 
     /// Makes older releases refuse the directory before they change it. Returns whether that succeeded. Safety does not

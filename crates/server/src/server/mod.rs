@@ -215,6 +215,7 @@ impl Server {
         background.spawn(service.clone().scrub(reader.clone(), rewrite_meta).boxed());
         let silence = Duration::from_millis(config.timings.election_timeout_ms);
         let feature_level = peer_handle.feature_level().subscribe();
+        let known_peers = peer_handle.watch_members();
         let supervisor = Supervisor {
             peer_queues,
             actor: peer_handle,
@@ -234,7 +235,7 @@ impl Server {
         }
         let mut moving = JoinSet::new();
         moving.spawn(own_address.announce(handle.clone(), dialer));
-        let meta_writer = MetaWriter { moving, reached_at, rewrites, feature_level };
+        let meta_writer = MetaWriter { moving, reached_at, rewrites, feature_level, known_peers };
         let (incidents, mut saving) = (actor.incidents(), JoinSet::new());
         saving.spawn(repair::save_changes(incidents.clone(), directory.path().to_owned()).boxed());
         let (actor, stop_actor) = actor.spawn();

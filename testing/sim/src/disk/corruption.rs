@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lograft_fuzzing::chance::Chance;
 use lograft_mem_os::MemOs;
-use lograft_node::{Event, Repair, RepairError, SnapshotInfo};
+use lograft_node::{Event, Repair, RepairError, RepairRounds, Round, SnapshotInfo};
 use lograft_os::Os as _;
 use lograft_storage::incidents::IndexedHash;
 use lograft_storage::snapshot::{self, SnapshotFile};
@@ -127,9 +127,9 @@ impl Disk {
     }
 
     /// Rewrites the log: see [`Repair::finish`].
-    pub(crate) fn finish_repair(&mut self, repair: &mut Repair<MemOs>) -> Result<bool, RepairError> {
+    pub(crate) fn finish_repair(&mut self, rounds: &mut RepairRounds<MemOs>) -> Result<Round, RepairError> {
         self.is_rewritten = true;
-        repair.finish(self.options)
+        rounds.finish(self.options)
     }
 
     /// Copies a peer's snapshot, if it is intact.

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, RangeInclusive};
 
 use lograft_mem_os::MemOs;
-use lograft_node::{Event, Offer, Repair, rehash};
+use lograft_node::{Event, NoOffer, Offer, RepairRounds, RepairStep, Round, rehash};
 use lograft_storage::incidents::IncidentKind;
-use lograft_types::{LogIndex, Membership, NodeId};
+use lograft_types::{LogIndex, Member, Membership, NodeId};
 
 use super::faults::Crash;
 use super::links::excludes_node;
@@ -21,9 +21,12 @@ use crate::{Violation, ensure};
 /// A node's repair, in the middle of a round of requests.
 #[derive(Debug)]
 pub(super) struct Repairing {
-    repair: Repair<MemOs>,
-    unasked: Vec<NodeId>,
-    offers: BTreeMap<NodeId, Offer>,
+    rounds: RepairRounds<MemOs>,
+    step: RepairStep,
+    /// The requests that have not reached their peer yet.
+    in_flight: Vec<(NodeId, RangeInclusive<LogIndex>)>,
+    /// The snapshot that each peer has last offered.
+    snapshots: BTreeMap<NodeId, LogIndex>,
 }
 
 impl World<'_> {
@@ -138,88 +141,116 @@ impl World<'_> {
             return Ok(false);
         };
         self.note(|| format!("n{} repairs {:?}", at + 1, repair.missing().collect::<Vec<_>>()));
-        self.continue_repair(at, Repairing { repair, unasked: Vec::new(), offers: BTreeMap::new() });
+        let mut rounds = RepairRounds::new(repair, self.machines[at].recorded_peers.clone());
+        let step = rounds.begin();
+        self.continue_repair(
+            at,
+            Repairing { rounds, step, in_flight: Vec::new(), snapshots: BTreeMap::new() },
+        );
         Ok(true)
     }
 
     fn continue_repair(&mut self, at: usize, repairing: Repairing) {
+        let in_us = match repairing.step {
+            RepairStep::Ask(..) | RepairStep::End(Round::Done | Round::Progress | Round::Removed) => 0,
+            RepairStep::Wait
+            | RepairStep::Download(..)
+            | RepairStep::Finish
+            | RepairStep::End(Round::Stalled { .. }) => self.timing.below(ELECTION_US / 4),
+        };
         self.machines[at].repairing = Some(repairing);
-        let (generation, in_us) = (self.machines[at].generation, self.timing.below(ELECTION_US / 4));
+        let generation = self.machines[at].generation;
         self.plan(in_us, SimEvent::Repair { at, generation });
     }
 
-    /// Asks one peer, ends a round, or finishes the repair. Anything can happen between two steps.
+    /// Carries out one step of a repair. Anything can happen between two steps.
     pub(super) fn step_repair(&mut self, at: usize) -> Result<(), Violation> {
         let Some(mut state) = self.machines[at].repairing.take().filter(|_| self.machines[at].is_used) else {
             return Ok(());
         };
-        let Repairing { repair, unasked, offers } = &mut state;
-        let missing = repair.missing().next();
-        if self.faults_are_on && self.mischief.percent(if missing.is_some() { 3 } else { 30 }) {
+        let power_cut_percent = if state.step == RepairStep::Finish { 30 } else { 3 };
+        if self.faults_are_on && self.mischief.percent(power_cut_percent) {
             self.machines[at].disk.stop_after(self.mischief.below(60));
             // The power fails before the result is used.
-            drop(self.machines[at].disk.finish_repair(repair));
+            drop(self.machines[at].disk.finish_repair(&mut state.rounds));
             self.crash(at, Crash::PowerCut);
             return Ok(());
         }
-        match (missing, unasked.pop()) {
-            (None, _) => {
-                let finished = self.machines[at].disk.finish_repair(repair);
-                if finished.map_err(|error| {
-                    Violation::new(format!("n{} cannot finish its repair: {error}", at + 1))
-                })? {
-                    self.repairs += 1;
-                    return self.open_node(at);
-                }
+
+        state.step = match state.step {
+            RepairStep::Ask(peers, range) => {
+                state.in_flight = peers.iter().map(|peer| (peer.id, range.clone())).collect();
+                RepairStep::Wait
             }
-            (Some(range), Some(peer)) => match self.fetch(at, peer, range) {
-                Some(offer) if repair.accept(&offer) => {
-                    (*unasked, *offers) = (self.peers_to_ask(at, repair, false), BTreeMap::new())
+            RepairStep::Wait => {
+                let (peer, range) = state.in_flight.swap_remove(self.timing.index(state.in_flight.len()));
+                let answer = self.fetch(at, peer, range);
+                if let Ok(Offer { snapshot: Some(file), .. }) = &answer {
+                    state.snapshots.insert(peer, file.id.index);
                 }
-                offer => offers.extend(offer.map(|offer| (peer, offer))),
-            },
-            (Some(_), None) => {
-                let copy = |(peer, offer): (&NodeId, &Offer)| {
-                    self.machines[at]
-                        .disk
-                        .copy_snapshot(&self.machines[self.machine_of(*peer)?].disk, offer.snapshot?.id.index)
-                };
-                match offers.iter().find_map(copy) {
-                    Some(file) => repair.use_snapshot(file),
-                    None => drop(repair.drop_uncommitted(offers)),
-                }
-                *unasked = self.peers_to_ask(at, repair, std::mem::take(offers).is_empty());
+                state.rounds.answered(peer, answer)
             }
-        }
+            RepairStep::Download(peer, _) => {
+                let index = state.snapshots[&peer.id];
+                let source = self.machine_of(peer.id).map(|far| &self.machines[far].disk);
+                let file = source.and_then(|source| self.machines[at].disk.copy_snapshot(source, index));
+                state.rounds.downloaded(peer.id, file.ok_or_else(|| "no intact snapshot".to_owned()))
+            }
+            RepairStep::Finish => {
+                let finished = self.machines[at].disk.finish_repair(&mut state.rounds);
+                let failed = |error| Violation::new(format!("n{} cannot finish its repair: {error}", at + 1));
+                RepairStep::End(finished.map_err(failed)?)
+            }
+            RepairStep::End(Round::Done) => {
+                self.repairs += 1;
+                return self.open_node(at);
+            }
+            RepairStep::End(Round::Removed) => {
+                self.machines[at].is_used = false;
+                return Ok(());
+            }
+            RepairStep::End(Round::Progress | Round::Stalled { .. }) => {
+                for caller in self.callers(at) {
+                    state.rounds.dialed_by(caller);
+                }
+                state.rounds.begin()
+            }
+        };
         self.continue_repair(at, state);
         Ok(())
     }
 
-    /// The members that a node knows and, if none of them has answered, those that dial it.
-    fn peers_to_ask(&self, at: usize, repair: &Repair<MemOs>, is_isolated: bool) -> Vec<NodeId> {
-        let callers =
-            self.machines.iter().filter(|machine| is_isolated && machine.links.contains_key(&self.id(at)));
-        let peers = repair
-            .members()
-            .into_iter()
-            .map(|member| member.id)
-            .chain(callers.map(|machine| machine.identity.node));
-        peers.filter(|peer| *peer != self.id(at)).collect()
+    /// The nodes that dial this one.
+    fn callers(&self, at: usize) -> Vec<Member> {
+        let linked = self.machines.iter().filter(|machine| machine.links.contains_key(&self.id(at)));
+        let as_member = |machine: &Machine| Member {
+            id: machine.identity.node,
+            name: machine.name.clone(),
+            peer_urls: vec![machine.url.clone()],
+        };
+        linked.map(as_member).collect()
     }
 
-    fn fetch(&mut self, at: usize, peer: NodeId, range: RangeInclusive<LogIndex>) -> Option<Offer> {
-        let far = self
-            .machine_of(peer)
-            .filter(|&far| !self.is_partitioned(at, far) && !self.machines[far].disk_stops)?;
-        let Machine { node, repairing, disk, .. } = &self.machines[far];
-        let Some(node) = node else { return Some(repairing.as_ref()?.repair.offer(range)) };
+    fn fetch(&mut self, at: usize, peer: NodeId, range: RangeInclusive<LogIndex>) -> Result<Offer, NoOffer> {
+        let unreachable = || NoOffer::Failed("unreachable".to_owned());
+        let far = self.machine_of(peer).ok_or_else(unreachable)?;
+        let Machine { node, repairing, disk, disk_stops, .. } = &self.machines[far];
+        if self.is_partitioned(at, far) || *disk_stops {
+            return Err(unreachable());
+        }
+        if let Some(repairing) = repairing {
+            return Ok(repairing.rounds.repair().offer(range));
+        }
+
+        let node = node.as_ref().ok_or_else(unreachable)?;
         if excludes_node(node.committed_members(), self.id(at), self.machines[at].added_index) {
-            self.machines[at].is_used = false;
-            return None;
+            return Err(NoOffer::Removed);
         }
         let (mut offer, unread) = node.offer(range);
-        offer.read_entries(&disk.log().reader(), unread).into_iter().for_each(|event| self.post(far, event));
-        Some(offer)
+        if let Some(event) = offer.read_entries(&disk.log().reader(), unread) {
+            self.post(far, event);
+        }
+        Ok(offer)
     }
 
     /// Checks that a node starts with the vote and all committed entries that were durable `before`.
@@ -277,7 +308,7 @@ impl World<'_> {
         };
         let must_wait = |(machine, repairing): (&&Machine, &Repairing)| {
             let missing =
-                repairing.repair.missing().flat_map(|range| range.start().get()..=range.end().get());
+                repairing.rounds.repair().missing().flat_map(|range| range.start().get()..=range.end().get());
             let mut missing = missing.map(LogIndex::new);
             missing.next().is_some_and(|first| is_lost(machine, first))
                 || missing
@@ -294,7 +325,7 @@ impl World<'_> {
             Some(format!(
                 "; {} lacks {:?}",
                 machine.name,
-                machine.repairing.as_ref()?.repair.missing().collect::<Vec<_>>()
+                machine.repairing.as_ref()?.rounds.repair().missing().collect::<Vec<_>>()
             ))
         };
         self.machines.iter().filter_map(describe).collect()

@@ -31,6 +31,7 @@ impl World<'_> {
         machine.added_index = LogIndex::ZERO;
         machine.generation += 1;
         machine.disk_is_full = false;
+        machine.recorded_peers = None;
         (machine.repairing, machine.incidents) = Default::default();
         (machine.is_used, machine.is_new) = (true, true);
         let in_us = self.mischief.below(self.scenario.downtime_us);

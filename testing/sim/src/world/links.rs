@@ -34,6 +34,9 @@ impl World<'_> {
         self.note(|| {
             format!("n{} is linked with {:?}", at + 1, peers.iter().map(|peer| peer.id).collect::<Vec<_>>())
         });
+        if !self.disk_may_fail(at) {
+            self.machines[at].recorded_peers = Some(peers.to_vec());
+        }
         let wanted: BTreeSet<NodeId> = peers.iter().map(|peer| peer.id).collect();
         let links = &self.machines[at].links;
         let ended: Vec<_> = links.keys().filter(|peer| !wanted.contains(peer)).copied().collect();

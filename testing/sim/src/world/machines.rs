@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use lograft_kv::Store;
 use lograft_node::{Event, HandshakeInfo, Node};
 use lograft_storage::incidents::{IncidentKind, Incidents};
-use lograft_types::{Identity, LogIndex, Membership, NodeId, level};
+use lograft_types::{Identity, LogIndex, Member, Membership, NodeId, level};
 
 use super::corruption::Repairing;
 use super::{Append, SimEvent, World};
@@ -49,6 +49,8 @@ pub(crate) struct Machine {
     pub(crate) node: Option<Node>,
     /// The repair that precedes the node's start.
     pub(super) repairing: Option<Repairing>,
+    /// The peers that the node has recorded in its metadata.
+    pub(super) recorded_peers: Option<Vec<Member>>,
     pub(super) incidents: Incidents,
     /// A bit has flipped in the memory of the running process.
     pub(crate) is_tainted: bool,
@@ -104,6 +106,7 @@ impl Machine {
             generation: 0,
             node: None,
             repairing: None,
+            recorded_peers: None,
             incidents: Incidents::default(),
             is_tainted: false,
             wall_clock_offset_ms: 0,

@@ -37,6 +37,7 @@ impl Stopped {
             has_log: false,
             bootstrapped_alone_s: None,
             replaces: None,
+            peers: None,
             peer_url: None,
             reached_at: None,
             restored_from: None,

@@ -1,4 +1,5 @@
-//! Asks the other members for what a corrupt node has lost.
+//! Asks the other members for what a corrupt node has lost. [`RepairRounds`] makes the decisions. This module adds
+//! the network and authentication.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,17 +14,17 @@ use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_actor::tasks::blocking;
 use lograft_net::wording;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
-use lograft_node::{Envelope, Offer, Repair, RepairError};
+use lograft_node::{Envelope, NoOffer, Offer, Repair, RepairError, RepairRounds, RepairStep, Round};
 use lograft_proto::v1;
 use lograft_proto::v1::repair_client::RepairClient;
 use lograft_storage::snapshot::{Progress, SnapshotError, SnapshotFile, SnapshotReceiver};
 use lograft_storage::{HostOs, LogOptions, Meta};
-use lograft_types::{ClusterId, LogIndex, MAX_MEMBERS, Member, NodeId, check_name, check_peer_urls};
+use lograft_types::{ClusterId, LogIndex, Member, check_name, check_peer_urls};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::peer::link::keep_alive;
 use crate::peer::service::refused;
@@ -37,59 +38,15 @@ const SILENCE: Duration = Duration::from_secs(5);
 /// How long a peer whose connection is alive may take for one message.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The outcome of one round of requests.
-#[derive(Debug)]
-pub(crate) enum Round {
-    /// The log is whole and rewritten.
-    Done,
-    /// Less is missing than before.
-    Progress,
-    /// A peer reports that this node is no longer a member.
-    Removed,
-    /// No peer has supplied the first missing entry.
-    Stalled {
-        missing: Vec<RangeInclusive<LogIndex>>,
-        /// The number of peers that were asked.
-        peers: usize,
-        /// The names of the peers whose request has failed, with the reason.
-        failures: BTreeMap<String, String>,
-    },
-}
-
 /// Drives a [`Repair`] over the network, and shares it with the peer port.
 #[derive(Debug)]
 pub(crate) struct Fetcher {
-    state: Arc<Mutex<State>>,
+    rounds: Arc<Mutex<RepairRounds<HostOs>>>,
     meta: Meta,
     dialer: Dialer,
     files: SnapshotFiles,
     /// Member names and peer URLs from the node's flags.
     listed: Vec<(String, String)>,
-}
-
-#[derive(Debug)]
-struct State {
-    repair: Repair<HostOs>,
-    /// The members that have dialed this node, with the URLs that they announce.
-    callers: BTreeMap<NodeId, Member>,
-    /// Whether no peer answered the last round. The configuration may be among the lost entries.
-    is_isolated: bool,
-}
-
-impl State {
-    fn members(&self) -> Vec<Member> {
-        let mut members = self.repair.members();
-        for caller in self.callers.values() {
-            match members.iter_mut().find(|member| member.id == caller.id) {
-                Some(member) if member.name == caller.name => {
-                    member.peer_urls.extend_from_slice(&caller.peer_urls)
-                }
-                None if self.is_isolated => members.push(caller.clone()),
-                Some(_) | None => {}
-            }
-        }
-        members
-    }
 }
 
 impl Fetcher {
@@ -100,8 +57,8 @@ impl Fetcher {
         files: SnapshotFiles,
         listed: Vec<(String, String)>,
     ) -> Self {
-        let state = Arc::new(Mutex::new(State { repair, callers: BTreeMap::new(), is_isolated: false }));
-        Self { state, meta, dialer, files, listed }
+        let rounds = Arc::new(Mutex::new(RepairRounds::new(repair, meta.peers.clone())));
+        Self { rounds, meta, dialer, files, listed }
     }
 
     /// Authenticates a peer, and returns what this node has for it.
@@ -112,8 +69,8 @@ impl Fetcher {
         range: RangeInclusive<LogIndex>,
     ) -> Result<Offer, Status> {
         envelope.check(self.meta.identity()).map_err(|refusal| refused(&refusal))?;
-        let state = self.state.lock().await;
-        let member = state.repair.members().into_iter().find(|member| member.id == envelope.from);
+        let rounds = self.rounds.lock().await;
+        let member = rounds.known_members().remove(&envelope.from);
         if certificate.is_some_and(|shown| {
             member.is_none_or(|member| {
                 !shown.identifies(&member.name, &member.peer_urls, Some(envelope.cluster))
@@ -121,7 +78,7 @@ impl Fetcher {
         }) {
             return Err(Status::permission_denied("the certificate is not that of a known member"));
         }
-        Ok(state.repair.offer(range))
+        Ok(rounds.repair().offer(range))
     }
 
     /// Learns of a member from its handshake. With TLS, an unknown member must be listed in the node's flags, or have a
@@ -131,71 +88,62 @@ impl Fetcher {
         hello: v1::HandshakeRequest,
         certificate: Option<&Arc<Certificate>>,
     ) {
-        let (envelope, name) = (wire::envelope!(hello), hello.name);
+        let envelope = wire::envelope!(hello);
+        let name = hello.name;
         let Ok(peer_urls) = check_peer_urls(&name, &hello.peer_urls) else { return };
-        let mut state = self.state.lock().await;
-        let members = state.repair.members().into_iter().filter(|member| member.name == name);
+        let mut rounds = self.rounds.lock().await;
+        let members = rounds.known_members().into_values().filter(|member| member.name == name);
         let listed = self.listed.iter().filter(|(listed, _)| *listed == name).map(|(_, url)| url.clone());
         let known_urls: Vec<_> = members.flat_map(|member| member.peer_urls).chain(listed).collect();
         let is_trusted = certificate.is_none_or(|shown| {
             shown.identifies(&name, &known_urls, Some(envelope.cluster))
                 && (!known_urls.is_empty() || shown.is_bound_to(envelope.cluster))
         });
-        if is_trusted
-            && envelope.check(self.meta.identity()).is_ok()
-            && check_name(&name).is_ok()
-            && state.callers.len() < MAX_MEMBERS
-        {
-            state.callers.insert(envelope.from, Member { id: envelope.from, name, peer_urls });
+        if is_trusted && envelope.check(self.meta.identity()).is_ok() && check_name(&name).is_ok() {
+            rounds.dialed_by(Member { id: envelope.from, name, peer_urls });
         }
     }
 
-    /// Finishes the repair, or asks all peers for the first missing entries. Entries are preferred to a snapshot.
+    /// Runs one round.
     pub(crate) async fn round(&self, options: LogOptions) -> Result<Round, RepairError> {
-        let mut state = Arc::clone(&self.state).lock_owned().await;
-        let missing: Vec<_> = state.repair.missing().collect();
-        let Some(range) = missing.first().cloned() else {
-            let is_done = blocking(move || state.repair.finish(options)).await?;
-            return Ok(if is_done { Round::Done } else { Round::Progress });
-        };
-        let peers: Vec<_> = state.members().into_iter().filter(|peer| peer.id != self.meta.node_id).collect();
-        drop(state);
-        let mut asked = FuturesUnordered::new();
-        for peer in &peers {
-            asked.push(self.ask(peer, &range).map(move |answer| (peer, answer)));
-        }
-        let (mut offers, mut failures, mut snapshots) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        while let Some((peer, answer)) = asked.next().await {
-            match answer {
-                Ok((_, offer)) if self.state.lock().await.repair.accept(&offer) => {
-                    info!(peer = peer.name, first = %range.start(), entries = offer.entries.len(), "fetched lost entries");
-                    return Ok(Round::Progress);
+        let mut outstanding = FuturesUnordered::new();
+        let mut clients = BTreeMap::new();
+        let mut step = self.rounds.lock().await.begin();
+        loop {
+            step = match step {
+                RepairStep::Ask(peers, range) => {
+                    for peer in peers {
+                        let range = range.clone();
+                        outstanding.push(async move { (peer.id, self.ask(&peer, &range).await) });
+                    }
+                    RepairStep::Wait
                 }
-                Ok((client, offer)) => {
-                    snapshots.extend(offer.snapshot.map(|_| (peer, client)));
-                    offers.insert(peer.id, offer);
+                RepairStep::Wait => {
+                    let (peer, result) = outstanding.next().await.expect("a request should be outstanding");
+                    let answer = match result {
+                        Ok((client, offer)) => {
+                            clients.insert(peer, client);
+                            Ok(offer)
+                        }
+                        Err(status) if wire::removed_at(&status).is_some() => Err(NoOffer::Removed),
+                        Err(status) => Err(NoOffer::Failed(wording::status_message(&status))),
+                    };
+                    self.rounds.lock().await.answered(peer, answer)
                 }
-                Err(status) if wire::removed_at(&status).is_some() => return Ok(Round::Removed),
-                Err(status) => drop(failures.insert(peer.name.clone(), wording::status_message(&status))),
-            }
-        }
-        for (peer, client) in snapshots {
-            match download(&peer.name, client, self.request(peer, &range), self.files.dir().to_owned()).await
-            {
-                Ok(file) => {
-                    self.state.lock().await.repair.use_snapshot(file);
-                    return Ok(Round::Progress);
+                RepairStep::Download(peer, range) => {
+                    let client = clients.remove(&peer.id).expect("the peer should have made an offer");
+                    let request = self.request(&peer, &range);
+                    let result = download(&peer.name, client, request, self.files.dir().to_owned()).await;
+                    let result = result.map_err(|status| wording::status_message(&status));
+                    self.rounds.lock().await.downloaded(peer.id, result)
                 }
-                Err(status) => drop(failures.insert(peer.name.clone(), wording::status_message(&status))),
-            }
+                RepairStep::Finish => {
+                    let mut rounds = Arc::clone(&self.rounds).lock_owned().await;
+                    return blocking(move || rounds.finish(options)).await;
+                }
+                RepairStep::End(round) => return Ok(round),
+            };
         }
-        let mut state = self.state.lock().await;
-        state.is_isolated = offers.is_empty();
-        Ok(if state.repair.drop_uncommitted(&offers) {
-            Round::Progress
-        } else {
-            Round::Stalled { missing, peers: peers.len(), failures }
-        })
     }
 
     fn request(&self, to: &Member, range: &RangeInclusive<LogIndex>) -> v1::FetchRequest {
