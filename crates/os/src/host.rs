@@ -125,14 +125,18 @@ macro_rules! shared {
 shared! {
     list(dir: &Path) -> io::Result<Vec<String>>;
     exists(path: &Path) -> bool;
+    is_dir(path: &Path) -> bool;
     make_dir(path: &Path) -> io::Result<()>;
     remove_dir(path: &Path) -> io::Result<()>;
+    remove_tree(path: &Path) -> io::Result<()>;
     lock_file(path: &Path, for_writing: bool) -> io::Result<Lock>;
     prepare(path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()>;
     free_bytes(dir: &Path) -> io::Result<u64>;
     clock() -> Duration;
     write_file(path: &Path, bytes: &[u8]) -> io::Result<()>;
     rename(from: &Path, to: &Path) -> io::Result<()>;
+    hard_link(from: &Path, to: &Path) -> io::Result<()>;
+    copy_owner(from: &Path, to: &Path) -> io::Result<()>;
     remove(path: &Path) -> io::Result<()>;
     sync_dir(dir: &Path) -> io::Result<()>;
 }

@@ -101,6 +101,9 @@ pub trait Os: Clone + Debug + Send + Sync + 'static {
     /// Whether a file or directory exists at this path.
     fn exists(&self, path: &Path) -> bool;
 
+    /// Whether a directory exists at this path.
+    fn is_dir(&self, path: &Path) -> bool;
+
     /// Creates a data directory and its missing parents. Each new level is durable on return.
     ///
     /// # Errors
@@ -112,6 +115,12 @@ pub trait Os: Clone + Debug + Send + Sync + 'static {
     /// # Errors
     /// Fails on any I/O error.
     fn remove_dir(&self, path: &Path) -> io::Result<()>;
+
+    /// Removes a directory with all that it contains, if it exists. Durable on return, but not atomic.
+    ///
+    /// # Errors
+    /// Fails on any I/O error.
+    fn remove_tree(&self, path: &Path) -> io::Result<()>;
 
     /// Locks a file exclusively. With `for_writing`, requires a writable directory and creates the file if it is
     /// missing.
@@ -170,11 +179,25 @@ pub trait Os: Clone + Debug + Send + Sync + 'static {
     /// Fails on any I/O error.
     fn write_file(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
 
-    /// Renames a file. It replaces any file that has the new name.
+    /// Renames a file or a directory. It replaces any file that has the new name.
     ///
     /// # Errors
     /// Fails on any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Gives a file a second name, which is not durable yet.
+    ///
+    /// # Errors
+    /// Fails if the name exists, or on any I/O error.
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Gives `to` the owner and the group of `from`. A simulated disk has no owners.
+    ///
+    /// # Errors
+    /// Fails without the privilege, or on any I/O error.
+    fn copy_owner(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Removes a file.
     ///

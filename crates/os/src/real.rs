@@ -6,7 +6,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -82,6 +82,10 @@ impl Os for RealOs {
         path.exists()
     }
 
+    fn is_dir(&self, path: &Path) -> bool {
+        path.is_dir()
+    }
+
     fn make_dir(&self, path: &Path) -> io::Result<()> {
         make_dir(path, |dir| self.sync_dir(dir))?;
         overwrite_in_place(path);
@@ -90,6 +94,14 @@ impl Os for RealOs {
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
         fs::remove_dir(path)
+    }
+
+    fn remove_tree(&self, path: &Path) -> io::Result<()> {
+        if !path.exists() {
+            return Ok(());
+        }
+        fs::remove_dir_all(path)?;
+        std::path::absolute(path)?.parent().map_or(Ok(()), |parent| self.sync_dir(parent))
     }
 
     fn lock_file(&self, path: &Path, for_writing: bool) -> io::Result<Lock> {
@@ -166,6 +178,15 @@ impl Os for RealOs {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(from, to)
+    }
+
+    fn copy_owner(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let owner = fs::metadata(from)?;
+        lchown(to, Some(owner.uid()), Some(owner.gid()))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

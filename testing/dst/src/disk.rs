@@ -139,12 +139,20 @@ impl Os for Disks {
         self.for_path(path).exists(path)
     }
 
+    fn is_dir(&self, path: &Path) -> bool {
+        self.for_path(path).is_dir(path)
+    }
+
     fn make_dir(&self, path: &Path) -> io::Result<()> {
         self.for_path(path).make_dir(path)
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
         self.for_path(path).remove_dir(path)
+    }
+
+    fn remove_tree(&self, path: &Path) -> io::Result<()> {
+        self.for_path(path).remove_tree(path)
     }
 
     fn lock_file(&self, path: &Path, for_writing: bool) -> io::Result<Lock> {
@@ -183,6 +191,10 @@ impl Os for Disks {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.for_path(from).rename(from, to)
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.for_path(from).hard_link(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

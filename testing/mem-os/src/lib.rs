@@ -8,8 +8,9 @@
 //!
 //! The same seed and the same operations produce the same disk. Copies of a disk are copy-on-write.
 //!
-//! Caveats: a sector is never torn, and flushed data is never corrupted (use [`MemOs::flip_bit`] for that). Directories
-//! need not be created. A removed file's space is freed once the removal is durable, even if the file is still open.
+//! Caveats: a sector is never torn, and flushed data is never corrupted (use [`MemOs::flip_bit`] for that). A directory
+//! exists exactly while it has files, and renaming it makes their names durable.
+//! A removed file's space is freed once the removal is durable, even if the file is still open.
 
 #![forbid(unsafe_code)]
 
@@ -52,7 +53,7 @@ pub struct OpCounts {
     pub created: u64,
     /// Appends to append-only files.
     pub appends: u64,
-    /// Renames.
+    /// Renames and hard links.
     pub renames: u64,
     /// Files removed.
     pub removed: u64,
@@ -125,6 +126,7 @@ struct FailingFlush {
 enum NameChange {
     Made { path: PathBuf, file: usize },
     Renamed { from: PathBuf, to: PathBuf, file: usize },
+    RenamedDir { from: PathBuf, to: PathBuf },
     Removed { path: PathBuf },
 }
 
@@ -251,6 +253,10 @@ impl MemOs {
     }
 }
 
+fn is_below(path: &Path, dir: &Path) -> bool {
+    path != dir && path.starts_with(dir)
+}
+
 fn flip(bytes: &mut [u8], bit: u64) -> bool {
     let byte = usize::try_from(bit / 8).ok().and_then(|index| bytes.get_mut(index));
     byte.map(|byte| *byte ^= 1 << (bit % 8)).is_some()
@@ -320,7 +326,7 @@ impl Disk {
     fn reclaim_space(&mut self) {
         let pending = self.pending.iter().filter_map(|change| match change {
             NameChange::Made { file, .. } | NameChange::Renamed { file, .. } => Some(file),
-            NameChange::Removed { .. } => None,
+            NameChange::RenamedDir { .. } | NameChange::Removed { .. } => None,
         });
         let named: BTreeSet<usize> =
             self.names.values().chain(self.durable_names.values()).chain(pending).copied().collect();
@@ -336,6 +342,14 @@ impl Disk {
         change.apply(&mut self.names);
         self.pending.push(change.clone());
         self.record(|| Change::Name(change));
+    }
+
+    /// Makes the pending changes of some names durable.
+    fn sync_names(&mut self, is_synced: impl Fn(&Path) -> bool) {
+        for change in self.pending.extract_if(.., |change| is_synced(change.path())) {
+            change.apply(&mut self.durable_names);
+        }
+        self.reclaim_space();
     }
 
     fn find(&self, path: &Path) -> io::Result<usize> {
@@ -355,15 +369,24 @@ impl NameChange {
                 }
                 names.insert(to.clone(), *file);
             }
+            Self::RenamedDir { from, to } => {
+                for (path, file) in std::mem::take(names) {
+                    let moved = path.strip_prefix(from).map(|rest| to.join(rest));
+                    names.insert(moved.unwrap_or(path), file);
+                }
+            }
             Self::Removed { path } => {
                 names.remove(path);
             }
         }
     }
 
-    fn is_in(&self, dir: &Path) -> bool {
-        let (Self::Made { path, .. } | Self::Renamed { to: path, .. } | Self::Removed { path }) = self;
-        path.parent() == Some(dir)
+    fn path(&self) -> &Path {
+        let (Self::Made { path, .. }
+        | Self::Renamed { to: path, .. }
+        | Self::RenamedDir { to: path, .. }
+        | Self::Removed { path }) = self;
+        path
     }
 }
 
@@ -375,12 +398,17 @@ impl Os for MemOs {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut disk = self.lock();
         disk.count(|counts| &mut counts.reads)?;
-        let here = disk.names.keys().filter(|path| path.parent() == Some(dir));
-        Ok(here.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
+        let below = disk.names.keys().filter_map(|path| path.strip_prefix(dir).ok());
+        let names: BTreeSet<_> = below.filter_map(|rest| rest.iter().next()?.to_str()).collect();
+        Ok(names.into_iter().map(str::to_owned).collect())
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.lock().names.contains_key(path)
+        self.lock().names.keys().any(|name| name.starts_with(path))
+    }
+
+    fn is_dir(&self, path: &Path) -> bool {
+        self.lock().names.keys().any(|name| is_below(name, path))
     }
 
     fn make_dir(&self, _path: &Path) -> io::Result<()> {
@@ -388,6 +416,15 @@ impl Os for MemOs {
     }
 
     fn remove_dir(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn remove_tree(&self, path: &Path) -> io::Result<()> {
+        let files: Vec<_> = self.lock().names.keys().filter(|name| is_below(name, path)).cloned().collect();
+        for file in files {
+            self.remove(&file)?;
+        }
+        self.lock().sync_names(|name| is_below(name, path));
         Ok(())
     }
 
@@ -464,8 +501,27 @@ impl Os for MemOs {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut disk = self.lock();
         disk.count(|counts| &mut counts.renames)?;
+        if disk.names.keys().any(|name| is_below(name, from)) {
+            if disk.names.keys().any(|name| name.starts_with(to)) {
+                return Err(io::ErrorKind::AlreadyExists.into());
+            }
+            disk.sync_names(|name| is_below(name, from));
+            disk.change_name(NameChange::RenamedDir { from: from.to_owned(), to: to.to_owned() });
+            return Ok(());
+        }
         let file = disk.find(from)?;
         disk.change_name(NameChange::Renamed { from: from.to_owned(), to: to.to_owned(), file });
+        Ok(())
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut disk = self.lock();
+        disk.count(|counts| &mut counts.renames)?;
+        let file = disk.find(from)?;
+        if disk.names.contains_key(to) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        disk.change_name(NameChange::Made { path: to.to_owned(), file });
         Ok(())
     }
 
@@ -480,14 +536,7 @@ impl Os for MemOs {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut disk = self.lock();
         disk.count(|counts| &mut counts.dir_syncs)?;
-        let (synced, pending) =
-            std::mem::take(&mut disk.pending).into_iter().partition(|change| change.is_in(dir));
-        disk.pending = pending;
-        let synced: Vec<NameChange> = synced;
-        for change in synced {
-            change.apply(&mut disk.durable_names);
-        }
-        disk.reclaim_space();
+        disk.sync_names(|name| name.parent() == Some(dir));
         disk.record(|| Change::SyncedDirectory);
         Ok(())
     }

@@ -69,7 +69,9 @@ impl fmt::Display for NameChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Made { path, .. } => write!(f, "name {}", file_name(path)),
-            Self::Renamed { from, to, .. } => write!(f, "rename of {} to {}", file_name(from), file_name(to)),
+            Self::Renamed { from, to, .. } | Self::RenamedDir { from, to } => {
+                write!(f, "rename of {} to {}", file_name(from), file_name(to))
+            }
             Self::Removed { path } => write!(f, "removal of {}", file_name(path)),
         }
     }

@@ -4,10 +4,8 @@
 //! still have been acknowledged. It is written as a [restore](super::restore) writes a backup, so the cluster id is new,
 //! old members are refused, and the first start raises the revision above all that the old cluster has used.
 
-use std::fs::{self, File};
 use std::io;
 use std::ops::RangeInclusive;
-use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use lograft_actor::snapshot_files::SnapshotFiles;
@@ -247,8 +245,8 @@ impl Recovery {
     ) -> Result<PathBuf, RecoverError> {
         let (dir, staging) = (self.source(), self.source().join(STAGING_DIR));
         let failed = |source| RecoverError::Replace { dir: dir.to_owned(), source };
-        if target.is_none() && staging.exists() {
-            fs::remove_dir_all(&staging).map_err(failed)?;
+        if target.is_none() {
+            HostOs.remove_tree(&staging).map_err(failed)?;
         }
         let (backup, new) =
             (Backup::from_store(&self.store, self.last, self.meta.replaces), target.unwrap_or(&staging));
@@ -291,26 +289,27 @@ fn only_member(old: &Meta, members: &[Member]) -> Meta {
 fn replace_files(dir: &Path, staging: &Path, kept: &Path) -> io::Result<()> {
     let originals = Directory::data_files(dir)?;
     HostOs.make_dir(kept)?;
-    File::create_new(kept.join(LOCK_FILE))?;
+    HostOs.write_file(&kept.join(LOCK_FILE), &[])?;
     copy_owner(dir, kept);
-    originals.iter().try_for_each(|name| fs::hard_link(dir.join(name), kept.join(name)))?;
+    originals.iter().try_for_each(|name| HostOs.hard_link(&dir.join(name), &kept.join(name)))?;
     HostOs.sync_dir(kept)?;
     for name in originals.iter().rev() {
-        fs::remove_file(dir.join(name))?;
+        HostOs.remove(&dir.join(name))?;
         HostOs.sync_dir(dir)?;
     }
     for name in Directory::data_files(staging)? {
-        fs::rename(staging.join(&name), dir.join(name))?;
+        HostOs.rename(&staging.join(&name), &dir.join(name))?;
         HostOs.sync_dir(dir)?;
     }
-    fs::remove_dir_all(staging)
+    HostOs.remove_tree(staging)
 }
 
 /// Gives the directory `to` and its files to the owner of `from`, so that the node's user can start from what root has
 /// recovered. Other users cannot, and need not.
 fn copy_owner(from: &Path, to: &Path) {
-    let (Ok(owner), Ok(names)) = (fs::metadata(from.join(LOCK_FILE)), HostOs.list(to)) else { return };
-    for path in names.iter().map(|name| to.join(name)).filter(|path| path.is_file()).chain([to.to_owned()]) {
-        let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
+    let names = HostOs.list(to).unwrap_or_default();
+    let files = names.iter().map(|name| to.join(name)).filter(|path| !HostOs.is_dir(path));
+    for path in files.chain([to.to_owned()]) {
+        let _ = HostOs.copy_owner(&from.join(LOCK_FILE), &path);
     }
 }
