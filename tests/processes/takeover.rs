@@ -20,8 +20,10 @@ fn unpack() -> Cluster {
     cluster
 }
 
-fn files(node: &Node, snap: &str) -> [Vec<u8>; 2] {
-    [&format!("member/{snap}/db"), SEGMENT].map(|name| fs::read(node.data_dir.join(name)).unwrap())
+/// Reads etcd's database and log. A takeover adds a suffix to their names.
+fn files(node: &Node, suffix: &str) -> [Vec<u8>; 2] {
+    [format!("member/snap{suffix}/db"), format!("{SEGMENT}{suffix}")]
+        .map(|name| fs::read(node.data_dir.join(name)).unwrap())
 }
 
 async fn root(node: &Node) -> Etcd {
@@ -39,7 +41,7 @@ async fn root(node: &Node) -> Etcd {
 #[tokio::test]
 async fn the_members_wait_for_each_other_and_continue_the_most_advanced_log() {
     let mut cluster = unpack();
-    let before: Vec<_> = cluster.nodes.iter().map(|node| files(node, "snap")).collect();
+    let before: Vec<_> = cluster.nodes.iter().map(|node| files(node, "")).collect();
     cluster.nodes[1..].iter_mut().for_each(Node::start_as_etcd);
     cluster.nodes[2].eventually_logs("waiting for n1.").await;
     let (status, text) = cluster.nodes[2].http("GET", "/v1/kv/first?serializable=true", "").await;
@@ -47,15 +49,17 @@ async fn the_members_wait_for_each_other_and_continue_the_most_advanced_log() {
     let refused = cluster.etcd(2).with("hasleader", "true").call::<()>("KV/Range", ()).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: request timed out", "clients give up after `no leader`");
     cluster.nodes[2].kill();
-    assert!(files(&cluster.nodes[2], "snap") == before[2]);
+    assert!(files(&cluster.nodes[2], "") == before[2]);
     [2, 0].into_iter().for_each(|node| cluster.nodes[node].start_as_etcd());
 
     let lagging = root(&cluster.nodes[2]).await;
     let last = lagging.list("last").await[0].mod_revision;
     assert_eq!(lagging.revoke(7).await.unwrap().header.unwrap().revision, last + 1);
     for (node, before) in cluster.nodes.iter_mut().zip(before) {
+        until("the stubs exist", async || node.data_dir.join("member/snap/db").is_file()).await;
         node.kill();
-        assert!(files(node, "snap.etcd") == before && node.data_dir.join("member/snap").is_file());
+        assert!(files(node, ".etcd") == before);
+        assert!(files(node, "")[0].starts_with(b"This is a data directory of Lograft."));
         node.start_as_etcd();
     }
     let create = pb::WatchCreateRequest { key: bytes("last"), start_revision: 6, ..Default::default() };
@@ -156,7 +160,7 @@ async fn a_lone_survivor_is_taken_over_once_and_backed_up_for_etcd() {
 #[tokio::test]
 #[ignore = "needs strace"]
 async fn a_crash_before_any_rename_is_safe() {
-    for count in 1..=7 {
+    for count in 1..=8 {
         let mut cluster = unpack();
         cluster.nodes[..2].iter_mut().for_each(Node::start_as_etcd);
         let (node, mut strace) = (&mut cluster.nodes[2], Command::new("strace"));

@@ -13,6 +13,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
+use lograft_storage::etcd_layout::Database;
 use lograft_storage::{Directory, ETCD_SNAP_DIR, MEMBER_DIR, MemberState};
 use lograft_types::LARGEST_VALUE_BYTES;
 
@@ -130,13 +131,16 @@ impl Translator {
         }
         self.default("data-dir", &format!("{}.etcd", self.layers.text("name")));
         let dir = Path::new(self.layers.text("data-dir"));
-        if Directory::has_data(dir) && dir.join(MEMBER_DIR).is_dir() {
+        let member_dir = dir.join(MEMBER_DIR);
+        let has_member_data =
+            Directory::has_data(&member_dir) || Database::find(&member_dir) == Database::Etcd;
+        if Directory::has_data(dir) && has_member_data {
             return Err(self.layers.invalid(
                 "data-dir",
                 "both it and its subdirectory `member` hold data: move the older files away",
             ));
         }
-        let data_dir = if Directory::has_data(dir) { dir.to_owned() } else { dir.join(MEMBER_DIR) };
+        let data_dir = if Directory::has_data(dir) { dir.to_owned() } else { member_dir };
         let advertise_client_urls = self.client_urls()?;
         let stored =
             Directory::open_for_inspection(&data_dir).ok().and_then(|directory| directory.meta().cloned());

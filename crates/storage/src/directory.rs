@@ -467,23 +467,6 @@ impl Directory {
         [META_FILE, META_COPY_FILE].iter().any(|name| HostOs.exists(&path.join(name)))
     }
 
-    /// Puts a file where etcd needs a directory, so that etcd fails to start here instead of serving an empty store.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
-    pub fn block_etcd(dir: &Path) -> Result<(), DirectoryError> {
-        let path = dir.join(if dir.ends_with(MEMBER_DIR) { ETCD_SNAP_DIR } else { MEMBER_DIR });
-        if HostOs.exists(&path) {
-            return Ok(());
-        }
-        let text = b"This is a data directory of Lograft. To go back to etcd, restore a snapshot into an empty directory.\n";
-        HostOs.write_file_atomically(&path, text).map_err(|source| DirectoryError::Io {
-            action: "write",
-            path,
-            source,
-        })
-    }
-
     /// Whether the directory has any of a node's files, even if it has lost `meta.json`.
     pub fn has_data(path: &Path) -> bool {
         Self::data_files(path).is_ok_and(|names| !names.is_empty())

@@ -19,6 +19,7 @@
 
 mod directory;
 mod error;
+pub mod etcd_layout;
 mod evidence;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;

@@ -39,13 +39,15 @@ pub fn program_name(release: Option<&str>) -> String {
 pub enum Feature {
     /// The members' client URLs are part of the replicated state.
     ClientUrls,
+    /// Under `lograft etcd`, `member/snap` and `member/wal` are directories with stubs.
+    EtcdStubs,
 }
 
 impl Feature {
     /// The level that enables the feature.
     pub const fn level(self) -> u32 {
         match self {
-            Self::ClientUrls => 2,
+            Self::ClientUrls | Self::EtcdStubs => 2,
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lograft_service::RewriteMeta;
-use lograft_storage::Directory;
+use lograft_storage::{Directory, etcd_layout};
 use lograft_types::Member;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -31,6 +31,8 @@ pub(super) struct MetaWriter {
     pub(super) feature_level: watch::Receiver<u32>,
     /// The other members.
     pub(super) known_peers: watch::Receiver<Option<Arc<[Member]>>>,
+    /// Whether the node was started as etcd, whose paths change with the feature level.
+    pub(super) is_etcd: bool,
 }
 
 impl MetaWriter {
@@ -85,9 +87,23 @@ impl MetaWriter {
         true
     }
 
+    /// Brings the directory to the cluster's feature level. Returns whether that succeeded.
+    pub(super) fn record_level(&self, directory: &mut Directory) -> bool {
+        if !self.raise_format(directory) {
+            return false;
+        }
+        if self.is_etcd
+            && let Err(error) = etcd_layout::update(directory)
+        {
+            warn!(%error, "cannot write the stubs of etcd's files");
+            return false;
+        }
+        true
+    }
+
     /// Makes older releases refuse the directory before they change it. Returns whether that succeeded. Safety does not
     /// depend on it: such a release also halts at the entry that raises the level.
-    pub(super) fn record_level(&self, directory: &mut Directory) -> bool {
+    fn raise_format(&self, directory: &mut Directory) -> bool {
         let feature_level = *self.feature_level.borrow();
         let before = directory.meta().expect("an initialized data directory should have metadata");
         let meta = before.clone().requiring(feature_level);

@@ -235,7 +235,8 @@ impl Server {
         }
         let mut moving = JoinSet::new();
         moving.spawn(own_address.announce(handle.clone(), dialer));
-        let meta_writer = MetaWriter { moving, reached_at, rewrites, feature_level, known_peers };
+        let meta_writer =
+            MetaWriter { moving, reached_at, rewrites, feature_level, known_peers, is_etcd: config.is_etcd };
         let (incidents, mut saving) = (actor.incidents(), JoinSet::new());
         saving.spawn(repair::save_changes(incidents.clone(), directory.path().to_owned()).boxed());
         let (actor, stop_actor) = actor.spawn();
@@ -387,7 +388,7 @@ async fn members_directory(
         return Err(error);
     }
     if config.is_etcd {
-        Directory::block_etcd(directory.path())?;
+        takeover::block_etcd(config, &directory)?;
     }
     Ok(directory)
 }

@@ -4,12 +4,12 @@
 //! 2. [Agree](crate::peer::repair::agreement) with all members on one snapshot, and put it in `takeover.ready`.
 //! 3. Rename etcd's `snap` to `snap.etcd`. Before this step, etcd can still use the directory, and a crash restarts the
 //!    takeover. After it, the next start continues with the following step.
-//! 4. Move the snapshot and `meta.json` into place. The node then bootstraps as after a restore, but keeps the revision.
+//! 4. [Retire](etcd_layout::retire_log) etcd's log.
+//! 5. Move the snapshot and `meta.json` into place. The node then bootstraps as after a restore, but keeps the revision.
 //!
-//! etcd's files are only read. No takeover reads `snap.etcd`, so its outdated data never returns by accident.
+//! etcd's files are only renamed. No takeover reads `snap.etcd`, so its outdated data never returns by accident.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +19,7 @@ use lograft_etcd_files::EtcdError;
 use lograft_etcd_files::member::{self, MemberData};
 use lograft_os::Os as _;
 use lograft_service::quote;
+use lograft_storage::etcd_layout::{self, DATABASE_FILE, Database, WAL_DIR};
 use lograft_storage::{Directory, DirectoryError, ETCD_SNAP_DIR, HostOs, MemberState, Meta};
 use lograft_types::{Member, NodeId, check_name, check_peer_urls};
 use tracing::{info, warn};
@@ -40,33 +41,77 @@ pub(super) async fn take_over(config: &ServerConfig, lifecycle: &mut Lifecycle) 
     let dir = &config.data_dir;
     let [snap, kept, ready] = [ETCD_SNAP_DIR, KEPT_DIR, READY_DIR].map(|name| dir.join(name));
     let io_error = |source| DirectoryError::Io { action: "take over", path: dir.clone(), source };
-    if snap.is_dir() {
-        if Directory::has_data(dir) || kept.exists() {
+    let has_etcd_files = match Database::find(dir) {
+        Database::Etcd => true,
+        Database::Stub => false,
+        Database::Missing => HostOs.is_dir(&snap) && !has_member_data(dir),
+    };
+
+    if has_etcd_files {
+        if has_member_data(dir) || HostOs.exists(&kept) {
             return Err(refusal(config, "it also has files from an earlier takeover, which may be newer"));
         }
         // etcd locks the same file.
-        let database =
-            File::open(snap.join("db")).map_err(|error| refusal(config, format!("snap/db: {error}")))?;
-        database.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => DirectoryError::InUse { path: dir.clone() },
-            TryLockError::Error(source) => io_error(source),
-        })?;
+        let _lock =
+            HostOs.lock_file(&dir.join(DATABASE_FILE), false).map_err(|error| match error.kind() {
+                io::ErrorKind::WouldBlock => DirectoryError::InUse { path: dir.clone() }.into(),
+                _ => refusal(config, format!("{DATABASE_FILE}: {error}")),
+            })?;
         let staging = Staging(dir.join(STAGING_DIR));
-        remove(&staging.0).and_then(|()| remove(&ready)).map_err(io_error)?;
+        HostOs.remove_tree(&staging.0).map_err(io_error)?;
+        HostOs.remove_tree(&ready).map_err(io_error)?;
+
         let chosen = choose(config, lifecycle, &staging.0).await?;
         rename(&chosen, dir, READY_DIR).map_err(io_error)?;
         drop(staging);
         rename(&snap, dir, KEPT_DIR).map_err(io_error)?;
         info!(kept = %kept.display(), "took over from etcd, which can no longer start with this directory");
     }
-    if ready.is_dir() {
-        Directory::block_etcd(dir)?;
+
+    if HostOs.is_dir(&ready) {
+        // A process that was killed may have left its last rename unsynced.
+        HostOs.sync_dir(dir).map_err(io_error)?;
+        etcd_layout::block(dir).map_err(io_error)?;
+        retire_logs(config)?;
         for name in Directory::data_files(&ready).map_err(io_error)? {
             rename(&ready.join(&name), dir, &name).map_err(io_error)?;
         }
-        remove(&ready).map_err(io_error)?;
+        HostOs.remove_tree(&ready).map_err(io_error)?;
     }
     Ok(())
+}
+
+/// Keeps etcd from starting with a member's directory, or with a log that it has written earlier.
+pub(super) fn block_etcd(config: &ServerConfig, directory: &Directory) -> Result<(), StartError> {
+    retire_logs(config)?;
+    if let Err(error) = etcd_layout::update(directory) {
+        // A full disk must not keep a member from starting. The running node tries again.
+        warn!(%error, "cannot write the stubs of etcd's files");
+    }
+    Ok(())
+}
+
+fn retire_logs(config: &ServerConfig) -> Result<(), DirectoryError> {
+    for path in [config.data_dir.join(WAL_DIR), wal_dir(config)] {
+        let retired = etcd_layout::retire_log(&path);
+        retired.map_err(|source| DirectoryError::Io { action: "rename etcd's log in", path, source })?;
+    }
+    Ok(())
+}
+
+fn wal_dir(config: &ServerConfig) -> PathBuf {
+    config.etcd_wal_dir.clone().unwrap_or_else(|| config.data_dir.join(WAL_DIR))
+}
+
+/// Whether `dir` has files of Lograft, other than the metadata of a node that has never joined a cluster.
+fn has_member_data(dir: &Path) -> bool {
+    let is_joining =
+        |directory: Directory| directory.meta().is_some_and(|meta| meta.member_state == MemberState::Joining);
+    match Directory::data_files(dir).as_deref() {
+        Ok([]) => false,
+        Ok([_]) => !Directory::open_for_inspection(dir).is_ok_and(is_joining),
+        Ok(_) | Err(_) => true,
+    }
 }
 
 /// A directory that is removed when a takeover ends in any way but a crash.
@@ -75,7 +120,7 @@ struct Staging(PathBuf);
 impl Drop for Staging {
     fn drop(&mut self) {
         // The next takeover removes what is left.
-        let _ = remove(&self.0);
+        let _ = HostOs.remove_tree(&self.0);
     }
 }
 
@@ -103,10 +148,9 @@ async fn choose(
 
 /// Writes a data directory with this member's own state.
 fn convert(config: &ServerConfig, target: &Path) -> Result<Meta, String> {
-    let wal_dir = config.etcd_wal_dir.clone().unwrap_or_else(|| config.data_dir.join("wal"));
     let read = member::read(
         &config.data_dir.join(ETCD_SNAP_DIR),
-        &wal_dir,
+        &wal_dir(config),
         &config.limits,
         &mut progress("reading etcd's database"),
     );
@@ -192,9 +236,6 @@ fn refusal(config: &ServerConfig, why: impl Into<String>) -> StartError {
 }
 
 fn rename(from: &Path, dir: &Path, name: &str) -> io::Result<()> {
-    fs::rename(from, dir.join(name)).and_then(|()| HostOs.sync_dir(dir))
-}
-
-fn remove(dir: &Path) -> io::Result<()> {
-    if dir.exists() { fs::remove_dir_all(dir) } else { Ok(()) }
+    HostOs.rename(from, &dir.join(name))?;
+    HostOs.sync_dir(dir)
 }
